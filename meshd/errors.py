@@ -271,6 +271,13 @@ def with_cause(error: Exception, cause: BaseException | None) -> Exception:
     return error
 
 
+def first_error(error: BaseException) -> BaseException:
+    """The first exception in nested groups. Any other exception is returned itself."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
 def strip_traceback(error: BaseException | None) -> None:
     """Remove the traceback and the causes of an error that has been handled.
 

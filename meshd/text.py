@@ -11,7 +11,7 @@ import codecs
 import json
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from meshd.errors import ConfigError
@@ -81,6 +81,13 @@ def json_object(data: bytes | str) -> dict[str, Any] | None:
     except (ValueError, RecursionError):
         return None
     return value if isinstance(value, dict) else None
+
+
+def look_up_json(value: Any, *path: str) -> Any:
+    """The value at a path in nested objects; None if there is none."""
+    for step in path:
+        value = value.get(step) if isinstance(value, Mapping) else None
+    return value
 
 
 def similar_names(name: str, names: Iterable[str], *, limit: int = 1, cutoff: float = 0.6) -> list[str]:

@@ -14,6 +14,7 @@ from types import TracebackType
 
 import attrs
 
+from meshd.errors import first_error
 from meshd.net.timers import Timers
 
 BURST = 10
@@ -111,8 +112,7 @@ def _error_location(error: BaseException | None) -> tuple[object, ...]:
     """The place of a bug: the type of the exception, and the innermost line of code."""
     if error is None:
         return ()
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_error(error)
     innermost: TracebackType | None = error.__traceback__
     while innermost is not None and innermost.tb_next is not None:
         innermost = innermost.tb_next

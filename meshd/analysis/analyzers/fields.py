@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TypeVar
+from collections.abc import Iterator
 
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, VirtualService
+from meshd.config.kinds.problems import with_paths
 from meshd.config.kinds.security import AuthorizationPolicy, Operation, Source
 from meshd.config.model.hosts import MESH
 from meshd.config.yaml.document import Path
-
-T = TypeVar("T")
-
-
-def with_paths(items: Iterable[T], *path: str | int) -> Iterator[tuple[Path, T]]:
-    """The items of the list at a path."""
-    return (((*path, index), each) for index, each in enumerate(items))
 
 
 def field_values(value: object, path: Path, *names: str) -> Iterator[tuple[Path, str]]:

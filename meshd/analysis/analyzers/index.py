@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from meshd.analysis.analyzers.fields import is_for_sidecars, with_paths
+from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import GroupIndex, Resources
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 from meshd.config.kinds.fields import Labels, Map, UntypedResource, grouped
@@ -33,9 +33,11 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSRoute,
     VirtualService,
 )
+from meshd.config.kinds.problems import with_paths
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model import hosts
 from meshd.config.model.discovery.kubernetes import DEFAULT_GATEWAY, TEMPLATES, KnownWorkload, known_workload
+from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import EXPORT_TO, Port, Service, hidden_host_reason
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import NameIndex, is_wildcard, resolve, service_host
@@ -356,15 +358,6 @@ class DescribedWorkload:
         return dict(self.labels)
 
 
-@attrs.frozen
-class ServedPort:
-    """A service port on a selected workload. ``number`` is the workload's own port; 0 if it has only a name."""
-
-    service: Service
-    port: Port
-    number: int
-
-
 def _label_keys(namespace: str, labels: Iterable[tuple[str, str]]) -> list[Hashable]:
     """The keys of a workload: each label, and None for any, in its own namespace and in all namespaces (None)."""
     return [(each_namespace, pair) for pair in (None, *labels) for each_namespace in (namespace, None)]
@@ -466,12 +459,12 @@ class WorkloadLookup:
         """The different sets of label names in the selectors of each namespace. There are few."""
         return grouped(sorted(self._resources.services.by(_services_by_selector_names).all_keys()))
 
-    def ports(self, workload: DescribedWorkload) -> list[ServedPort]:
-        """The service ports on a workload."""
+    def ports(self, workload: DescribedWorkload) -> list[Target]:
+        """The service ports on a workload. ``number`` is 0 if a port has only a name."""
         index, labels, ports = self._resources.services.by(_services_by_selector), workload.mapping, []
         for names in self._resources.derived(self._selector_names).get(workload.namespace, ()):
             for service in index.get((workload.namespace, tuple((name, labels.get(name)) for name in names))):
-                ports += [ServedPort(service, port, target_port_number(port)) for port in service.ports]
+                ports += [Target(service, port, target_port_number(port)) for port in service.ports]
         return ports
 
     def _policies(self) -> dict[tuple[str, str, str], list[tuple[int, NamedResource[PeerAuthentication]]]]:

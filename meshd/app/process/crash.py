@@ -8,6 +8,7 @@ from typing import Final, NoReturn
 
 from meshd.app.process import journal
 from meshd.app.process.versions import libraries_line, program_version
+from meshd.errors import first_error
 from meshd.text import printable
 
 MAX_CAUSE_LENGTH: Final = 300
@@ -29,8 +30,7 @@ def exit_with_report(program: str, error: BaseException, commit: str | None = No
 
 def describe_cause(error: BaseException) -> str:
     """The place and the text of the first exception, as the end of a sentence."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_error(error)
     modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__)]
     module = next(
         (each for each in reversed(modules) if each.partition(".")[0] not in sys.stdlib_module_names), "meshd"

@@ -10,6 +10,7 @@ import attrs
 
 from meshd.analysis.explain.request import ExplainRequest, InvalidRequestSpec
 from meshd.cli.clients.control import query_control_plane, resolve_control_plane
+from meshd.net.batches import split_by_size
 
 MAX_BODY_SIZE = 48 * 1024
 """Maximum bytes of the calls in one request. The API accepts 64 KiB."""
@@ -54,13 +55,4 @@ def fetch_explanations(
 
 def batches(calls: list[dict[str, Any]]) -> list[list[dict[str, Any]]]:
     """Split the calls into parts that fit into one request."""
-    parts: list[list[dict[str, Any]]] = [[]]
-    size = 0
-    for call in calls:
-        length = len(json.dumps(call)) + 2
-        if parts[-1] and (size + length > MAX_BODY_SIZE or len(parts[-1]) >= MAX_BATCH_CALLS):
-            parts.append([])
-            size = 0
-        parts[-1].append(call)
-        size += length
-    return parts
+    return list(split_by_size(calls, lambda call: len(json.dumps(call)) + 2, MAX_BODY_SIZE, MAX_BATCH_CALLS)) or [[]]

@@ -13,23 +13,17 @@ from typing import Final
 import attrs
 
 from meshd.config.kinds.mesh.config import MeshConfig, NormalizationType, TLSConfig, TLSProtocol
-from meshd.config.kinds.mesh.proxy_config import ForwardClientCertDetails, ProxyHeaders, Topology
+from meshd.config.kinds.mesh.proxy_config import ProxyHeaders, Topology
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.validation.fields import known_curves
+from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.filters import FilterSpec, GrpcWeb
 from meshd.protocol.snapshot.listener import HttpManager
 
 HTTP_10: Final = ("ISTIO_META_HTTP10", "PILOT_HTTP10")
 """The entry of ``proxyMetadata`` with which the proxy accepts HTTP/1.0."""
 
-FORWARDING: Final = {
-    ForwardClientCertDetails.SANITIZE: "sanitize",
-    ForwardClientCertDetails.FORWARD_ONLY: "forward_only",
-    ForwardClientCertDetails.APPEND_FORWARD: "append_forward",
-    ForwardClientCertDetails.SANITIZE_SET: "sanitize_set",
-    ForwardClientCertDetails.ALWAYS_FORWARD_ONLY: "always_forward",
-}
 GATEWAY_FORWARDING: Final = "sanitize_set"
 SIDECAR_FORWARDING: Final = "append_forward"
 MIN_TLS_VERSIONS: Final = {TLSProtocol.TLSV1_2: "TLSv1_2", TLSProtocol.TLSV1_3: "TLSv1_3"}
@@ -87,8 +81,8 @@ class ConnectionSettings:
         ca_domains = (domain for each in config.caCertificates for domain in each.trustDomains)
         return cls(
             trusted_hops=topology.numTrustedProxies,
-            gateway_forwarding=FORWARDING.get(topology.forwardClientCertDetails, GATEWAY_FORWARDING),
-            sidecar_forwarding=FORWARDING.get(headers.forwardedClientCert, SIDECAR_FORWARDING),
+            gateway_forwarding=CLIENT_CERT_MODES.get(topology.forwardClientCertDetails, GATEWAY_FORWARDING),
+            sidecar_forwarding=CLIENT_CERT_MODES.get(headers.forwardedClientCert, SIDECAR_FORWARDING),
             path_normalization=path_normalization(config),
             accept_http_10=any(proxies.proxyMetadata.get(name, "") in {"1", "true"} for name in HTTP_10),
             proxy_protocol=topology.proxyProtocol is not None,

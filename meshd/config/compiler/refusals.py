@@ -32,6 +32,7 @@ from meshd.config.model.unsupported.parts import (
     Workloads,
 )
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.envoy import ISTIO_PORTS
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, RouteMatch
@@ -39,8 +40,6 @@ from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
 
-ISTIO_PORTS: Final = {80: 8080, 443: 8443}
-"""The ports of servers, each with the port on which a gateway of Istio listens for it and which patches name."""
 PATCHES_SINCE: Final = 4
 """The first format of snapshots with the effects of EnvoyFilters."""
 

@@ -173,7 +173,7 @@ def _check_compression(compression: Compression, path: Path) -> Iterator[Problem
     for index, algorithm in enumerate(compression.algorithms):
         if algorithm in compression.algorithms[:index]:
             yield error((*path, "algorithms", index), f"{algorithm} is here twice")
-    for name, name_path in with_paths(compression.contentTypes, (*path, "contentTypes")):
+    for name_path, name in with_paths(compression.contentTypes, *path, "contentTypes"):
         if not CONTENT_TYPE.fullmatch(name):
             yield error(name_path, f'"{name}" is not a content type such as application/wasm or text/*')
         elif name.lower().startswith("application/grpc"):

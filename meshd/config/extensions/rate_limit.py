@@ -135,7 +135,7 @@ def _validate(document: Document) -> Iterator[Problem]:
     if not policy.limits and policy.service is None:
         yield error(path, "there are no limits: write limits: [{requests: 100, per: minute}]", at_value=False)
     yield from fields.check_count(policy.limits, MAX_LIMITS, (*path, "limits"), "limits")
-    for limit, limit_path in with_paths(policy.limits, (*path, "limits")):
+    for limit_path, limit in with_paths(policy.limits, *path, "limits"):
         yield from _check_limit(limit, limit_path)
         yield from check_rule_conditions(document, Rule(limit.from_, limit.to, limit.when), limit_path)
     yield from validate_redis(policy.redis, (*path, "redis"))
@@ -181,7 +181,7 @@ def _check_service(document: Document, service: RateLimitService, path: Path) ->
         example = "descriptors: [{entries: [{key: remote_address, by: remote.ip}]}]"
         yield error(path, f"without descriptors the proxy does not call the service: write {example}", at_value=False)
     yield from fields.check_count(service.descriptors, MAX_LIMITS, (*path, "descriptors"), "descriptors")
-    for each, item_path in with_paths(service.descriptors, (*path, "descriptors")):
+    for item_path, each in with_paths(service.descriptors, *path, "descriptors"):
         yield from check_rule_conditions(document, Rule(each.from_, each.to, each.when), item_path)
         if not 0 < len(each.entries) <= MAX_ATTRIBUTES:
             yield error(

@@ -84,7 +84,7 @@ def _validate(document: Document) -> Iterator[Problem]:
             yield error((*path, "nodes", index), reason)
     yield from _check_selectors(identity.selectors, (*path, "selectors"))
     yield from fields.check_count(identity.dnsNames, MAX_DNS_NAMES, (*path, "dnsNames"), "names")
-    for name, name_path in with_paths(identity.dnsNames, (*path, "dnsNames")):
+    for name_path, name in with_paths(identity.dnsNames, *path, "dnsNames"):
         yield from (
             [error(name_path, "the certificate would be valid for every host")]
             if name == "*"

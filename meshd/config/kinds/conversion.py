@@ -391,7 +391,7 @@ class _List:
             problems.append(error(path, f"expected a list, found {describe(value)}{hint}"))
             return _DROP
         items = []
-        for each, item_path in with_paths(value, path):
+        for item_path, each in with_paths(value, *path):
             if each is None and self.nulls:
                 problems.append(info(item_path, "an empty item matches everything"))
             items.append(self.item.check({} if each is None and self.nulls else each, item_path, problems))

@@ -132,9 +132,9 @@ def condense_problems(problems: list[Problem]) -> list[Problem]:
     return condensed
 
 
-def with_paths(items: Iterable[_Item], path: Path) -> Iterator[tuple[_Item, Path]]:
+def with_paths(items: Iterable[_Item], *path: str | int) -> Iterator[tuple[Path, _Item]]:
     """The items of the list at ``path``, each with its own path."""
-    return ((item, (*path, index)) for index, item in enumerate(items))
+    return (((*path, index), item) for index, item in enumerate(items))
 
 
 def any_error(problems: list[Problem]) -> bool:

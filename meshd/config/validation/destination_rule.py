@@ -342,7 +342,7 @@ def _check_failover(
     if (failover or priority) and not ejects:
         name = "failover" if failover else "failoverPriority"
         yield warning((*path, name), "failover has no effect without outlierDetection: add it to the same policy")
-    for step, step_path in with_paths(failover, (*path, "failover")):
+    for step_path, step in with_paths(failover, *path, "failover"):
         if step.from_ == step.to:
             yield error(step_path, "from and to are the same region", at_value=False)
         for name, region in (("from", step.from_), ("to", step.to)):
@@ -402,7 +402,7 @@ def validate(document: Document) -> Iterator[Problem]:
     if rule.trafficPolicy is not None:
         yield from _check_policy(rule.trafficPolicy, (*path, "trafficPolicy"), context)
     seen: set[str] = set()
-    for subset, subset_path in with_paths(rule.subsets, (*path, "subsets")):
+    for subset_path, subset in with_paths(rule.subsets, *path, "subsets"):
         yield from _check_subset(subset, subset_path, context)
         if subset.name in seen:
             yield error(
@@ -444,7 +444,7 @@ def _check_policy(policy: TrafficPolicy, path: Path, context: _RuleContext) -> I
 def _check_ports(policies: tuple[PortTrafficPolicy, ...], path: Path, context: _RuleContext) -> Iterator[Problem]:
     yield from fields.check_count(policies, MAX_PORTS, path, "ports")
     seen: set[int] = set()
-    for settings, settings_path in with_paths(policies, path):
+    for settings_path, settings in with_paths(policies, *path):
         if settings.port is None:
             yield error(settings_path, 'the field "port.number" is missing', at_value=False)
         elif not settings.port.number:

@@ -138,9 +138,9 @@ def check_selector_or_targets(spec: Any, path: Path) -> Iterator[Problem]:
 
 def check_targets(spec: Any, path: Path) -> Iterator[Problem]:
     """``targetRef`` and ``targetRefs``, in plain data that may have errors."""
-    references: list[tuple[Any, Path]] = [(look_up(spec, "targetRef"), (*path, "targetRef"))]
-    references += with_paths(look_up_list(spec, "targetRefs"), (*path, "targetRefs"))
-    for reference, field_path in references:
+    references: list[tuple[Path, Any]] = [((*path, "targetRef"), look_up(spec, "targetRef"))]
+    references += with_paths(look_up_list(spec, "targetRefs"), *path, "targetRefs")
+    for field_path, reference in references:
         if isinstance(reference, Map):
             texts = {name: reference.get(name) or "" for name in ("group", "kind", "name", "namespace")}
             if all(isinstance(text, str) for text in texts.values()):

@@ -127,7 +127,7 @@ def _check_versions(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
 
 def _check_ciphers(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     seen: set[str] = set()
-    for suite, suite_path in with_paths(tls.cipherSuites, (*path, "cipherSuites")):
+    for suite_path, suite in with_paths(tls.cipherSuites, *path, "cipherSuites"):
         # A sign or another operator before a name belongs to BoringSSL's own syntax.
         if suite and suite != "ALL" and suite[0].isalnum() and suite not in CIPHER_SUITES:
             yield warning(suite_path, f'proxies do not support the cipher suite "{suite}" and ignore it', at_value=True)
@@ -250,7 +250,7 @@ def validate(document: Document) -> Iterator[Problem]:
         yield error(path, "there are no servers: a gateway needs at least one server", at_value=False)
     port_names: set[str] = set()
     names: set[str] = set()
-    for server, server_path in with_paths(gateway.servers, (*path, "servers")):
+    for server_path, server in with_paths(gateway.servers, *path, "servers"):
         yield from _check_server(server, server_path)
         if server.port.name in port_names:
             yield error((*server_path, "port", "name"), f'the port name "{server.port.name}" is here twice')

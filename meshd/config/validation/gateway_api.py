@@ -193,7 +193,7 @@ def _check_frontends(tls: GatewayTLSConfig, path: Path) -> Iterator[Problem]:
         return
     yield from _check_frontend(tls.frontend.default, (*path, "default"))
     ports: set[int] = set()
-    for each, item_path in with_paths(tls.frontend.perPort, (*path, "perPort")):
+    for item_path, each in with_paths(tls.frontend.perPort, *path, "perPort"):
         if each.port in ports:
             yield error((*item_path, "port"), f"there are already settings for port {each.port}: merge the two")
         ports.add(each.port)
@@ -355,7 +355,7 @@ def validate_stream_route(document: Document) -> Iterator[Problem]:
             "there is no host: list the server names (SNI) of the clients, such as '*.example.com'",
             at_value=False,
         )
-    for name, name_path in with_paths(route.hostnames if isinstance(route, TLSRoute) else (), ("spec", "hostnames")):
+    for name_path, name in with_paths(route.hostnames if isinstance(route, TLSRoute) else (), "spec", "hostnames"):
         if is_ip(name):
             yield error(
                 name_path,
@@ -396,7 +396,7 @@ def _check_parents(parents: Sequence[ParentReference]) -> Iterator[Problem]:
 
 def _check_filters(filters: Sequence[Any], path: Path) -> Iterator[Problem]:
     used: set[str] = set()
-    for each, item_path in with_paths(filters, path):
+    for item_path, each in with_paths(filters, *path):
         present = [name for name in FILTER_FIELDS.values() if getattr(each, name, None) is not None]
         required = FILTER_FIELDS[each.type.value]
         if required not in present:

@@ -51,7 +51,7 @@ def _rejected_by_kubernetes(path: Path, message: str) -> Problem:
 def _check_kubernetes_ports(ports: tuple[ServicePort, ...], path: Path) -> Iterator[Problem]:
     names: set[str] = set()
     numbers: set[tuple[int, str]] = set()
-    for port, port_path in with_paths(ports, path):
+    for port_path, port in with_paths(ports, *path):
         yield from fields.check_port(port.port, (*port_path, "port"))
         if isinstance(port.targetPort, int) and port.targetPort:
             yield from fields.check_port(port.targetPort, (*port_path, "targetPort"))
@@ -68,7 +68,7 @@ def _check_kubernetes_ports(ports: tuple[ServicePort, ...], path: Path) -> Itera
 def validate_endpoints(document: Document) -> Iterator[Problem]:
     """Addresses and ports."""
     endpoints: Endpoints = document.resource
-    for subset, subset_path in with_paths(endpoints.subsets, ("subsets",)):
+    for subset_path, subset in with_paths(endpoints.subsets, "subsets"):
         for name in ("addresses", "notReadyAddresses"):
             for position, address in enumerate(getattr(subset, name)):
                 if not is_ip(address.ip):

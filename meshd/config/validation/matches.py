@@ -76,7 +76,7 @@ def _check_match_header_name(name: str, path: Path) -> Iterator[Problem]:
 
 def check_gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
     """``name``, ``namespace/name`` or ``mesh``. The old form ``name.namespace.svc.cluster.local`` causes a warning."""
-    for name, name_path in with_paths(names, path):
+    for name_path, name in with_paths(names, *path):
         namespace, slash, short_name = name.partition("/")
         if not slash:
             yield from fields.check_fqdn(name, name_path)

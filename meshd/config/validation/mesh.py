@@ -88,7 +88,7 @@ def check_mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[
     yield from check_locality(mesh.localityLbSetting, (*path, "localityLbSetting"), ejects=True)
     if mesh.zoneAwareLbSetting is not None:
         yield from check_zone_aware(mesh.zoneAwareLbSetting, (*path, "zoneAwareLbSetting"), ejects=True)
-    for settings, settings_path in with_paths(mesh.serviceSettings, (*path, "serviceSettings")):
+    for settings_path, settings in with_paths(mesh.serviceSettings, *path, "serviceSettings"):
         yield from fields.check_each(fields.check_wildcard_host, settings.hosts, (*settings_path, "hosts"))
     yield from _check_trust_domain(mesh.trustDomain, (*path, "trustDomain"))
     yield from fields.check_each(_check_trust_domain, mesh.trustDomainAliases, (*path, "trustDomainAliases"))
@@ -234,7 +234,7 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
     """Warnings for providers. An error in a provider affects only policies that name it, and Istio only logs it."""
     seen: set[str] = set()
     kinds = [field.name for field in attrs.fields(ExtensionProvider) if field.name != "name"]
-    for provider, provider_path in with_paths(providers, path):
+    for provider_path, provider in with_paths(providers, *path):
         if not provider.name:
             yield no_effect(provider_path, "the provider has no name, so no policy can use it")
         elif provider.name in seen:
@@ -310,7 +310,7 @@ def check_mesh_networks(networks: MeshNetworks, path: Path) -> Iterator[Problem]
     """Istio's rules for MeshNetworks."""
     for name, network in networks.networks.items():
         network_path = (*path, "networks", name)
-        for endpoints, item_path in with_paths(network.endpoints, (*network_path, "endpoints")):
+        for item_path, endpoints in with_paths(network.endpoints, *network_path, "endpoints"):
             if (endpoints.fromCidr is None) == (endpoints.fromRegistry is None):
                 yield error(item_path, "either fromCidr or fromRegistry is needed", at_value=False)
             yield from fields.check_optional(fields.check_subnet, endpoints.fromCidr, (*item_path, "fromCidr"))

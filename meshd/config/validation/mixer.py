@@ -140,7 +140,7 @@ def check_rule(document: Document) -> Iterator[Problem]:
         yield from _check_expression(resource.match, (*SPEC, "match"), {ValueType.BOOL})
     if not (resource.actions or resource.requestHeaderOperations or resource.responseHeaderOperations):
         yield error(SPEC, "it has no effect: set actions, or operations on headers", at_value=False)
-    for action, action_path in with_paths(resource.actions, (*SPEC, "actions")):
+    for action_path, action in with_paths(resource.actions, *SPEC, "actions"):
         if not action.handler:
             yield error(action_path, "an action needs a handler", at_value=False)
         if not action.instances:
@@ -240,7 +240,7 @@ def _check_redisquota(params: api.RedisQuota, path: Path) -> Iterator[Problem]:
         yield error((*path, "redisServerUrl"), reason, at_value=bool(params.redisServerUrl))
     if not params.quotas:
         yield error(path, "it has no quotas", at_value=False)
-    for limit, limit_path in with_paths(params.quotas, (*path, "quotas")):
+    for limit_path, limit in with_paths(params.quotas, *path, "quotas"):
         is_rolling = limit.rateLimitAlgorithm is api.RateLimitAlgorithm.ROLLING_WINDOW
         if not limit.name:
             yield error(
@@ -250,7 +250,7 @@ def _check_redisquota(params: api.RedisQuota, path: Path) -> Iterator[Problem]:
             yield error(limit_path, "a quota needs a validDuration of more than 0s")
         elif is_rolling and not 0 < limit.bucketDuration < limit.validDuration:
             yield error(limit_path, "ROLLING_WINDOW needs a bucketDuration of more than 0s and less than validDuration")
-        for override, override_path in with_paths(limit.overrides, (*limit_path, "overrides")):
+        for override_path, override in with_paths(limit.overrides, *limit_path, "overrides"):
             if override.maxAmount <= 0:
                 yield error(override_path, "an override needs a maxAmount of more than 0")
             if not override.dimensions:

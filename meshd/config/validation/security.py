@@ -96,7 +96,7 @@ def _check_jwt_rule(rule: JWTRule, path: Path) -> Iterator[Problem]:
     for index, header in enumerate(rule.fromHeaders):
         if not header.name:
             yield error((*path, "fromHeaders", index, "name"), "the name of the header is empty")
-    for output, output_path in with_paths(rule.outputClaimToHeaders, (*path, "outputClaimToHeaders")):
+    for output_path, output in with_paths(rule.outputClaimToHeaders, *path, "outputClaimToHeaders"):
         if not output.claim:
             yield error((*output_path, "claim"), "the name of the claim is empty")
         for problem in fields.check_header_name(output.header, (*output_path, "header"), plain=True):
@@ -206,7 +206,7 @@ def validate(document: Document) -> Iterator[Problem]:
     yield from _check_action(document, policy, path)
     yield from _check_dry_run(document, policy)
     yield from fields.check_count(policy.rules, MAX_RULES, (*path, "rules"), "rules")
-    for rule, rule_path in with_paths(policy.rules, (*path, "rules")):
+    for rule_path, rule in with_paths(policy.rules, *path, "rules"):
         yield from check_rule_conditions(document, rule, rule_path)
         if policy.action is Action.CUSTOM:
             yield from _check_custom_action(rule, rule_path)
@@ -275,12 +275,12 @@ def check_rule_conditions(document: Document, rule: Rule, path: Path) -> Iterato
         if not entries and document.has((*path, name)):
             yield error((*path, name), f"{name} is empty: remove it to match everything", at_value=False)
         yield from fields.check_count(entries, MAX_RULES, (*path, name), "entries")
-    for each, item_path in with_paths(rule.from_, (*path, "from")):
+    for item_path, each in with_paths(rule.from_, *path, "from"):
         if each.source is None:
             yield error(item_path, "source is missing", at_value=False)
         else:
             yield from _check_source(each.source, (*item_path, "source"))
-    for entry, entry_path in with_paths(rule.to, (*path, "to")):
+    for entry_path, entry in with_paths(rule.to, *path, "to"):
         if entry.operation is None:
             yield error(entry_path, "operation is missing", at_value=False)
         else:
@@ -411,7 +411,7 @@ def _check_condition(condition: Condition, path: Path) -> Iterator[Problem]:
     for name in ("values", "notValues"):
         if key == "source.serviceAccount":
             yield from _check_service_accounts(getattr(condition, name), (*path, name))
-        for value, value_path in with_paths(getattr(condition, name), (*path, name)):
+        for value_path, value in with_paths(getattr(condition, name), *path, name):
             if key in _IP_KEYS:
                 yield from fields.check_subnet(value, value_path)
             elif key == "destination.port":

@@ -101,7 +101,7 @@ def check_export_to(
     """``*``, ``.`` or namespaces. ``~`` (nobody) is only allowed in some fields, and only alone."""
     seen: set[str] = set()
     listed = list(values)
-    for value, value_path in with_paths(listed, path):
+    for value_path, value in with_paths(listed, *path):
         namespace = resource_namespace if value == "." else value
         if namespace in seen:
             yield error(value_path, f'"{value}" is here twice')

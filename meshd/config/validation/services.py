@@ -158,7 +158,7 @@ def _check_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     if not entry.hosts:
         yield error(path, "there are no hosts")
     yield from fields.check_count(entry.hosts, MAX_HOSTS, path, "hosts")
-    for host, host_path in with_paths(entry.hosts, path):
+    for host_path, host in with_paths(entry.hosts, *path):
         if host == "*":
             yield error(host_path, '"*" is not a service: a host cannot be the full wildcard; write host names')
             continue
@@ -171,7 +171,7 @@ def _check_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
 
 def _check_addresses(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     yield from fields.check_count(entry.addresses, MAX_HOSTS, path, "addresses")
-    for address, address_path in with_paths(entry.addresses, path):
+    for address_path, address in with_paths(entry.addresses, *path):
         yield from fields.check_subnet(address, address_path)
         if "/" in address and entry.resolution not in (Resolution.NONE, Resolution.STATIC):
             yield error(
@@ -189,7 +189,7 @@ def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterato
     yield from fields.check_count(entry.ports, MAX_HOSTS, path, "ports")
     numbers: set[int] = set()
     names: set[str] = set()
-    for port, port_path in with_paths(entry.ports, path):
+    for port_path, port in with_paths(entry.ports, *path):
         yield from _check_port(port, port_path)
         if port.targetPort and entry.resolution is Resolution.NONE:
             reason = "it has no effect with resolution NONE: the proxy uses the port of the client's connection"
@@ -300,7 +300,7 @@ def _check_endpoints(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     yield from fields.check_count(entry.endpoints, MAX_ENDPOINTS, path, "endpoints")
     by_name = entry.resolution in _DNS_RESOLUTIONS
     names = {port.name for port in entry.ports}
-    for endpoint, endpoint_path in with_paths(entry.endpoints, path):
+    for endpoint_path, endpoint in with_paths(entry.endpoints, *path):
         yield from check_workload(endpoint, endpoint_path, names_allowed=by_name)
         if endpoint.address.startswith(UNIX) and by_name:
             yield error((*endpoint_path, "address"), "a Unix socket needs resolution STATIC")

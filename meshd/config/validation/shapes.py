@@ -120,7 +120,7 @@ def _check_items(value: Any, shape: Items, path: Path) -> Iterator[Problem]:
         return
     yield from fields.check_count(value, shape.maximum, path, "items")
     seen: set[Any] = set()
-    for each, item_path in with_paths(value, path):
+    for item_path, each in with_paths(value, *path):
         yield from check_shape(each, shape.item, item_path)
         if shape.unique and isinstance(each, Map):
             unique_value = each.get(shape.unique)

@@ -42,7 +42,7 @@ def validate(document: Document) -> Iterator[Problem]:
             at_value=False,
         )
     ports: set[int] = set()
-    for ingress, ingress_path in with_paths(sidecar.ingress, (*path, "ingress")):
+    for ingress_path, ingress in with_paths(sidecar.ingress, *path, "ingress"):
         yield from _check_ingress(ingress, ingress_path)
         if ingress.port.number in ports:
             yield error((*ingress_path, "port", "number"), f"port {ingress.port.number} is here twice")
@@ -169,7 +169,7 @@ def _check_egress_hosts(hosts: Sequence[str], path: Path, namespace: str) -> Ite
     if not hosts:
         yield error(path, 'there are no hosts; "*/*" matches all services, "~/*" none')
     seen: dict[str, set[str]] = {}
-    for text, item_path in with_paths(hosts, path):
+    for item_path, text in with_paths(hosts, *path):
         yield from fields.check_scoped_host(text, item_path, sidecar=True)
         host_namespace, slash, name = text.partition("/")
         if not slash or host_namespace.startswith("~"):

@@ -46,7 +46,7 @@ from meshd.units import KIB
 
 def check_destinations(routes: Sequence[HTTPRouteDestination | RouteDestination], path: Path) -> Iterator[Problem]:
     """The destinations of a route and their weights."""
-    for route, route_path in with_paths(routes, path):
+    for route_path, route in with_paths(routes, *path):
         yield from check_destination(route.destination, (*route_path, "destination"))
         yield from fields.check_not_negative(route.weight, (*route_path, "weight"))
     if len(routes) > 1 and sum(route.weight for route in routes) == 0:
@@ -78,7 +78,7 @@ METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS"
 
 def check_cors_policy(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
     """Istio's rules for a CorsPolicy."""
-    for origin, origin_path in with_paths(policy.allowOrigins, (*path, "allowOrigins")):
+    for origin_path, origin in with_paths(policy.allowOrigins, *path, "allowOrigins"):
         if not (origin.exact or origin.prefix or origin.regex):
             yield error(origin_path, "an origin needs one of exact, prefix or regex with a value")
         else:
@@ -351,7 +351,7 @@ def _check_mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     elif route.mirrorPercentage is not None or route.mirrorPercent is not None:
         name = "mirrorPercentage" if route.mirrorPercentage is not None else "mirrorPercent"
         yield no_effect((*path, name), "without a mirror it has no effect")
-    for policy, policy_path in with_paths(route.mirrors, (*path, "mirrors")):
+    for policy_path, policy in with_paths(route.mirrors, *path, "mirrors"):
         yield from check_destination(policy.destination, (*policy_path, "destination"))
         yield from fields.check_percent(policy.percentage, (*policy_path, "percentage", "value"))
 
@@ -370,19 +370,19 @@ def validate(document: Document) -> Iterator[Problem]:
     yield from check_gateway_names(service.gateways, (*path, "gateways"))
     if not (service.http or service.tls or service.tcp):
         yield error(path, "there are no routes: http, tls or tcp is needed", at_value=False)
-    for route, route_path in with_paths(service.http, (*path, "http")):
+    for route_path, route in with_paths(service.http, *path, "http"):
         yield from check_http_route(route, route_path, delegated=not service.hosts)
         yield from check_destinations(route.route, (*route_path, "route"))
         if _in_mesh(service):
             reason = "only gateways can match claims: set gateways, without mesh"
             yield from check_no_claims(route.match, (*route_path, "match"), reason)
-    for tls, tls_path in with_paths(service.tls, (*path, "tls")):
+    for tls_path, tls in with_paths(service.tls, *path, "tls"):
         if not tls.match:
             yield error(tls_path, "a tls route needs a match with sniHosts", at_value=False)
         for index, attributes in enumerate(tls.match):
             yield from _check_tls_match(attributes, service, (*tls_path, "match", index))
         yield from _check_stream_destinations(tls.route, tls_path)
-    for tcp, tcp_path in with_paths(service.tcp, (*path, "tcp")):
+    for tcp_path, tcp in with_paths(service.tcp, *path, "tcp"):
         yield from only_errors(fields.check_each(_check_l4_match, tcp.match, (*tcp_path, "match")))
         yield from _check_stream_destinations(tcp.route, tcp_path)
     yield from selectors.check_export_to(service.exportTo, (*path, "exportTo"), document.namespace)
@@ -436,7 +436,7 @@ def _check_stream_destinations(routes: Sequence[RouteDestination], path: Path) -
 def _check_tls_match(match: TLSMatchAttributes, service: VirtualService, path: Path) -> Iterator[Problem]:
     if not match.sniHosts:
         yield error((*path, "sniHosts"), "there are no sniHosts")
-    for sni, sni_path in with_paths(match.sniHosts, (*path, "sniHosts")):
+    for sni_path, sni in with_paths(match.sniHosts, *path, "sniHosts"):
         if is_ip(sni):
             yield warning(sni_path, f"{sni} is an IP address: TLS clients do not send one as SNI", at_value=True)
             continue

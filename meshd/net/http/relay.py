@@ -17,7 +17,7 @@ from typing import Protocol
 
 import trio
 
-from meshd.errors import MeshdError
+from meshd.errors import MeshdError, first_error
 from meshd.net.http.abc import Body, ClientStream, PieceSink, ServerStream
 from meshd.net.http.body import LengthEncoder
 from meshd.net.http.h1.client import H1ClientStream
@@ -66,19 +66,11 @@ async def relay(
             tunnel_nursery.start_soon(_pump, client, server, on_progress)
             await _pump(server, client, on_progress)
     except* MeshdError as group:
+        # All errors of the group have the same cause.
         failure = first_error(group)
     else:
         return
     raise failure
-
-
-def first_error(group: BaseExceptionGroup[MeshdError]) -> MeshdError:
-    """One error of the group, because all have the same cause."""
-    error: BaseException = group
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    assert isinstance(error, MeshdError)
-    return error
 
 
 def next_receiver(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
+from meshd.net.http.validation import HOP_BY_HOP
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.matching import compile_header
 from meshd.protocol.snapshot.names import is_editable_header
@@ -30,19 +31,7 @@ RequestEdit = Callable[[Exchange, RequestHead], None]
 ResponseEdit = Callable[[Exchange, ResponseHead], None]
 
 _HOST = frozenset(("host", ":authority"))
-FRAMING = frozenset(
-    (
-        "content-length",
-        "transfer-encoding",
-        "connection",
-        "keep-alive",
-        "proxy-connection",
-        "te",
-        "upgrade",
-        "expect",
-        "trailer",
-    )
-)
+FRAMING = frozenset(name.decode() for name in HOP_BY_HOP) | {"content-length", "expect", "trailer"}
 """Headers that control the message format or the connection."""
 _AUTHORITY = re.compile(rb"[A-Za-z0-9\-._~%!$&'()*+,;=:\[\]]+")
 _MAX_LINEAR_SCAN = 2

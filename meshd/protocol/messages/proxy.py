@@ -29,9 +29,8 @@ from meshd.protocol.messages.validators import (
     one_line,
     one_of,
 )
-from meshd.protocol.snapshot.codec import cached_codec
+from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
-from meshd.text import parse_json
 from meshd.units import KIB
 
 MAX_MESSAGE_SIZE = 64 * KIB
@@ -396,13 +395,14 @@ class NodesResponse:
 
 @attrs.frozen
 class RegisteredWorkload:
-    """A registration with its identity; ``home`` as in the ``Workload`` of the control plane."""
+    """A registration with the identity of its proxy."""
 
     namespace: str
     service_account: str
     node: str
     registration: Registration
     home: str = ""
+    """The control plane's address as seen by other machines, if this workload runs on the same machine."""
 
 
 @attrs.frozen
@@ -472,7 +472,4 @@ def read(kind: type[T], data: bytes, *, limit: int = MAX_MESSAGE_SIZE, lenient: 
     """
     if len(data) > limit:
         raise ConfigError(f"a message of {len(data)} bytes; the limit is {limit}")
-    value = parse_json(data)
-    message = cached_codec(cast("Hashable", kind), lenient=lenient).read(value, "")
-    assert isinstance(message, kind)
-    return message
+    return read_json(data, kind, lenient=lenient)

@@ -1,4 +1,4 @@
-"""The patches of EnvoyFilters and the Wasm plugins of a proxy that runs Envoy. Pure values."""
+"""Envoy's names, and the patches of EnvoyFilters and the Wasm plugins of a proxy that runs Envoy. Pure values."""
 
 from __future__ import annotations
 
@@ -11,6 +11,24 @@ from meshd.protocol.snapshot.matches import Direction
 MANAGER: Final = "envoy.filters.network.http_connection_manager"
 TCP_PROXY: Final = "envoy.filters.network.tcp_proxy"
 ROUTER: Final = "envoy.filters.http.router"
+
+ISTIO_PORTS: Final = {80: 8080, 443: 8443}
+"""The ports of servers, each with the port on which a gateway of Istio listens for it and which patches name."""
+REDIRECT_STATUSES: Final = {
+    "MOVED_PERMANENTLY": 301,
+    "FOUND": 302,
+    "SEE_OTHER": 303,
+    "TEMPORARY_REDIRECT": 307,
+    "PERMANENT_REDIRECT": 308,
+}
+CLIENT_CERT_MODES: Final = {
+    "SANITIZE": "sanitize",
+    "FORWARD_ONLY": "forward_only",
+    "APPEND_FORWARD": "append_forward",
+    "SANITIZE_SET": "sanitize_set",
+    "ALWAYS_FORWARD_ONLY": "always_forward",
+}
+"""The values of ``forward_client_cert`` by their names in Envoy and Istio."""
 
 _OLD_NAMES: Final = {
     "envoy.http_connection_manager": MANAGER,

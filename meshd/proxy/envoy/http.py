@@ -16,6 +16,7 @@ from typing import Final
 import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
+from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
@@ -176,13 +177,7 @@ def private_connections() -> Json:
 KIND: Final = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
 ROUTER: Final = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router")
 
-_CLIENT_CERT_MODES: Final = {
-    "append_forward": "APPEND_FORWARD",
-    "sanitize_set": "SANITIZE_SET",
-    "sanitize": "SANITIZE",
-    "always_forward": "ALWAYS_FORWARD_ONLY",
-    "forward_only": "FORWARD_ONLY",
-}
+_CLIENT_CERT_NAMES: Final = {mode: name for name, mode in CLIENT_CERT_MODES.items()}
 _PATH_NORMALIZATIONS: Final[dict[str, Json]] = {
     "NONE": {"normalize_path": False},
     "BASE": {"normalize_path": True},
@@ -231,7 +226,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         ],
         "use_remote_address": manager.use_remote_address,
         "xff_num_trusted_hops": manager.trusted_hops,
-        "forward_client_cert_details": _CLIENT_CERT_MODES[manager.forward_client_cert],
+        "forward_client_cert_details": _CLIENT_CERT_NAMES[manager.forward_client_cert],
         "set_current_client_cert_details": {
             "subject": True,
             "dns": True,

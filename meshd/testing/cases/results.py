@@ -12,6 +12,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
 from meshd.testing.cases.reader import Suite
 from meshd.testing.cases.schema import Case
+from meshd.testing.responses import Mismatch
 from meshd.text import printable
 
 MAX_NAME_WIDTH = 60
@@ -19,12 +20,9 @@ MAX_NAME_WIDTH = 60
 
 
 @attrs.frozen
-class Failure:
+class Failure(Mismatch):
     """An expectation that was not met, with its position in the file."""
 
-    field: str
-    expected: str
-    got: str
     origin: Origin
 
 

@@ -9,9 +9,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.config.kinds.fields import Map, look_up_list
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING, SECURITY
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document, Path

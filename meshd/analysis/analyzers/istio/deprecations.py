@@ -9,10 +9,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document

@@ -9,9 +9,8 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.config.kinds.fields import look_up, look_up_list
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.kinds.security import AuthorizationPolicy
 from meshd.config.model.codes import Code

@@ -10,14 +10,13 @@ from datetime import datetime
 from typing import Final, TypeAlias
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.istio.services import selecting_services
 from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
 from meshd.config.compiler.servers import PLAIN_HTTP
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSSettings
-from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem
+from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import GATEWAY_LABELS, GATEWAY_NAMESPACE, KnownWorkload, labels_text
 from meshd.config.model.discovery.workloads import selects

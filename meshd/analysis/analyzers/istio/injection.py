@@ -22,6 +22,7 @@ from meshd.config.yaml.document import Document
 from meshd.config.yaml.parser import parse
 from meshd.protocol.messages import ambient
 from meshd.protocol.messages.ambient import AMBIENT, DATAPLANE_MODE
+from meshd.text import look_up_json
 
 NOT_INJECTED: Final = Code(
     "IST0102",
@@ -181,13 +182,6 @@ def _injector_configs(context: AnalyzerContext) -> Iterator[tuple[str, Any]]:
                 yield document.name, json.loads(document.resource.data.get("values", ""))
             except ValueError:
                 yield document.name, None
-
-
-def look_up_json(value: Any, *path: str) -> Any:
-    """The value at a path of JSON; None if there is none."""
-    for step in path:
-        value = value.get(step) if isinstance(value, dict) else None
-    return value
 
 
 def _injector_name(revision: str) -> str:

@@ -9,8 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import with_paths
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document

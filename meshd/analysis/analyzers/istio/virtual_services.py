@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
-from meshd.analysis.analyzers.fields import http_matches, is_for_sidecars, with_paths
+from meshd.analysis.analyzers.fields import http_matches, is_for_sidecars
 from meshd.analysis.analyzers.index import EVERYWHERE, WILDCARDS, HostIndex, by_sidecar_host, destinations, exported_to
 from meshd.analysis.analyzers.istio.destination_rules import host_workloads
 from meshd.config.kinds.fields import StringMatch
@@ -29,7 +29,7 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSRoute,
     VirtualService,
 )
-from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem
+from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.kinds.security import RequestAuthentication
 from meshd.config.model.codes import Code

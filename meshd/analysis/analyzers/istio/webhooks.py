@@ -15,11 +15,11 @@ from typing import Any, Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import INJECTION_LABEL, REVISION
 from meshd.config.kinds.fields import Map, look_up, look_up_list
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.gateway_api.references import LabelSelectorRequirement
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import ADMISSION
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import PROXY
@@ -81,17 +81,7 @@ def _selects_pod(hook: Any, namespace_labels: Mapping[str, str], labels: Mapping
 
 def _expression_matches(expression: Any, labels: Mapping[str, str]) -> bool:
     key, values = str(look_up(expression, "key")), look_up(expression, "values") or ()
-    match look_up(expression, "operator"):
-        case "In":
-            return labels.get(key) in values if key in labels else False
-        case "NotIn":
-            return key not in labels or labels[key] not in values
-        case "Exists":
-            return key in labels
-        case "DoesNotExist":
-            return key not in labels
-        case _:
-            return False
+    return LabelSelectorRequirement(key, str(look_up(expression, "operator")), values).matches(labels)
 
 
 _SCHEME: Final = re.compile(r"([a-zA-Z][a-zA-Z0-9+.\-]*):")

@@ -14,7 +14,7 @@ import attrs
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
 from meshd.analysis.analyzers.groups import one_group
-from meshd.analysis.analyzers.index import DescribedWorkload, ServedPort, SortedLabels
+from meshd.analysis.analyzers.index import DescribedWorkload, SortedLabels
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import (
     Action,
@@ -26,6 +26,7 @@ from meshd.config.kinds.security import (
     Source,
 )
 from meshd.config.model.codes import Code
+from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.yaml.document import Document, Path
@@ -76,7 +77,7 @@ class PolicyPorts:
 
     labels: tuple[tuple[str, SortedLabels], ...]
     """The namespace and labels of each workload, or those of the selector if no workload is known."""
-    ports: tuple[tuple[DescribedWorkload, ServedPort], ...] = ()
+    ports: tuple[tuple[DescribedWorkload, Target], ...] = ()
 
 
 def ports_of_policy(context: AnalyzerContext, document: Document) -> PolicyPorts | None:
@@ -175,7 +176,7 @@ def _is_enforced(document: Document) -> bool:
     return policy.action in {Action.ALLOW, Action.DENY} and document.annotations.get("istio.io/dry-run") != "true"
 
 
-def _is_opaque(served: ServedPort) -> bool:
+def _is_opaque(served: Target) -> bool:
     return bool(served.number) and (served.port.protocol is Protocol.TCP or served.port.protocol.tls)
 
 
@@ -216,7 +217,7 @@ def _applies_to_port(rule: Rule, port: int) -> bool:
 
 def _tcp_problems(
     policy: AuthorizationPolicy,
-    opaque: Sequence[tuple[DescribedWorkload, ServedPort]],
+    opaque: Sequence[tuple[DescribedWorkload, Target]],
     allowed: set[tuple[str, SortedLabels, int]],
 ) -> Iterator[Problem]:
     for index, rule in enumerate(policy.rules):

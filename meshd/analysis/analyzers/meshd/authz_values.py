@@ -14,9 +14,9 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources, with_paths
+from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
 from meshd.config.kinds.mesh.config import NormalizationType
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.security import Action, AuthorizationPolicy, Operation, Rule, Source
 from meshd.config.model.codes import Code
 from meshd.config.model.routing.request_values import encode_for_path

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.index import tls_blocks
 from meshd.analysis.analyzers.istio.gateways import (
     BAD_CREDENTIAL,
@@ -31,7 +30,7 @@ from meshd.config.kinds.kubernetes import ConfigMap, Secret
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import CORE, INGRESS
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding

@@ -10,7 +10,6 @@ from itertools import chain
 from typing import Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, ListenerSet
 from meshd.config.kinds.gateway_api.references import (
     BackendObjectReference,
@@ -19,7 +18,7 @@ from meshd.config.kinds.gateway_api.references import (
     ReferenceGrant,
 )
 from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TCPRoute, TLSRoute
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import CORE, GATEWAY_API
 from meshd.config.model.ambient import SETTING
 from meshd.config.model.codes import Code

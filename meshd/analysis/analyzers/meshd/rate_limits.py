@@ -6,10 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.config.compiler.policies.authn import rules_for
 from meshd.config.extensions.rate_limit import Descriptor, Limit, RateLimit
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
 from meshd.config.model.providers import find_service
 from meshd.config.model.resource import selector_labels

@@ -6,13 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.config.compiler.policies.selection import provider_named
 from meshd.config.compiler.telemetry.logs import log_service_of
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import ExtensionProvider, all_providers
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.telemetry import ProviderRef, Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding

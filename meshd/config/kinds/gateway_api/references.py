@@ -6,6 +6,7 @@ Sources: ``apis/v1/{shared_types,object_reference_types,httproute_types}.go`` an
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import Annotated, ClassVar, Final
 
@@ -183,6 +184,20 @@ class LabelSelectorRequirement:
     key: str
     operator: str
     values: tuple[str, ...] = ()
+
+    def matches(self, labels: Mapping[str, str]) -> bool:
+        """Whether the labels meet the condition. An unknown operator matches nothing."""
+        match self.operator:
+            case "In":
+                return self.key in labels and labels[self.key] in self.values
+            case "NotIn":
+                return self.key not in labels or labels[self.key] not in self.values
+            case "Exists":
+                return self.key in labels
+            case "DoesNotExist":
+                return self.key not in labels
+            case _:
+                return False
 
 
 @attrs.frozen

@@ -23,7 +23,7 @@ from meshd.config.kinds.gateway_api.gateway import (
     TLSMode,
 )
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
-from meshd.config.kinds.gateway_api.references import GROUP, LabelSelector, LabelSelectorRequirement, ParentReference
+from meshd.config.kinds.gateway_api.references import GROUP, LabelSelector, ParentReference
 from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSSettings
 from meshd.config.model.gateway_api.annotations import (
     BACKEND_CERTIFICATE,
@@ -317,23 +317,8 @@ def matches_label_selector(selector: LabelSelector, labels: Labels, name: str) -
     """Whether the labels of a namespace match the selector."""
     all_labels = {NAMESPACE_NAME: name, **labels}
     return all(all_labels.get(key) == value for key, value in selector.matchLabels.items()) and all(
-        _matches_requirement(each, all_labels) for each in selector.matchExpressions
+        each.matches(all_labels) for each in selector.matchExpressions
     )
-
-
-def _matches_requirement(requirement: LabelSelectorRequirement, labels: Mapping[str, str]) -> bool:
-    value = labels.get(requirement.key)
-    match requirement.operator:
-        case "In":
-            return value in requirement.values
-        case "NotIn":
-            return value not in requirement.values
-        case "Exists":
-            return value is not None
-        case "DoesNotExist":
-            return value is None
-        case _:
-            return False
 
 
 def _proxy_annotations(gateway: Document, certificate: str) -> Map[str, str]:

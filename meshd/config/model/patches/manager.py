@@ -14,17 +14,12 @@ import attrs
 from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
 from meshd.config.model.patches.values import Message
 from meshd.policy.headers.edits import check_operations
+from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager, HttpOverrides
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.units import KIB
 
-_FORWARDING: Final = {
-    "SANITIZE": "",
-    "FORWARD_ONLY": "forward_only",
-    "APPEND_FORWARD": "append_forward",
-    "SANITIZE_SET": "sanitize_set",
-    "ALWAYS_FORWARD_ONLY": "always_forward",
-}
+_FORWARDING: Final = {**CLIENT_CERT_MODES, "SANITIZE": ""}
 _SERVER_HEADER: Final = {"OVERWRITE": "", "APPEND_IF_ABSENT": "if_absent", "PASS_THROUGH": "keep"}
 _NORMALIZATIONS: Final = ("NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES")
 """Each one includes those before it."""

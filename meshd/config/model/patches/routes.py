@@ -17,29 +17,18 @@ from meshd.config.model.patches.patch import Patch
 from meshd.config.model.patches.values import Message
 from meshd.config.model.unsupported.parts import ACTIONS
 from meshd.config.validation.fields import check_regex
+from meshd.config.validation.virtual_service import RETRY_ON
 from meshd.policy.headers.edits import check_host
+from meshd.protocol.snapshot.envoy import REDIRECT_STATUSES
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, Redirect, RouteMatch, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, RetryPolicy, Route, VirtualHost
 
-_RETRY_CONDITIONS: Final = frozenset(
-    {
-        *("5xx", "gateway-error", "reset", "reset-before-request", "connect-failure", "refused-stream"),
-        *("retriable-4xx", "retriable-status-codes"),
-        *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
-    }
-)
+_RETRY_CONDITIONS: Final = RETRY_ON - {"envoy-ratelimited", "retriable-headers", "http3-post-connect-failure"}
 _ENVOY_RETRY: Final = RetryPolicy(attempts=1, on=(), ignore_previous_hosts=False, host_selection_attempts=1)
 """Envoy's defaults, for a route without retries."""
 _MAX_BACKOFF_FACTOR: Final = 10
 _PATHS: Final = {"prefix": MatchKind.PREFIX, "path": MatchKind.EXACT, "path_separated_prefix": MatchKind.PATH_PREFIX}
 _STRINGS: Final = {"exact": MatchKind.EXACT, "prefix": MatchKind.PREFIX, "suffix": MatchKind.SUFFIX}
-_REDIRECTS: Final = {
-    "MOVED_PERMANENTLY": 301,
-    "FOUND": 302,
-    "SEE_OTHER": 303,
-    "TEMPORARY_REDIRECT": 307,
-    "PERMANENT_REDIRECT": 308,
-}
 
 
 def _read_headers(value: Message) -> Iterator[Effect]:
@@ -186,7 +175,7 @@ def _local_action(value: Message) -> DirectResponse | Redirect | None:
     host = redirect.text("host_redirect")
     check_host(host)
     return Redirect(
-        _REDIRECTS[redirect.choice("response_code", _REDIRECTS, "MOVED_PERMANENTLY")],
+        REDIRECT_STATUSES[redirect.choice("response_code", REDIRECT_STATUSES, "MOVED_PERMANENTLY")],
         "https" if redirect.flag("https_redirect") else redirect.choice("scheme_redirect", ("http", "https")),
         host,
         redirect.integer("port_redirect", maximum=65535),

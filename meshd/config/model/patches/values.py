@@ -35,11 +35,11 @@ def _camel_case(name: str) -> str:
 class Message:
     """One message of Envoy. A missing message has no fields. Each method raises ``Untranslatable`` for a wrong value."""
 
-    def __init__(self, value: Any, path: Path, type_name: str = "") -> None:
+    def __init__(self, value: Any, path: Path) -> None:
         if value is not None and not isinstance(value, Map):
             raise Untranslatable(path, f"the field {path[-1]}, which must be an object")
         self.path = path
-        self.type = type_name
+        self.type = ""
         """The type of a ``typed_config``, such as ``envoy.extensions.filters.http.cors.v3.Cors``."""
         self.present = value is not None
         self._fields: Map[str, Any] = value or Map()

@@ -13,6 +13,7 @@ import attrs
 
 from meshd.config.kinds.fields import TRUE
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.envoy import ClusterCondition, RouteCondition
 from meshd.protocol.snapshot.matches import Direction, Redirect, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Forward
 
@@ -60,17 +61,9 @@ class Chains:
 
 
 @attrs.frozen
-class Routes:
+class Routes(RouteCondition):
     """Routes, with the conditions of an EnvoyFilter's ``match.routeConfiguration``."""
 
-    port: int = 0
-    table: str = ""
-    port_name: str = ""
-    gateway: str = ""
-    virtual_host: str = ""
-    domain: str = ""
-    name: str = ""
-    action: str = ""
     origin: str = ""
     """The resource from which they were compiled."""
     new_path: StringMatch | None = None
@@ -80,13 +73,9 @@ class Routes:
 
 
 @attrs.frozen
-class Clusters:
+class Clusters(ClusterCondition):
     """The traffic to some destinations, with the conditions of an EnvoyFilter's ``match.cluster``."""
 
-    name: str = ""
-    service: str = ""
-    subset: str = ""
-    port: int = 0
     port_name: str = ""
     excluded_services: tuple[str, ...] = ()
     plaintext: bool = False

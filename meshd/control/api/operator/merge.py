@@ -6,7 +6,7 @@ In each sequence of responses, that of the control plane that the operator has a
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import attrs
 
@@ -14,25 +14,13 @@ from meshd.control.api.served_certs import MAX_LISTED_PROXIES, certificate_order
 from meshd.control.store.api import MAX_LISTED_WAITING
 from meshd.protocol.messages.health import CONTROL, OK, PROXIES, HealthResponse, Line
 from meshd.protocol.messages.operator import WaitResponse
-from meshd.protocol.messages.proxy import CertificateStatus, ForgetResponse, NodesResponse
+from meshd.protocol.messages.proxy import CertificateStatus, ForgetResponse, NamedNode, NodesResponse
 from meshd.protocol.messages.recorder import RecallResponse, TapResponse
 
-
-class ProxyRow(Protocol):
-    """A row about one proxy."""
-
-    @property
-    def name(self) -> str: ...
-    @property
-    def namespace(self) -> str: ...
-    @property
-    def service_account(self) -> str: ...
+Row = TypeVar("Row", bound=NamedNode)
 
 
-Row = TypeVar("Row", bound=ProxyRow)
-
-
-def _key(row: ProxyRow) -> tuple[str, str, str]:
+def _key(row: NamedNode) -> tuple[str, str, str]:
     return row.namespace, row.name, row.service_account
 
 

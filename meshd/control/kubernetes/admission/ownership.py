@@ -15,6 +15,7 @@ from meshd.config.model.gateway_api.listeners import CONTROLLER, UNSERVED_CLASSE
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER
 from meshd.config.yaml.document import Document, Key
 from meshd.control.kubernetes.gateways.plan import REVISION
+from meshd.text import look_up_json
 
 DEFAULT_CLASSES: Final = {"meshd": OWN_CONTROLLER, "istio": CONTROLLER}
 """The controllers of the classes that may not exist yet."""
@@ -46,17 +47,17 @@ class Controllers:
 
     def owner(self, key: Key, value: Mapping[str, Any]) -> Owner:
         """The owner of an object, which may be invalid in any way."""
-        if self._is_other_revision(_field(value.get("metadata"), "labels")):
+        if self._is_other_revision(look_up_json(value, "metadata", "labels")):
             # The control plane reads the resources of all revisions.
             return Owner.SHARED
         if key.group != GATEWAY_API:
             return Owner.MESHD if key.group == MESHD else self._of_istio
         spec = value.get("spec")
         if key.kind == "GatewayClass":
-            return self._of_controller(_field(spec, "controllerName"))
+            return self._of_controller(look_up_json(spec, "controllerName"))
         if key.kind == "Gateway":
-            return self._of_class(str(_field(spec, "gatewayClassName")))
-        parents = [_field(spec, "parentRef")] if key.kind == "ListenerSet" else _field(spec, "parentRefs")
+            return self._of_class(str(look_up_json(spec, "gatewayClassName")))
+        parents = [look_up_json(spec, "parentRef")] if key.kind == "ListenerSet" else look_up_json(spec, "parentRefs")
         # Kinds without parents, such as ReferenceGrant, are for all controllers.
         return _common_owner(
             self._of_parent(each, key.namespace) for each in (parents if isinstance(parents, list) else ())
@@ -67,7 +68,7 @@ class Controllers:
         return Owner.SHARED if self.has_istio else Owner.MESHD
 
     def _is_other_revision(self, labels: Any) -> bool:
-        return (_field(labels, REVISION) or self.revision) != self.revision
+        return (look_up_json(labels, REVISION) or self.revision) != self.revision
 
     def _of_controller(self, name: Any) -> Owner:
         if name == CONTROLLER:
@@ -82,12 +83,12 @@ class Controllers:
         return Owner.SHARED if controller is None else self._of_controller(controller)
 
     def _of_parent(self, parent: Any, namespace: str) -> Owner:
-        group = _field(parent, "group")
+        group = look_up_json(parent, "group")
         key = Key(
             GATEWAY_API if group is None else str(group),
-            str(_field(parent, "kind") or "Gateway"),
-            str(_field(parent, "namespace") or namespace),
-            str(_field(parent, "name")),
+            str(look_up_json(parent, "kind") or "Gateway"),
+            str(look_up_json(parent, "namespace") or namespace),
+            str(look_up_json(parent, "name")),
         )
         if (key.group, key.kind) in {(CORE, "Service"), ("core", "Service"), (NETWORKING, "ServiceEntry")}:
             return self._of_namespace(namespace)
@@ -109,10 +110,6 @@ class Controllers:
         labels: Mapping[str, str] = Map() if document is None else document.labels
         is_injected = labels.get("istio-injection") == "enabled" or labels.get(REVISION) == self.revision
         return self._of_istio if is_injected else Owner.SHARED
-
-
-def _field(value: Any, name: str) -> Any:
-    return value.get(name) if isinstance(value, Mapping) else None
 
 
 def _common_owner(owners: Iterable[Owner]) -> Owner:

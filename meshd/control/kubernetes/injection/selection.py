@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from meshd.errors import ConfigError
+from meshd.text import look_up_json
 
 INJECT: Final = "sidecar.istio.io/inject"
 STATUS: Final = "sidecar.istio.io/status"
@@ -30,9 +31,7 @@ AGENT_PORT: Final = 15020
 
 def object_at(value: Mapping[str, Any], *path: str) -> Any:
     """Return the value at a path in JSON; an empty object if it does not exist."""
-    inner: Any = value
-    for step in path:
-        inner = inner.get(step) if isinstance(inner, Mapping) else None
+    inner = look_up_json(value, *path)
     return {} if inner is None else inner
 
 

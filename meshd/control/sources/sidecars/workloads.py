@@ -43,22 +43,16 @@ from meshd.config.yaml.document import Document, Origin
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.docker import service_address
-from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
+from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
 
 ORIGIN = Origin("registration")
 HTTP_PORT = 80
 
 
 @attrs.frozen
-class Workload:
-    """A registration with the identity of its proxy."""
+class Workload(RegisteredWorkload):
+    """A registration with its state in the control plane."""
 
-    namespace: str
-    service_account: str
-    node: str
-    registration: Registration
-    home: str = ""
-    """The control plane's address as seen by other machines, if this workload runs on the same machine."""
     refused: str = ""
     """Why it cannot be an endpoint of the services that select it (``config/model/discovery/accounts.py``), "" if it can."""
     silent: bool = False

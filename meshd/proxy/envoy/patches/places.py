@@ -10,13 +10,12 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.snapshot.envoy import ListenerCondition, RouteCondition
+from meshd.protocol.snapshot.envoy import ISTIO_PORTS, ListenerCondition, RouteCondition
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.proxy.envoy.listeners import WILDCARD_HOST, is_capturing
 
-ISTIO_PORTS: Final = {80: 8080, 443: 8443}
 ISTIO_INBOUND_PORT: Final = 15006
 
 

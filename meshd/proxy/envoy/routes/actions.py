@@ -25,6 +25,7 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.envoy import REDIRECT_STATUSES
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import (
     DirectResponse,
@@ -185,13 +186,7 @@ SIDES: Final = ("request", "response")
 NO_EDITS: Final[Edits] = (HeaderOperations(), HeaderOperations())
 
 _CLUSTER_NOT_FOUND_CODES: Final = {404: "NOT_FOUND", 500: "INTERNAL_SERVER_ERROR", 503: "SERVICE_UNAVAILABLE"}
-_REDIRECTS: Final = {
-    301: "MOVED_PERMANENTLY",
-    302: "FOUND",
-    303: "SEE_OTHER",
-    307: "TEMPORARY_REDIRECT",
-    308: "PERMANENT_REDIRECT",
-}
+_REDIRECTS: Final = {status: name for name, status in REDIRECT_STATUSES.items()}
 
 
 def forward_action(

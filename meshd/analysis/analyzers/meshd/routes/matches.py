@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import http_matches, with_paths
+from meshd.analysis.analyzers.fields import http_matches
 from meshd.analysis.analyzers.meshd.authz_values import normalization_of
 from meshd.analysis.analyzers.meshd.routes.paths import NEVER_MATCHES
 from meshd.analysis.analyzers.meshd.routes.regex import has_alternatives, split_regex
@@ -25,7 +25,7 @@ from meshd.config.kinds.networking.virtual_service import (
     HTTPMatchRequest,
     VirtualService,
 )
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Problem, with_paths
 from meshd.config.model.hosts import MESH, covers, gateway_name, resolve
 from meshd.config.model.routing.request_values import METHODS, SCHEMES, host_problem, path_problem, query_problem
 from meshd.config.validation.matches import CLAIM_PREFIX

@@ -11,11 +11,10 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.meshd.routes.regex import RegexParts, has_bare_dot, split_regex
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document, Path
 

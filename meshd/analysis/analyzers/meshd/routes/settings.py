@@ -14,7 +14,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.meshd.routes.regex import has_bare_dot, split_regex
 from meshd.config.compiler.routes.http import HOST_NAMES
 from meshd.config.kinds.fields import Duration, Percent
@@ -30,7 +29,7 @@ from meshd.config.kinds.networking.virtual_service import (
     RouteDestination,
     VirtualService,
 )
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Source
