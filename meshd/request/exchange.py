@@ -540,14 +540,14 @@ class ConnectionFilter(Protocol):
     def accept(self, connection: ConnectionInfo) -> Denial | None: ...
 
 
-SendCallout = Callable[[Subrequest], Awaitable[SubrequestResult]]
+SendSubrequest = Callable[[Subrequest], Awaitable[SubrequestResult]]
 """``Exchange.send_subrequest``, for a connection."""
 
 
 class WaitingConnectionFilter(Protocol):
     """Decides about a connection, and may wait for a service."""
 
-    async def __call__(self, connection: ConnectionInfo, send_subrequest: SendCallout) -> Denial | None: ...
+    async def __call__(self, connection: ConnectionInfo, send_subrequest: SendSubrequest) -> Denial | None: ...
 
 
 AnyConnectionFilter = ConnectionFilter | WaitingConnectionFilter

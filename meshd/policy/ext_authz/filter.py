@@ -34,7 +34,7 @@ from meshd.request.exchange import (
     Next,
     Reply,
     Response,
-    SendCallout,
+    SendSubrequest,
     Subrequest,
     SubrequestResult,
 )
@@ -301,7 +301,7 @@ class ConnectionAuthorizer:
         self._specification = specification
         self._clock = context.wall_clock
 
-    async def __call__(self, connection: ConnectionInfo, send_subrequest: SendCallout) -> Denial | None:
+    async def __call__(self, connection: ConnectionInfo, send_subrequest: SendSubrequest) -> Denial | None:
         rule = self._rules.match(ConnectionSubject(connection))
         if rule is None:
             return None

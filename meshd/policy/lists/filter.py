@@ -26,7 +26,7 @@ from meshd.policy.lists.parser import EntryType, SearchableList, read_entries, r
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES, text
-from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Next, Reply, Response, SendCallout
+from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Next, Reply, Response, SendSubrequest
 from meshd.text import first_names
 
 if TYPE_CHECKING:
@@ -295,7 +295,7 @@ class ConnectionAccessCheck:
     def __init__(self, specification: AccessLists, context: FilterContext) -> None:
         self._lists = CompiledLists(specification, context)
 
-    async def __call__(self, connection: ConnectionInfo, _: SendCallout) -> Denial | None:
+    async def __call__(self, connection: ConnectionInfo, _: SendSubrequest) -> Denial | None:
         await self._lists.wait_loaded()
         return self._lists.decide(ConnectionSubject(connection))
 
