@@ -102,7 +102,7 @@ def _render_year(details: Mapping[str, Any]) -> str:
 
 
 def _render_error(section: str, error: object) -> str:
-    return f"""<p class="trouble" role="alert"><strong>Error fetching product {section}!</strong><br>{escape(str(error))}</p>"""
+    return f"""<p class="error" role="alert"><strong>Error fetching product {section}!</strong><br>{escape(str(error))}</p>"""
 
 
 def _render_details(details: Mapping[str, Any]) -> str:

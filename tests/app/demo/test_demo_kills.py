@@ -43,8 +43,8 @@ def look(url: str) -> str:
 
 
 def whole(page: str) -> bool:
-    troubled = 'class="trouble"' in page or 'class="rating unavailable"' in page
-    return "reviews-v" in page and not troubled
+    has_error = 'class="error"' in page or 'class="rating unavailable"' in page
+    return "reviews-v" in page and not has_error
 
 
 def children(pid: int) -> dict[int, str]:
@@ -63,7 +63,7 @@ def name_of(command: str) -> str:
         return "control"
     if " gateway " in command:
         return "gateway"
-    service = re.search(r"(?:--service|demo\.bookinfo_process) (\S+)", command)
+    service = re.search(r"(?:--service|demo\.service) (\S+)", command)
     version = re.search(r"--version (\S+)", command)
     assert service is not None
     assert version is not None

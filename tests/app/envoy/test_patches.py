@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -109,7 +110,11 @@ def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_pa
         replace_file(store / "a.yaml", plugin(url=f"file://{tmp_path}/missing.wasm", selector=selector))
         until(lambda: call_hello(proxy)[0] == 403)
         for command in ("check", "proxy-status"):
-            until(lambda command=command: "missing.wasm is not loaded" in finished(tmp_path, command)[1], command)
+            # The line may wrap between any two words.
+            until(
+                lambda name=command: re.search(r"missing.wasm\s+is\s+not\s+loaded", finished(tmp_path, name)[1]),
+                command,
+            )
         assert (client.stop(), server.stop(), control.stop()) == (0, 0, 0)
         # A sidecar starts with its stored configuration only without a control plane. This one would refuse nothing.
         mesh.enter_context(running(tmp_path, *sidecar, *hello)).wait_for("this proxy runs without --envoy")
