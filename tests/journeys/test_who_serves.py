@@ -46,8 +46,8 @@ async def test_a_sidecar_that_may_not_serve_gets_no_calls_and_says_why(
     await mesh.sleep(11)
     told = "frontend may not serve payments.default.svc.cluster.local, because WorkloadGroup default/payments names"
     assert f"this proxy gets no requests from callers: {told}" in caplog.text
-    (unwell,) = mesh.control.components.api.operator_handlers.nodes_response().unhealthy
-    assert (unwell.service_account, unwell.problem.startswith(told)) == ("frontend", True)
+    (unhealthy,) = mesh.control.components.api.operator_handlers.nodes_response().unhealthy
+    assert (unhealthy.service_account, unhealthy.problem.startswith(told)) == ("frontend", True)
     lines = audit_lines(mesh.control.state)
     (line,) = [line for line in lines if line["event"] == "endpoint_refused"]
     assert line["identity"] == "spiffe://cluster.local/ns/default/sa/frontend"

@@ -30,7 +30,7 @@ from tests.support.system.programs import (
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 DEATHS = 4
-TROUBLE = re.compile(r"Traceback|ERROR|left aside|cannot be|broken")
+ERROR_LINE = re.compile(r"Traceback|ERROR|left aside|cannot be|broken")
 
 
 def change(store: Path, state: Path, number: int) -> None:
@@ -107,7 +107,7 @@ def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
             with control(api) as components:
                 assert components.wait_for(r"ca_hash=(\S+)")[1] == pin
                 die_writing(components, store, state, numbers, register)
-            assert TROUBLE.search(components.text) is None, components.text
+            assert ERROR_LINE.search(components.text) is None, components.text
             for path in state.rglob("*.json"):
                 json.loads(path.read_bytes())
         with control(api) as components:
@@ -121,7 +121,7 @@ def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
             tokens = TokenStore(state / "tokens", time.time).list()
             assert [each.service_account for each in tokens] == [f"account-{each}" for each in range(last + 1)]
             assert components.stop() == 0
-            assert TROUBLE.search(components.text) is None, components.text
+            assert ERROR_LINE.search(components.text) is None, components.text
         assert tally.failures == []
         assert tally.statuses == {200}
         assert "Traceback" not in gateway.text

@@ -1,10 +1,10 @@
 // Requests to the control plane, with the credential of the operator.
 
 const KEY = "meshd-credential";
-const PATIENCE = 15_000;
+const TIMEOUT_MS = 15_000;
 
 /** A failed request: the problem, and how to fix it. */
-export class Trouble extends Error {
+export class ApiError extends Error {
   constructor(status, code, message, mend = "") {
     super(message);
     Object.assign(this, { status, code, mend });
@@ -29,9 +29,9 @@ export const credential = {
  * @param path Without a slash before it, so that the console may lie below a path of another server.
  * @param body Posted as JSON; undefined is a GET.
  * @param signal Ends the waiting.
- * @throws {Trouble} whatever else than an answer comes.
+ * @throws {ApiError} The request has failed.
  */
-export async function ask(path, { body, signal, patience = PATIENCE } = {}) {
+export async function ask(path, { body, signal, patience = TIMEOUT_MS } = {}) {
   const headers = credential.get() ? { authorization: `Bearer ${credential.get()}` } : {};
   const limits = [AbortSignal.timeout(patience), ...(signal ? [signal] : [])];
   const options = { headers, signal: AbortSignal.any(limits), cache: "no-store" };
@@ -43,14 +43,14 @@ export async function ask(path, { body, signal, patience = PATIENCE } = {}) {
     text = await response.text();
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Trouble(0, "silent", "The control plane does not respond.", "Check that `meshd control` is running.");
+    throw new ApiError(0, "silent", "The control plane does not respond.", "Check that `meshd control` is running.");
   }
   let answer;
   try {
     answer = JSON.parse(text);
   } catch {
-    throw new Trouble(response.status, "unreadable", `The response of the control plane is not JSON (status ${response.status}).`);
+    throw new ApiError(response.status, "unreadable", `The response of the control plane is not JSON (status ${response.status}).`);
   }
   if (response.ok) return answer;
-  throw new Trouble(response.status, answer.code ?? "", answer.message ?? `The control plane responded with the status ${response.status}.`, answer.mend);
+  throw new ApiError(response.status, answer.code ?? "", answer.message ?? `The control plane responded with the status ${response.status}.`, answer.mend);
 }

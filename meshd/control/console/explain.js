@@ -1,6 +1,6 @@
 // Explains what would happen to a request at each proxy, without sending it.
 
-import { ask, Trouble } from "./api.js";
+import { ask, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import { failed, withCode } from "./parts.js";
 
@@ -36,7 +36,7 @@ export function explain({ query }, { signal: closed }) {
       renew(result, explanationView(answer));
     } catch (error) {
       if (closed.aborted) return;
-      if (!(error instanceof Trouble)) throw error;
+      if (!(error instanceof ApiError)) throw error;
       renew(result, failed("The request cannot be explained", error));
     }
   }

@@ -1,13 +1,13 @@
 // Groups workloads into services for the map and its tables. Pure functions.
 
 /** From this share of failed requests, the state is "bad". */
-const TROUBLE = 0.05;
+const BAD_ERROR_SHARE = 0.05;
 
 /** From this share of denied requests, the state is "fair", although a policy may intend it. */
 const REFUSED_SHARE = 0.1;
 
 /** "good", "fair" (some requests fail, or many are denied) or "bad". */
-export const health = (errors, refused = 0) => (errors >= TROUBLE ? "bad" : errors > 0 || refused >= REFUSED_SHARE ? "fair" : "good");
+export const health = (errors, refused = 0) => (errors >= BAD_ERROR_SHARE ? "bad" : errors > 0 || refused >= REFUSED_SHARE ? "fair" : "good");
 
 /** The service of a workload, or the workload itself if it has none. */
 export const keyOf = (node) => node.service || node.id;

@@ -1,6 +1,6 @@
 // The frame of the page: the present view, its update interval, and the errors of the whole page.
 
-import { ask, credential, Trouble } from "./api.js";
+import { ask, credential, ApiError } from "./api.js";
 import { h, renew } from "./dom.js";
 import { count as number, timeOf } from "./format.js";
 import { overview } from "./overview.js";
@@ -20,7 +20,7 @@ const VIEWS = {
 };
 
 const content = document.getElementById("content");
-const trouble = document.getElementById("trouble");
+const banner = document.getElementById("banner");
 const state = document.getElementById("state");
 const pause = document.getElementById("pause");
 
@@ -102,7 +102,7 @@ async function refresh() {
     state.textContent = paused ? "Paused" : `Live, ${timeOf(Date.now() / 1000)}`;
   } catch (error) {
     if (signal.aborted) return;
-    if (!(error instanceof Trouble)) console.error(error);
+    if (!(error instanceof ApiError)) console.error(error);
     showError(error);
     state.textContent = "No connection";
   }
@@ -116,14 +116,14 @@ function later() {
 
 /** The error message for the whole page; null if there is no error. */
 function showError(error) {
-  if (!error) return renew(trouble);
-  const wants = error instanceof Trouble && error.wantsCredential;
+  if (!error) return renew(banner);
+  const wants = error instanceof ApiError && error.wantsCredential;
   // The control plane explains problems with a credential.
   const asks = wants && !credential.get();
   const who = ["localhost", "127.0.0.1", "[::1]"].includes(location.hostname) ? "This console" : `As ${location.host}, this console`;
   renew(
-    trouble,
-    h("div.trouble", {},
+    banner,
+    h("div.banner", {},
       h("p", {}, h("strong", {}, asks ? `${who} is only available to operators.` : error.message), " ", !asks && withCode(error.mend ?? "")),
       wants && credentialForm(),
     ),
@@ -141,7 +141,7 @@ function credentialForm() {
   );
 }
 
-trouble.addEventListener("submit", (event) => {
+banner.addEventListener("submit", (event) => {
   event.preventDefault();
   credential.set(new FormData(event.target).get("secret").trim());
   refresh();

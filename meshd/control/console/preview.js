@@ -1,6 +1,6 @@
 // Previews a change of the configuration: the changed resources, and the effect on the recorded calls. Nothing is applied.
 
-import { ask, Trouble } from "./api.js";
+import { ask, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import { failed, withCode } from "./parts.js";
 
@@ -42,7 +42,7 @@ export function preview(_, { signal: closed }) {
       request("debug/traffic", { files: texts, seconds: Number(seconds.value) }),
     ]);
     button.disabled = false;
-    if (!closed.aborted) renew(result, changed instanceof Trouble ? failed("The change is not valid", changed) : [changes(changed), effect(traffic)]);
+    if (!closed.aborted) renew(result, changed instanceof ApiError ? failed("The change is not valid", changed) : [changes(changed), effect(traffic)]);
   }
 
   return {
@@ -53,7 +53,7 @@ export function preview(_, { signal: closed }) {
 }
 
 function problem(error) {
-  if (error instanceof Trouble) return error;
+  if (error instanceof ApiError) return error;
   throw error;
 }
 
@@ -67,7 +67,7 @@ function changes({ changes: found = [], findings = [] }) {
 
 /** The text of `meshd diff --traffic`. The ID of the example leads to the recorded request. */
 function effect(answer) {
-  if (answer instanceof Trouble) return failed("The recorded requests cannot be evaluated", answer);
+  if (answer instanceof ApiError) return failed("The recorded requests cannot be evaluated", answer);
   const { text, failing = 0, silent = [] } = answer;
   return h(`section.card.finding.${failing ? "bad" : "good"}`, {},
     h("h2", {}, failing ? "Requests that succeed now would fail" : "No request that succeeds now would fail"),

@@ -18,9 +18,9 @@ export const absence = (reasons, node) => reasons.get(key(node)) ?? "";
  * @returns [{level, title, details, fix}], errors first.
  */
 export function proxyProblems(answer, now) {
-  const { nodes = [], silent = [], certificates = [], unwell = [] } = answer;
+  const { nodes = [], silent = [], certificates = [], unwell: unhealthy = [] } = answer;
   const reasons = absences(answer);
-  const troubles = new Map(unwell.map((each) => [key(each), each.trouble]));
+  const healthProblems = new Map(unhealthy.map((each) => [key(each), each.trouble]));
   const connected = nodes.filter((node) => !absence(reasons, node));
   const away = nodes.filter((node) => absence(reasons, node));
   const of = (list, why) => list.map((node) => `${called(node)}: ${why(node)}`);
@@ -30,7 +30,7 @@ export function proxyProblems(answer, now) {
     problem("Error", "silent proxy", "silent proxies", silent.map(({ node, since }) => `${called(node)}: no request since ${new Date(since * 1000).toLocaleString("en-GB")}`), "Start them again, or remove them with `meshd forget NAME`."),
     problem("Error", "proxy is not connected", "proxies are not connected", of(away, (node) => absence(reasons, node)), "If they run, they connect again within 30 seconds."),
     problem("Error", "proxy could not apply its configuration", "proxies could not apply their configuration", of(connected.filter((node) => node.status === "REFUSED"), (node) => node.reason), "Correct the errors in their reasons. Until then they keep the old configuration."),
-    problem("Error", "unhealthy service", "unhealthy services", of(connected.filter((node) => !node.healthy && node.namespace), (node) => troubles.get(key(node)) ?? "the service does not respond"), "Check the service. Until then callers use other workloads."),
+    problem("Error", "unhealthy service", "unhealthy services", of(connected.filter((node) => !node.healthy && node.namespace), (node) => healthProblems.get(key(node)) ?? "the service does not respond"), "Check the service. Until then callers use other workloads."),
     problem("Error", "expired mesh certificate", "expired mesh certificates", of(connected.filter((node) => node.certificate_expiry > 0 && node.certificate_expiry <= now), () => "it has expired"), "The logs of the proxies say why they cannot renew it."),
     problem("Error", "certificate that clients refuse", "certificates that clients refuse", each("error")),
     problem("Warning", "certificate that some clients refuse, now or soon", "certificates that some clients refuse, now or soon", each("warning")),

@@ -1,6 +1,6 @@
 // The last requests of every proxy, and the details of one. The audit log records who reads them.
 
-import { ask, credential, Trouble } from "./api.js";
+import { ask, credential, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { hostOf, table, withCode } from "./parts.js";
@@ -34,7 +34,7 @@ export function requests({ names: [id] }, { ask: refresh }) {
 
 /** The instructions if the right is missing, or the control plane does not support this. */
 function refusal(error) {
-  if (!(error instanceof Trouble)) throw error;
+  if (!(error instanceof ApiError)) throw error;
   if (error.status === 404 || error.status === 405) {
     return h("section.card", {}, h("h2", {}, "This control plane does not show requests"), h("p", {}, withCode("Use `meshd tap` on each machine to see the requests of its proxies.")));
   }

@@ -1,6 +1,6 @@
 // One service, or the calls between two: the present traffic, the last hour, and the configuration.
 
-import { ask, Trouble } from "./api.js";
+import { ask, ApiError } from "./api.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
@@ -41,8 +41,8 @@ export function service({ names: [id] }) {
     return [
       h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(box.host || box.namespace))),
       h("section.card", {}, h("h2", {}, "Now and in the last hour"), figures(box), lastHour(box.minutes, now, { tcp })),
-      settings && surprises(settings),
-      settings && troubles(settings, findings),
+      settings && warningsCard(settings),
+      settings && findingsCard(settings, findings),
       callers.length > 0 && callTable("Callers", callers, titles),
       callees.length > 0 && callTable("Called services", callees, titles),
       endpoints(box, nodes, settings, now),
@@ -59,19 +59,19 @@ async function set(box, signal) {
   try {
     return await ask(`debug/service?host=${encodeURIComponent(host)}&namespace=${encodeURIComponent(box.namespace)}`, { signal });
   } catch (error) {
-    if (error instanceof Trouble && error.status === 404) return null;
+    if (error instanceof ApiError && error.status === 404) return null;
     throw error;
   }
 }
 
 /** Surprising effects of several resources together. */
-function surprises({ surprises: found }) {
+function warningsCard({ surprises: found }) {
   if (!found.length) return null;
   return h("section.card.finding.fair", {}, h("h2", {}, found.length > 1 ? "Unexpected effects" : "Unexpected effect"), found.map((text) => h("p", {}, named(text))));
 }
 
 /** The findings about resources that affect this service. */
-function troubles({ routes: ways, policies: held }, findings) {
+function findingsCard({ routes: ways, policies: held }, findings) {
   const concerned = new Set([...ways, ...held].map((each) => each.resource).filter(Boolean));
   const found = findings.filter((finding) => finding.level !== "Info" && concerned.has(finding.origin));
   if (!found.length) return null;
@@ -93,8 +93,8 @@ function endpoints(box, answer, settings, now) {
   const listed = new Set(known.map((endpoint) => endpoint.address));
   rows.push(...own.filter((node) => !listed.has(node.address)).map((node) => [null, node]));
   const shown = new Set(own.map((node) => node.name));
-  const unwell = (settings?.workloads ?? []).filter((each) => each.trouble && !shown.has(each.name));
-  if (!rows.length && !unwell.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints."));
+  const unhealthy = (settings?.workloads ?? []).filter((each) => each.trouble && !shown.has(each.name));
+  if (!rows.length && !unhealthy.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints."));
   return table("Endpoints", ["Workload", "Address", "Health", "Place", "Identity", "Certificate until"], [...rows.map(([endpoint, node]) => [
     named(endpoint?.name || node?.name || "without a name"),
     named(endpoint?.address ?? node.address),
@@ -102,7 +102,7 @@ function endpoints(box, answer, settings, now) {
     [endpoint?.locality, endpoint?.cluster && `cluster ${endpoint.cluster}`].filter(Boolean).join(", "),
     node ? named(`${node.namespace}/${node.service_account}`) : endpoint.account,
     node && node.certificate_expiry > 0 && expiry(node.certificate_expiry, now),
-  ]), ...unwell.map((each) => [
+  ]), ...unhealthy.map((each) => [
     named(each.name), named(each.address), h("span.bad", {}, `gets no requests: ${each.trouble}`), each.locality, named(each.service_account), null,
   ])]);
 }

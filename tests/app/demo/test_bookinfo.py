@@ -95,10 +95,10 @@ async def test_reviews_pass_tracing_and_user_on() -> None:
 
 
 @pytest.mark.parametrize(
-    "trouble", [ConnectionLost("refused"), Response(503, b"no"), Response(200, b"not json"), Response(200, b"[]")]
+    "failure", [ConnectionLost("refused"), Response(503, b"no"), Response(200, b"not json"), Response(200, b"[]")]
 )
-async def test_reviews_do_without_ratings(trouble: Response | Exception) -> None:
-    answer = json_of(await bookinfo.reviews("v2", Services(ratings=trouble))(get("/reviews/0")))
+async def test_reviews_do_without_ratings(failure: Response | Exception) -> None:
+    answer = json_of(await bookinfo.reviews("v2", Services(ratings=failure))(get("/reviews/0")))
     assert answer["reviews"][0]["rating"] == {"error": "Ratings service is currently unavailable"}
 
 

@@ -40,8 +40,8 @@ class ProbedApp:
         self.subject.subscribe(self.note)
         self.nursery.start_soon(self.subject.run, self.deps, lambda: self.snapshot)
 
-    def note(self, healthy: bool, trouble: str) -> None:
-        self.told.append((round(trio.current_time()), healthy, trouble))
+    def note(self, healthy: bool, problem: str) -> None:
+        self.told.append((round(trio.current_time()), healthy, problem))
 
     async def start_app(self) -> None:
         self.app = FakeUpstream()

@@ -76,7 +76,7 @@ ALONE = {"service": "db", "healthy": False}
 
 
 @pytest.mark.parametrize(
-    ("change", "trouble"),
+    ("change", "problem"),
     [
         ({"status": "NEVER", "applied": ""}, ""),
         ({"status": "STALE", "published": "b"}, ""),
@@ -84,14 +84,14 @@ ALONE = {"service": "db", "healthy": False}
         (ALONE, "it has not been probed yet"),
     ],
 )
-def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], trouble: str) -> None:
-    nodes, unwell = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, trouble),)
-    assert problems(*nodes, unhealthy=unwell, starting=NEW) == {}
-    assert good(*nodes, unhealthy=unwell, starting=NEW)[1:3] == [
+def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], problem: str) -> None:
+    nodes, unhealthy = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, problem),)
+    assert problems(*nodes, unhealthy=unhealthy, starting=NEW) == {}
+    assert good(*nodes, unhealthy=unhealthy, starting=NEW)[1:3] == [
         "1 of 2 are starting",
         "the others run their configuration",
     ]
-    assert problems(*nodes, unhealthy=unwell), "after the start period, it is a problem"
+    assert problems(*nodes, unhealthy=unhealthy), "after the start period, it is a problem"
 
 
 @pytest.mark.parametrize("change", [{"status": "REFUSED"}, {"status": "NEVER", "reason": "no port"}, ALONE])

@@ -68,7 +68,7 @@ def test_the_service_itself_is_not_asked_about_questions() -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "port", "trouble"),
+    ("host", "port", "problem"),
     [
         ("ratelimit", 8081, "there is no service ratelimit.istio-system.svc.cluster.local"),
         (
@@ -78,5 +78,5 @@ def test_the_service_itself_is_not_asked_about_questions() -> None:
         ),
     ],
 )
-def test_what_is_not_there_is_said(host: str, port: int, trouble: str) -> None:
-    assert asked(of(host, port)).problem == trouble
+def test_what_is_not_there_is_said(host: str, port: int, problem: str) -> None:
+    assert asked(of(host, port)).problem == problem

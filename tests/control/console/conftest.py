@@ -31,13 +31,13 @@ def control() -> Iterator[FakeControl]:
 @pytest.fixture
 def look(browser: Browser, control: FakeControl) -> Iterator[Open]:
     """Opens the console at a place, and has seen no error in it when the test ends."""
-    troubles: list[str] = []
+    page_errors: list[str] = []
     contexts = []
 
     def heard(message: Any) -> None:
         # A refusal that a page expects is told as an error by the browser all the same.
         if message.type == "error" and "Failed to load resource" not in message.text:
-            troubles.append(message.text)
+            page_errors.append(message.text)
 
     def open_page(place: str = "", size: tuple[int, int] = DESKTOP, scheme: str = "light", at: str = "") -> Page:
         viewport = {"width": size[0], "height": size[1]}
@@ -46,8 +46,8 @@ def look(browser: Browser, control: FakeControl) -> Iterator[Open]:
         page = context.new_page()
         page.set_default_timeout(PATIENCE * 1000)
         page.on("console", heard)
-        page.on("pageerror", lambda error: troubles.append(str(error)))
-        page.on("dialog", lambda dialog: troubles.append(f"a dialog: {dialog.message}"))
+        page.on("pageerror", lambda error: page_errors.append(str(error)))
+        page.on("dialog", lambda dialog: page_errors.append(f"a dialog: {dialog.message}"))
         # Time goes on as ever, and a test can leap.
         page.clock.install()
         page.goto(f"{at or control.url}/#/{place}")
@@ -56,4 +56,4 @@ def look(browser: Browser, control: FakeControl) -> Iterator[Open]:
     yield open_page
     for context in contexts:
         context.close()
-    assert troubles == []
+    assert page_errors == []

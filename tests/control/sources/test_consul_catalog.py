@@ -45,10 +45,10 @@ def test_a_recorded_service() -> None:
         9081: [],
         9082: [("127.0.0.1", 9082)],
     }, "whose check is critical is not called; a warning is none"
-    (unwell,) = (each for each in documents if each.name == "reviews-2.here.dc1")
-    assert str(unwell.origin) == f"{PLACE}/reviews/here/reviews-2"
-    assert unwell.labels == {}
-    assert unwell.resource.labels["version"] == "v2"
+    (unhealthy,) = (each for each in documents if each.name == "reviews-2.here.dc1")
+    assert str(unhealthy.origin) == f"{PLACE}/reviews/here/reviews-2"
+    assert unhealthy.labels == {}
+    assert unhealthy.resource.labels["version"] == "v2"
 
 
 def test_every_instance_has_a_port_of_its_own_and_port_80_has_all() -> None:
@@ -141,7 +141,7 @@ def test_a_sidecar_beside_the_control_plane_has_registered_from_loopback(address
     assert joined((local,), *others, here=("10.0.0.9", "192.168.0.9")).keys() == {("10.0.0.9", 15006)}
 
 
-def test_a_sidecar_that_finds_its_application_unwell_is_believed() -> None:
+def test_a_sidecar_that_finds_its_application_unhealthy_is_believed() -> None:
     assert joined((ONE,), *registered("10.0.0.1", 9080, healthy=False, problem="it answers 500")) == {}
 
 

@@ -38,7 +38,7 @@ def test_maps_choices_and_well_known_messages_survive():
     assert read.more["k"][1] == "two"
 
 
-def test_fields_that_nobody_declared_are_no_trouble():
+def test_fields_that_nobody_declared_are_no_error():
     assert TALK.Part.FromString(b"\x0a\x01a\x7a\x01b").name == "a"
 
 

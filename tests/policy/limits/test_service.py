@@ -175,7 +175,10 @@ def test_an_explanation_says_what_would_be_asked() -> None:
     assert second[1].startswith("counter.test decides about plan 'gold'")
     assert third == (False, "method: exact 'POST' != 'GET'")
     assert told(SETTINGS)[1] == (False, "the request lacks one of its values")
-    trouble = attrs.evolve(SETTINGS, problem="there is no service x", dry_run=True)
-    assert told(trouble)[0] == (True, "in dry run, the rate limit service cannot be called: there is no service x")
+    without_service = attrs.evolve(SETTINGS, problem="there is no service x", dry_run=True)
+    assert told(without_service)[0] == (
+        True,
+        "in dry run, the rate limit service cannot be called: there is no service x",
+    )
     own = "this workload is the rate limit service itself, so its own requests are not checked"
     assert told(attrs.evolve(SETTINGS, own_ports=(80,)))[0] == (False, own)

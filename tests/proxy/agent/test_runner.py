@@ -517,7 +517,7 @@ def callable_hosts(control: RunningControl) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_an_unwell_application_gets_no_traffic(control: RunningControl, sidecar: RunningAgent) -> None:
+async def test_an_unhealthy_application_gets_no_traffic(control: RunningControl, sidecar: RunningAgent) -> None:
     sidecar.agent.set_health(False, "two\nlines")
     await trio.sleep(1)
     assert callable_hosts(control) == []

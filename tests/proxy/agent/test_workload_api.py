@@ -108,13 +108,13 @@ async def test_an_agent_without_an_identity_for_us_is_asked_again(launch: Launch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", ["away", "of another name", "of another mesh"])
+@pytest.mark.parametrize("problem", ["away", "of another name", "of another mesh"])
 async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
-    control: RunningControl, launch: Launch, machine: FakeNodeAgent, trouble: str
+    control: RunningControl, launch: Launch, machine: FakeNodeAgent, problem: str
 ) -> None:
-    if trouble == "away":
+    if problem == "away":
         machine.away = True
-    elif trouble == "of another name":
+    elif problem == "of another name":
         machine.lend(RATINGS)
     else:
         foreign = make_ca()

@@ -163,7 +163,7 @@ async def test_envoys_service_is_told_of_connections(nursery, autojump_clock) ->
     assert int(entry["connection_properties"]["received_bytes"]) > 20
 
 
-def test_what_envoys_service_hears_of_trouble_and_of_peers() -> None:
+def test_what_envoys_service_hears_of_failures_and_of_peers() -> None:
     logged = collector(LogForm.ENVOY_HTTP, states=("upstream_peer", "downstream_peer", "other"))
     exchange = refused()
     exchange.flags.append(ResponseFlag.UNAUTHORIZED_EXTERNAL)

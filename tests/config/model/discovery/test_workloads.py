@@ -53,7 +53,7 @@ def test_the_tls_label_has_the_last_word() -> None:
 
 
 @pytest.mark.parametrize(
-    ("checked", "status", "unwell"),
+    ("checked", "status", "problem"),
     [
         ("false", "{conditions: [{type: Healthy, status: 'False'}]}", None),
         ("true", "{conditions: [{type: Healthy, status: 'True'}]}", None),
@@ -61,14 +61,14 @@ def test_the_tls_label_has_the_last_word() -> None:
         ("true", "{}", "it has not been probed yet"),
     ],
 )
-def test_a_workload_that_is_probed_is_called_while_it_is_well(checked: str, status: str, unwell: str | None) -> None:
+def test_a_workload_that_is_probed_is_called_while_it_is_well(checked: str, status: str, problem: str | None) -> None:
     metadata = f'labels: {{app: ratings}}, annotations: {{proxy.istio.io/health-checks-enabled: "{checked}"}}'
     text = app_service("ratings", "{port: 80}")
     text += resource("WorkloadEntry", "vm", "{address: 10.0.0.1}", metadata=metadata, status=status)
     mesh = Mesh.of(documents(text))
     key = ("ratings.default.svc.cluster.local", "default")
-    assert [each.host for _, listed in mesh.backends[key] for each in listed] == ([] if unwell else ["10.0.0.1"])
-    assert mesh.health_problems.get(key) == unwell
+    assert [each.host for _, listed in mesh.backends[key] for each in listed] == ([] if problem else ["10.0.0.1"])
+    assert mesh.health_problems.get(key) == problem
 
 
 def test_a_registered_workload_is_reached_at_its_sidecar() -> None:

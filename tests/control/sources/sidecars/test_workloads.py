@@ -83,7 +83,7 @@ def test_who_is_called() -> None:
         assert [endpoint.host for endpoint in found] == [f"10.0.0.{index}" for index in called]
 
 
-def test_there_is_nothing_to_mend_in_a_service_that_is_unwell() -> None:
+def test_an_unhealthy_service_is_no_configuration_problem() -> None:
     made = documents([workload(healthy=False, problem="status 500")])
     assert [str(each) for each in analyze(made) if is_user_actionable(each)] == []
 

@@ -42,7 +42,7 @@ def test_a_refusal_names_the_line() -> None:
     assert places(error(403, 'admission webhook "quota.example.com" denied the request: no more routes')) == [(1, "")]
 
 
-def test_trouble_is_no_judgement() -> None:
+def test_an_outage_is_no_rejection() -> None:
     assert not is_object_error(error(500, "etcdserver: request timed out"))
     assert not is_object_error(ServiceError("the API server", "does not respond"))
     assert missing_right(error(403, "exceeded quota")) is None
