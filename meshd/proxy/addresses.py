@@ -94,6 +94,7 @@ MAX_OWN_CONNECTIONS = 1024
 RETURN_SCORE = 64
 """A connection that comes back outweighs this number of others. In a loop, it comes back to any of the workers."""
 LOOP_SCORE = 3 * RETURN_SCORE
+"""The score at which the returned connections count as a loop."""
 
 
 class OwnConnections:

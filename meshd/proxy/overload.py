@@ -1,4 +1,4 @@
-"""Decides when the proxy has not enough memory and refuses requests, and when it accepts them again.
+"""Decides when the proxy has too little memory and refuses requests, and when it accepts them again.
 
 A timer reads the memory use, more often when it is high; requests have no additional cost. The proxy accepts requests
 again when the memory is 10 % below the limit, or when no connection is open, because then no connection can be the
@@ -138,11 +138,11 @@ class Overload:
                 used = self._memory.used()
             if used < RECOVERY_THRESHOLD * self._limit or not self._connections():
                 self._set_active(active=False, used=used)
-        often = self.active or used >= FAST_CHECK_THRESHOLD * self._limit
-        if not often and not self._connections():
+        is_high = self.active or used >= FAST_CHECK_THRESHOLD * self._limit
+        if not is_high and not self._connections():
             self._timer = None
             return
-        self._timer = self._timers.at(next_tick(FAST_INTERVAL if often else SLOW_INTERVAL), self._check)
+        self._timer = self._timers.at(next_tick(FAST_INTERVAL if is_high else SLOW_INTERVAL), self._check)
 
     def _set_active(self, *, active: bool, used: int) -> None:
         self.active = active

@@ -50,7 +50,7 @@ class Application:
     """Follows the health of the application while ``run`` runs."""
 
     def __init__(self, upstream: Address, *, commands: bool = False) -> None:
-        """The state is not known yet.
+        """Create it before the first check.
 
         Args:
             upstream: The address of the application.
@@ -59,7 +59,7 @@ class Application:
         self.upstream = upstream
         self.expected = False
         """The application is about to start. It is normal that it does not respond yet."""
-        self._commands = commands
+        self._allows_commands = commands
         self._on_change: OnChange = lambda _healthy, _problem: None
         # The result of a check is "" if it is healthy.
         self._port_problem = ""
@@ -131,7 +131,7 @@ class Application:
             reason = "" if listens else await _connect_problem(self.upstream, deps)
             if reason and is_local and not self._port_problem:
                 reason += _other_loopback_hint(addresses, deps)
-            self._note_absence(reason)
+            self._note_port_result(reason)
             self._port_checked = True
             if self._port_problem:
                 await trio.sleep(STARTUP_INTERVAL if is_local else CHECK_INTERVAL)
@@ -140,7 +140,7 @@ class Application:
             else:
                 await trio.sleep(CONNECT_INTERVAL)
 
-    def _note_absence(self, reason: str) -> None:
+    def _note_port_result(self, reason: str) -> None:
         if reason and not self._port_problem and not self.expected:
             logger.warning(
                 "no application listens at %s, the address of --upstream: callers get status 503 until one does",
@@ -151,9 +151,9 @@ class Application:
             logger.info("the application listens at %s", self.upstream)
         self._update(self._probe_problem, f"no application listens at {self.upstream}" if reason else "")
 
-    def _update(self, unhealthy: str, absent: str) -> None:
+    def _update(self, probe_problem: str, port_problem: str) -> None:
         before = (self.healthy, self.problem)
-        self._probe_problem, self._port_problem = unhealthy, absent
+        self._probe_problem, self._port_problem = probe_problem, port_problem
         if (self.healthy, self.problem) != before:
             self._on_change(self.healthy, self.problem)
 
@@ -178,7 +178,7 @@ class Application:
                 await self._probe_changed.wait()
 
     def _allowed(self, probe: Probe | None) -> Probe | None:
-        if probe is None or probe.way != "exec" or self._commands:
+        if probe is None or probe.way != "exec" or self._allows_commands:
             return probe
         if probe.command != self._refused_command:
             self._refused_command = probe.command
@@ -206,19 +206,19 @@ class Application:
         from meshd.proxy.health.thresholds import HealthState
 
         prober = Prober(self.upstream, deps.network, deps.resolver, deps.timers)
-        verdict = HealthState(probe, healthy=self.healthy)
+        health_state = HealthState(probe, healthy=self.healthy)
         with scope:
             await trio.sleep(probe.initial_delay)
             while True:
                 due = trio.current_time() + max(probe.period, CHECK_INTERVAL)
                 reason = await prober.run_probe(probe)
-                if verdict.count(succeeded=not reason):
-                    self._note_verdict(reason)
+                if health_state.count(succeeded=not reason):
+                    self._note_probe_result(reason)
                 elif reason and self._probe_problem == NOT_PROBED:
                     self._update(reason, self._port_problem)
                 await trio.sleep_until(due)
 
-    def _note_verdict(self, reason: str) -> None:
+    def _note_probe_result(self, reason: str) -> None:
         if reason:
             logger.warning(
                 "the application is unhealthy: it gets no requests until its probe succeeds", extra={"probe": reason}

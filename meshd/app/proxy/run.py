@@ -157,11 +157,8 @@ def environment(inherited: Mapping[str, str], outbound: Address) -> dict[str, st
     app_environ = {name: value for name, value in inherited.items() if not name.startswith(SETTINGS_PREFIX)}
     if "http_proxy" in app_environ or "HTTP_PROXY" in app_environ:
         return app_environ
-    bypassed = ",".join(
-        dict.fromkeys(
-            filter(None, (*app_environ.get("no_proxy", app_environ.get("NO_PROXY", "")).split(","), *LOCAL_HOSTS))
-        )
-    )
+    no_proxy = app_environ.get("no_proxy", app_environ.get("NO_PROXY", ""))
+    bypassed = ",".join(dict.fromkeys(filter(None, (*no_proxy.split(","), *LOCAL_HOSTS))))
     url = f"http://{outbound}"
     return app_environ | {"http_proxy": url, "HTTP_PROXY": url, "no_proxy": bypassed, "NO_PROXY": bypassed}
 

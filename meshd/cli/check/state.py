@@ -72,6 +72,7 @@ async def inspect_machine(now: float, *, links: bool) -> Machine:
             unseen=max(0, processes - len(proxies) - len(hanging)),
             agent=agent,
             agent_problem=_probe_socket(agent) if agent else "",
+            # The names of all local proxies contain this part: ".HOST.".
             host=node_name(deps.hostname, "", "", 0).removeprefix("sidecar").removesuffix("0"),
         )
         return await _inspect_links(deps, machine, now) if links else machine

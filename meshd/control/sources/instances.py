@@ -32,7 +32,7 @@ T = TypeVar("T")
 PROTOCOL, EXTERNAL = "protocol", "external"
 SUPPRESSION: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
 """The annotation of every service. It disables a finding about missing addresses, which a registry cannot store."""
-_HTTP: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
+_HTTP_PROTOCOLS: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
 
 
 @attrs.frozen
@@ -86,15 +86,15 @@ def get_member(value: Mapping[str, Any], name: str, kind: type[T]) -> T:
     return kind() if found is None else expect_type(kind, found, f"{name} to be {kind.__name__}")
 
 
-def service_documents(registry: Registry, place: str, instances: Iterable[Instance]) -> tuple[Document, ...]:
+def service_documents(registry: Registry, url: str, instances: Iterable[Instance]) -> tuple[Document, ...]:
     """Return the resources of one service; none without an instance that has an address and a port.
 
-    ``place`` is the registry's URL, with which the origin of every resource begins.
+    The origin of every resource begins with ``url``, the address of the registry.
     """
     reachable = [each for each in instances if each.port and each.address]
     if not reachable:
         return ()
-    return (_service_entry(registry, place, reachable), *(_workload_entry(registry, place, each) for each in reachable))
+    return (_service_entry(registry, url, reachable), *(_workload_entry(registry, url, each) for each in reachable))
 
 
 def is_instance(document: Document) -> bool:
@@ -122,27 +122,27 @@ def labels_of(registry: Registry, instance: Instance) -> Map[str, str]:
     return Map({WORKLOAD_NAME: f"{instance.service}-{version}" if version else instance.service} | labels)
 
 
-def _service_entry(registry: Registry, place: str, instances: list[Instance]) -> Document:
+def _service_entry(registry: Registry, url: str, instances: list[Instance]) -> Document:
     first = instances[0]
     external = any(dict(each.meta).get(EXTERNAL) for each in instances)
-    named = any(not is_ip(each.address) for each in instances)
+    has_host_names = any(not is_ip(each.address) for each in instances)
     entry = ServiceEntry(
         hosts=(registry.host_of(first.service),),
         ports=_ports(instances),
         location=Location.MESH_EXTERNAL if external else Location.MESH_INTERNAL,
-        resolution=Resolution.DNS if named else Resolution.STATIC,
+        resolution=Resolution.DNS if has_host_names else Resolution.STATIC,
         workloadSelector=LabelsSelector(Map({registry.label: first.service})),
     )
     # Consul's names have no suffix, because annotations and scripts of users may contain them.
     name = f"{first.service}.{first.datacenter if registry is CONSUL else registry.name}"
-    return Document.of(entry, name, origin=Origin(f"{place}/{first.service}"), annotations=SUPPRESSION)
+    return Document.of(entry, name, origin=Origin(f"{url}/{first.service}"), annotations=SUPPRESSION)
 
 
 def _ports(instances: Iterable[Instance]) -> tuple[ServicePort, ...]:
     """Return the instances' ports, and port 80 for HTTP, because schedulers give each instance a different port."""
     ports = {each.port: ServicePort(each.port, _port_name(each), protocol_of(each)) for each in instances}
     protocols = {port.protocol for port in ports.values()}
-    if protocols <= _HTTP:
+    if protocols <= _HTTP_PROTOCOLS:
         ports.pop(HTTP_PORT, None)
         declared = protocols - {""}
         ports[HTTP_PORT] = ServicePort(HTTP_PORT, "http", declared.pop() if len(declared) == 1 else "http")
@@ -153,7 +153,7 @@ def _port_name(instance: Instance) -> str:
     return f"{protocol_of(instance) or 'app'}-{instance.port}"
 
 
-def _workload_entry(registry: Registry, place: str, instance: Instance) -> Document:
+def _workload_entry(registry: Registry, url: str, instance: Instance) -> Document:
     annotations = {APP_PORT: str(instance.port)}
     status: Map[str, Any] = Map()
     if instance.problem:
@@ -171,5 +171,5 @@ def _workload_entry(registry: Registry, place: str, instance: Instance) -> Docum
         f"{instance.id}.{instance.node}.{instance.datacenter}",
         annotations=Map(annotations),
         status=status,
-        origin=Origin(f"{place}/{instance.service}/{instance.node}/{instance.id}"),
+        origin=Origin(f"{url}/{instance.service}/{instance.node}/{instance.id}"),
     )

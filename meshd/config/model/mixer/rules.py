@@ -259,7 +259,7 @@ def invalid_header_values(mixer: Mixer, rule: ResourceLike) -> Iterator[tuple[Pa
 
 
 def with_known_values(mixer: Mixer, rule: ResourceLike) -> Rule:
-    """A rule without such values, as in Istio; proxies would reject an expression that they cannot evaluate."""
+    """A rule without its ``invalid_header_values``, as in Istio; proxies would reject an expression that they cannot evaluate."""
     resource: Rule = rule.resource
     invalid = {path for path, _ in invalid_header_values(mixer, rule)}
     if not invalid:
