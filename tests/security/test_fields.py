@@ -215,7 +215,7 @@ def test_only_a_header_can_be_present_and_empty() -> None:
 
 def test_without_a_request_authentication_no_claim_counts() -> None:
     rule = rule_for("request.auth.presenter", negated=False)
-    assert matches(for_http("ALLOW", rule)) == [False, False]
+    assert matches(compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False)) == [False, False]
 
 
 @pytest.mark.parametrize("field", [each for each in FIELDS if each.startswith(HTTP_FIELDS)])

@@ -10,9 +10,10 @@ import trio
 
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Balancing
-from meshd.protocol.snapshot.matches import Percent
+from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy
-from meshd.proxy.http.logins import CHALLENGE_TIMEOUT, MAX_LOGINS
+from meshd.proxy.http.logins import CHALLENGE_TIMEOUT, MAX_LOGINS, _client_of
+from tests.support.builders.exchanges import exchange
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, inbound, outbound, route
 from tests.support.builders.tls import issue, mesh_client
@@ -209,3 +210,23 @@ async def test_concurrent_clients_never_get_the_name_of_another(nursery, autojum
             visits.start_soon(visit, name)
     assert all(served in ("", name) for name, served in results)
     assert any(served for _, served in results)
+
+
+@pytest.mark.parametrize("mtls", [False, True])
+@pytest.mark.parametrize("direction", [Direction.INBOUND, Direction.GATEWAY])
+def test_only_the_clients_of_another_sidecar_differ_by_their_address(mtls, direction):
+    request = exchange(headers=(("x-forwarded-for", "a"),), mtls=mtls, direction=direction)
+    request.client_id = b""
+    assert _client_of(request) == ((False, b"a") if mtls and direction is Direction.INBOUND else (True, b""))
+
+
+async def test_a_login_ends_when_its_destination_has_no_weight(nursery, autojump_clock):
+    def weighted(*weights):
+        action = forward("a", "b", "c")
+        clusters = tuple(attrs.evolve(each, weight=weights[index]) for index, each in enumerate(action.clusters))
+        return gateway(route(attrs.evolve(action, clusters=clusters)), endpoints={"a": [A], "b": [B], "c": [C]})
+
+    setup = await one_gateway(nursery, weighted(1, 0, 0), (A, B, C))
+    assert await (alice := await setup.user("alice")).login() == ALICE
+    setup.proxies[0].apply(attrs.evolve(weighted(0, 1, 1), version="new"))
+    assert await alice.get() == alice.refusal
