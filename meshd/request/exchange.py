@@ -456,7 +456,7 @@ def request_head_size(head: RequestHead) -> int:
 class Trace(Protocol):
     """The trace of a request, for the code that sends its attempts."""
 
-    def again(
+    def start_retry(
         self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
     ) -> None:
         """An attempt has failed, and another one begins.

@@ -283,11 +283,11 @@ class OrderRequests:
         if order.status == PENDING:
             for url in order.authorizations:
                 await self._prove(url)
-            order = await self._wait(pending.url, {PENDING})
+            order = await self._wait_while(pending.url, {PENDING})
         if order.status == READY:
             order = await self._finalize(pending, order)
         if order.status == PROCESSING:
-            order = await self._wait(pending.url, {PROCESSING})
+            order = await self._wait_while(pending.url, {PROCESSING})
         if order.status != VALID or not order.certificate:
             raise order.error or AcmeError(INVALID, f"the order of the authority is {order.status}")
         chain = (await self._post(order.certificate, None)).body.decode("ascii", "replace")
@@ -414,19 +414,19 @@ class OrderRequests:
             )
         return chosen
 
-    async def _wait(self, url: str, states: set[str]) -> Order:
+    async def _wait_while(self, url: str, states: set[str]) -> Order:
         """Wait until an order has none of these states any more."""
         order: Order | None = None
-        status = 0
+        http_status = 0
         with trio.move_on_after(STEP_TIMEOUT):
             polls = 0
             while True:
                 response = await self._post(url, None)
-                order, status = messages.read_order(response.body), response.status
+                order, http_status = messages.read_order(response.body), response.status
                 if order.status not in states:
                     return order
                 await trio.sleep(self.authority.poll_delay(response, polls))
                 polls += 1
         state = order.status if order is not None else PENDING
         detail = f"the order for {self.host} stayed {state} for {STEP_TIMEOUT / MINUTES:g} minutes"
-        raise AcmeError(UNREACHABLE, detail, status=status)
+        raise AcmeError(UNREACHABLE, detail, status=http_status)

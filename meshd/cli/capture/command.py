@@ -340,12 +340,12 @@ def servers_of(dns_flags: DnsFlags) -> tuple[str, ...] | None:
     """The name servers whose queries are captured; None means all."""
     from meshd.app.capture.kernel import name_servers
 
-    names = names_or_all(dns_flags.dns_servers)
+    addresses = names_or_all(dns_flags.dns_servers)
     if not dns_flags.dns:
         return ()
-    if names is None:
+    if addresses is None:
         return None
-    servers = names or name_servers()
+    servers = addresses or name_servers()
     if not servers:
         raise typer.BadParameter("/etc/resolv.conf has no name server: give --dns-servers", param_hint="--dns")
     return servers

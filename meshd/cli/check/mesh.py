@@ -81,9 +81,9 @@ def check_root_certificates(expiries: Sequence[float], now: float) -> Line:
 
 
 FALLBACK_HINT = "look at the requests of this machine's proxies with `meshd tap`"
-MAX_ATTEMPTS = 6
+MAX_RETRIES = 6
 RETRY_DELAY = 0.5
-"""A start or a change usually ends within these attempts and seconds. Nagios waits 10 seconds for a plugin."""
+"""A start or a change usually ends within these retries. Nagios waits 10 seconds for a plugin."""
 
 
 @attrs.define
@@ -120,7 +120,7 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
 def _fetch_until_stable(fetch: Callable[[], T], is_changing: Callable[[T], bool]) -> T:
     """Fetch again while something is starting or getting a change, but only for a moment."""
     result = fetch()
-    for _ in range(MAX_ATTEMPTS):
+    for _ in range(MAX_RETRIES):
         if not is_changing(result):
             break
         time.sleep(RETRY_DELAY)  # noqa: TID251 - a one-shot command has no event loop here
@@ -195,7 +195,7 @@ def _outage_lines(problem: str, now: float, *, is_local: bool) -> Iterator[Line]
     # This module is large, and only needed now.
     from meshd.control.ca.signing.rotation import Reports
 
-    for each in Reports(state, lambda: now).read()[0][:1]:
+    for each in Reports(state, lambda: now).read().reports[:1]:
         if 0 < each.not_after <= now:
             yield expired_line("a CA certificate of the mesh", each.source)
 

@@ -75,15 +75,16 @@ def _find_cluster_fields(mesh: Mesh, cluster: str) -> Fields:
 
 
 def _update_cluster_fields(fields: Fields, before: Fields, mesh: Mesh, cluster: str) -> Fields:
-    moved = {}
+    changed = {}
     for key in changed_keys(before["backends"], mesh.backends):
-        moved[key] = all_backends = mesh.backends[key]
-        for service in sorted(mesh.by_host[key[0]], key=lambda each: each.age_key):
-            if service.namespace == key[1]:
-                moved[key] = (
-                    backends_in_cluster(cluster, service, all_backends, mesh.config.serviceSettings) or moved[key]
+        host, namespace = key
+        changed[key] = all_backends = mesh.backends[key]
+        for service in sorted(mesh.by_host[host], key=lambda each: each.age_key):
+            if service.namespace == namespace:
+                changed[key] = (
+                    backends_in_cluster(cluster, service, all_backends, mesh.config.serviceSettings) or changed[key]
                 )
-    backends = fields["backends"].updated(moved)
+    backends = fields["backends"].updated(changed)
     return {**fields, "backends": backends, "serving": fields["serving"].moved(backends)}
 
 

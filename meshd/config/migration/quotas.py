@@ -44,7 +44,7 @@ class Dimension:
 
 @attrs.frozen
 class Rate:
-    """An amount and its duration in seconds, in the form of a RateLimit."""
+    """The rate of a RateLimit. ``per`` is one of the ``UNITS``."""
 
     requests: int
     per: str
@@ -151,7 +151,7 @@ def _evaluate_at_server(condition: Condition, labels: Mapping[str, str], namespa
     return tests[condition.comparison] is condition.holds
 
 
-def dimension(node: Node, selection: SelectedWorkloads) -> Dimension:
+def dimension_of(node: Node, selection: SelectedWorkloads) -> Dimension:
     """The value of an expression at a workload.
 
     Raises:
@@ -162,7 +162,7 @@ def dimension(node: Node, selection: SelectedWorkloads) -> Dimension:
         return Dimension(constant)
     if isinstance(node, Call) and node.name == "|":
         # Requests without a value share one limit, whatever their default value is.
-        return dimension(node.arguments[0], selection)
+        return dimension_of(node.arguments[0], selection)
     name = attribute_of(node)
     if name.startswith("destination."):
         key = name.removeprefix("destination.labels[").removesuffix("]")
@@ -183,7 +183,8 @@ def limits_of(
         NotConvertible: A RateLimit cannot express them.
     """
     assert isinstance(instance.settings, QuotaInstance)
-    dimensions = {name: dimension(parse(text), target.selection) for name, text in instance.settings.dimensions.items()}
+    expressions = instance.settings.dimensions
+    dimensions = {name: dimension_of(parse(text), target.selection) for name, text in expressions.items()}
     by = sorted({each.by for each in dimensions.values() if each.by})
     limits = []
     not_earlier_limits: list[Condition] = []

@@ -52,7 +52,7 @@ class SourceMerger:
         expected: Names of the other sources that a start waits for.
         delivered: The configuration that the process already uses. None: no configuration, so that even an empty set is a
             change.
-        settled: The origin of ``delivered``, by source. An invalid first version from a source does not replace it.
+        settled: The resources of each source in ``delivered``. An invalid first version does not replace them.
     """
 
     def __init__(

@@ -73,7 +73,7 @@ def token_locations(rules: Sequence[tuple[TokenRule, Any]]) -> tuple[TokenLocati
     """All locations in the rules, in the order headers, parameters, cookies.
 
     Args:
-        rules: Each rule with the object that its locations get in ``rules``.
+        rules: Each rule with the caller's object for it. ``TokenLocation.rules`` lists these objects.
     """
     locations: dict[LocationKey, TokenLocation] = {}
     for index, key in used_token_locations([rule for rule, _ in rules]):

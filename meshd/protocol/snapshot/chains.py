@@ -88,19 +88,19 @@ def select_chain(
     remain, none applies, because the choice would be ambiguous; Envoy rejects such a listener.
     """
     chains = listener.chains
-    for narrow, missing in _STEPS:
+    for narrow, describe in _STEPS:
         narrowed = narrow(chains, connection)
         if not narrowed:
             if record is not None:
                 default = listener.default_chain
-                reason = f"no {'other ' if default is not None else ''}filter chain is for {missing(connection)}"
+                reason = f"no {'other ' if default is not None else ''}filter chain is for {describe(connection)}"
                 name = default.name if default is not None else ""
                 record(Step("chain", -1, matched=default is not None, because=reason, name=name))
             return listener.default_chain
         if record is not None:
             for chain in chains:
                 if chain not in narrowed:
-                    detail = f"is for {describe_match(chain.match)}, not {missing(connection)}"
+                    detail = f"is for {describe_match(chain.match)}, not {describe(connection)}"
                     index = listener.chains.index(chain)
                     record(Step("chain", index, matched=False, because=detail, name=chain.name))
         chains = narrowed
@@ -157,8 +157,8 @@ def server_first_ports(listener: Listener) -> frozenset[int]:
         port
         for port in ports
         if needs_inspection(listener, port)
-        and (silent := select_chain(listener, ConnectionProperties(port))) is not None
-        and silent.tls is None
+        and (chain_without_data := select_chain(listener, ConnectionProperties(port))) is not None
+        and chain_without_data.tls is None
     )
 
 
@@ -214,7 +214,7 @@ def _by_address(chains: Chains, connection: ConnectionProperties) -> Chains:
     best: list[FilterChain] = []
     longest = -1
     for chain in chains:
-        length = _prefix(chain.match.prefix_ranges, connection.destination_ip)
+        length = _longest_prefix_length(chain.match.prefix_ranges, connection.destination_ip)
         if length > longest:
             best, longest = [chain], length
         elif length == longest >= 0:
@@ -222,7 +222,7 @@ def _by_address(chains: Chains, connection: ConnectionProperties) -> Chains:
     return tuple(best) or tuple(chain for chain in chains if not chain.match.prefix_ranges)
 
 
-def _prefix(ranges: tuple[str, ...], host: str) -> int:
+def _longest_prefix_length(ranges: tuple[str, ...], host: str) -> int:
     """The length of the longest range that contains an address; -1 if none does."""
     if not ranges or not host:
         return -1

@@ -103,7 +103,7 @@ class NodeKeys:
                 # After a sleep of the machine, these requests have failed because its own certificate had expired.
                 for plan in failed:
                     plan.due = 0.0
-                self._replace(attrs.evolve(self.snapshot))
+                self._replace(attrs.evolve(self.snapshot))  # A new object wakes ``run``.
             return
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
         local_bundle = attrs.evolve(TrustBundle.of(domain, identity.bundle_pem), revocations=identity.crl_pem)

@@ -194,7 +194,9 @@ class UpstreamAttempts:
         self.settle()
         await self._before_retry()
         if exchange.trace is not None:
-            exchange.trace.again(exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time())
+            exchange.trace.start_retry(
+                exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time()
+            )
 
     def pick_nowait(self) -> Host | None:
         """The host of a first attempt that needs no wait; otherwise None, and ``pick`` selects it."""

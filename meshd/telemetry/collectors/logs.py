@@ -5,7 +5,7 @@ status shows whether the service received it. For the service this makes no diff
 ``envoy/data/accesslog/v3/accesslog.proto``, ``envoy/service/accesslog/v3/als.proto``, and measurements with Envoy
 1.40.
 
-*OpenTelemetry.* In addition to Envoy, each record contains the trace of its request, if there is one, and the
+*OpenTelemetry.* Unlike in Envoy, each record contains the trace of its request, if there is one, and the
 identity of the proxy. Source: ``opentelemetry/proto/logs/v1`` and Envoy's
 ``source/extensions/access_loggers/open_telemetry``.
 """
@@ -22,12 +22,7 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import AccessLog, LogCollector, LogForm
 from meshd.request.exchange import ConnectionInfo, Exchange, client_address, split_address
 from meshd.telemetry.attributes import node_metadata, peer_state
-from meshd.telemetry.collectors.otlp import (
-    attribute,
-    encode_batch,
-    encode_resource,
-    export_request,
-)
+from meshd.telemetry.collectors.otlp import attribute, encode_batch, encode_resource, export_request
 from meshd.telemetry.collectors.sender import LOGS, Encode, MakeRequest, Sender
 from meshd.telemetry.logs.formatter import Renderer, compile_format
 from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, parse_format
@@ -99,7 +94,7 @@ def _common_properties(exchange: Exchange, now: float, wall: float, local_identi
     """``AccessLogCommon``. ``local_identity``: the proxy's identity."""
     connection, route = exchange.connection, exchange.route
     remote = client_address(exchange)
-    request = bool(exchange.request.method)
+    is_http = bool(exchange.request.method)
     parts = [
         field(2, _address(remote.host, remote.port)),
         field(3, _address(connection.local.host, connection.local.port)),
@@ -114,9 +109,9 @@ def _common_properties(exchange: Exchange, now: float, wall: float, local_identi
         field(20, _address(connection.peer.host, connection.peer.port)),
         field(23, _timestamp(now - exchange.started)),
         integer_field(24, exchange.attempts),
-        b"" if request else _text(25, exchange.detail),
+        b"" if is_http else _text(25, exchange.detail),
         _bytes(26, exchange.request_id),
-        integer_field(33, _REQUEST_ENDED if request else _CONNECTION_ENDED),
+        integer_field(33, _REQUEST_ENDED if is_http else _CONNECTION_ENDED),
     ]
     return b"".join(parts)
 

@@ -28,7 +28,7 @@ from meshd.telemetry.tracing.headers import PropagatedTraceContext, read_b3, rea
 
 _BATCH: Final = 256
 _TRACE_ID_LENGTH: Final = 32
-_DIGITS: Final = 48
+_ID_PAIR_LENGTH: Final = 48
 
 
 class IdGenerator:
@@ -41,9 +41,9 @@ class IdGenerator:
     def take(self) -> bytes:
         """48 hexadecimal digits: 32 for a trace, and 16 for its first span."""
         if not self._ready:
-            size = _DIGITS * _BATCH
+            size = _ID_PAIR_LENGTH * _BATCH
             digits = hexlify(self._random_bits(4 * size).to_bytes(size // 2, "big"))
-            self._ready = [digits[offset : offset + _DIGITS] for offset in range(0, size, _DIGITS)]
+            self._ready = [digits[offset : offset + _ID_PAIR_LENGTH] for offset in range(0, size, _ID_PAIR_LENGTH)]
         return self._ready.pop()
 
     def lines(self, template: bytes) -> list[bytes]:
@@ -155,8 +155,8 @@ class Tracer:
         self._per_ten_thousand = specification.per_ten_thousand if specification.by_request_id else SAMPLING_SCALE
         self._b3 = specification.propagation is not Propagation.W3C
         self._w3c = specification.propagation is not Propagation.B3
-        plain = specification.propagates and specification.long_ids
-        self._unsampled = _UNSAMPLED.get(specification.propagation, b"") if plain else b""
+        fits_template = specification.propagates and specification.long_ids
+        self._unsampled = _UNSAMPLED.get(specification.propagation, b"") if fits_template else b""
         self._lines: list[bytes] = []
 
     def request(self, exchange: Exchange) -> None:
@@ -269,7 +269,7 @@ class RequestTrace:
         self.tries: list[Try] = []
         """The earlier attempts."""
 
-    def again(
+    def start_retry(
         self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
     ) -> None:
         if self.upstream is self.span:

@@ -134,26 +134,26 @@ class DeploymentPlanInput:
     documents: Callable[[], tuple[Document, ...]]
     sidecar: Callable[[], Sidecar | None]
     work: Work
-    _planned: tuple[Document, ...] = attrs.field(default=(), init=False)
-    _used: tuple[Document, ...] = attrs.field(default=(), init=False)
+    _seen_documents: tuple[Document, ...] = attrs.field(default=(), init=False)
+    _used_documents: tuple[Document, ...] = attrs.field(default=(), init=False)
     _sidecar: Sidecar | None = attrs.field(default=None, init=False)
     _plan: DeploymentPlan = attrs.field(factory=DeploymentPlan, init=False)
 
     async def plan(self) -> DeploymentPlan:
-        self._planned = self.documents()
+        self._seen_documents = self.documents()
         sidecar = self.sidecar()
         if sidecar is None:
             return DeploymentPlan()
-        used = used_documents(self._planned)
-        if (used, sidecar) != (self._used, self._sidecar):
+        used = used_documents(self._seen_documents)
+        if (used, sidecar) != (self._used_documents, self._sidecar):
             self._plan = await self.work(partial(deployment_plan, used, sidecar))
-            self._used, self._sidecar = used, sidecar
+            self._used_documents, self._sidecar = used, sidecar
         return self._plan
 
     async def changed(self) -> None:
         while True:
             await trio.sleep(CHECK_INTERVAL)
-            if self.documents() is not self._planned:
+            if self.documents() is not self._seen_documents:
                 return
 
     def has_class(self) -> bool:

@@ -34,17 +34,17 @@ def read_lookups(snippet: str, variables: Iterable[str]) -> Lookups:
         return {}
     definitions = {defined_variable(each): each for each in directives if each.name in DEFINITIONS}
     lookups: dict[str, Lookup | None] = {name: None for name in definitions if not is_builtin(name)}
-    names = set(variables) - set(lookups)
+    resolved = set(variables) - set(lookups)
     for _ in range(MAX_LOOKUP_DEPTH):
-        for name in lookups.keys() - names:
+        for name in lookups.keys() - resolved:
             with suppress(ConfigError):
-                lookups[name] = _lookup(definitions[name], names)
-        names.update(name for name, each in lookups.items() if each)
+                lookups[name] = _lookup(definitions[name], resolved)
+        resolved.update(name for name, each in lookups.items() if each)
     return lookups
 
 
 def defined_variable(directive: Directive) -> str:
-    """The name of the variable that one of the ``DEFINITIONS`` has."""
+    """The name of the variable that one of the ``DEFINITIONS`` defines."""
     return "".join(directive.arguments[-1:]).removeprefix("$")
 
 
@@ -62,7 +62,7 @@ def used_variables(value: object, lookups: Lookups) -> set[str]:
     return used
 
 
-def _lookup(directive: Directive, names: set[str]) -> Lookup:
+def _lookup(directive: Directive, resolved: set[str]) -> Lookup:
     lines, name = directive.block or (), defined_variable(directive)
     if any(len(each.arguments) != 1 or each.name == "include" for each in lines):
         raise ConfigError("this form is not supported")
@@ -85,5 +85,5 @@ def _lookup(directive: Directive, names: set[str]) -> Lookup:
         case _:
             raise ConfigError("this form is not supported")
     for template in (lookup.source, *values):
-        compile_text(template, names)
+        compile_text(template, resolved)
     return lookup

@@ -14,7 +14,7 @@ from meshd.config.model.patches.values import Message
 from meshd.protocol.snapshot.cluster import Balancing, Cluster
 
 _HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
-_PROBES: Final = ("keepalive_time", "keepalive_interval", "keepalive_probes")
+_KEEPALIVE_FIELDS: Final = ("keepalive_time", "keepalive_interval", "keepalive_probes")
 
 
 def _read(value: Message) -> Iterator[Effect]:
@@ -29,8 +29,8 @@ def _read(value: Message) -> Iterator[Effect]:
     if policy := value.choice("lb_policy", tuple(Balancing)):
         yield set_fields(Cluster, balancing=Balancing(policy), hashing=None, utilization=None)
     keepalive = value.message("upstream_connection_options").message("tcp_keepalive")
-    if any(probes := tuple(keepalive.integer(each) for each in _PROBES)):
-        yield Change(Cluster, _with_keepalive, probes)
+    if any(settings := tuple(keepalive.integer(each) for each in _KEEPALIVE_FIELDS)):
+        yield Change(Cluster, _with_keepalive, settings)
     yield from _read_common_options(value.message("common_http_protocol_options"))
     read_header_case(value.message("http_protocol_options"))
     if value.has("http2_protocol_options"):

@@ -87,10 +87,10 @@ def similar_targets(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, 
     nodes = {each.node for each in owners if each.node}
     if ban.kind == NODE:
         return tuple(f"--node {each}" for each in _suggest_names(ban.name, nodes))
-    short = "/".join(SpiffeId.parse(ban.name).path.strip("/").split("/")[1::2])
+    account = "/".join(SpiffeId.parse(ban.name).path.strip("/").split("/")[1::2])  # /ns/A/sa/B becomes A/B.
     # Other commands print the name of the workload, which differs from its service account.
-    workloads = sorted({each.node for each in owners if each.node and each.is_named(short)})[:MAX_SUGGESTIONS]
-    return (*(f"--node {each}" for each in workloads), *_suggest_names(short, set(accounts.values())))
+    workloads = sorted({each.node for each in owners if each.node and each.is_named(account)})[:MAX_SUGGESTIONS]
+    return (*(f"--node {each}" for each in workloads), *_suggest_names(account, set(accounts.values())))
 
 
 def _suggest_names(name: str, names: set[str]) -> list[str]:
