@@ -99,7 +99,7 @@ def _announces_trailers(seen: Seen) -> bool:
 def _joins_values(seen: Seen) -> bool:
     change = seen.change
     if (change.part, change.name) == ("trailer", b"cookie"):
-        return seen.from_http2 and seen.to_http2
+        return seen.from_http2
     if change.part not in ("header", "trailer") or len(change.sent) < 2:
         return False
     return change.received == [b",".join(filter(None, change.sent))]

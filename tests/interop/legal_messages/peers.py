@@ -9,6 +9,7 @@ import attrs
 import h2.config
 import h2.connection
 import h2.events
+import h2.exceptions
 import h2.settings
 import h11
 
@@ -205,7 +206,11 @@ async def call(peer: Http1Peer | Http2Peer, request: Message) -> Message:
     await peer.send_head(request)
     head = await peer.receive_head() if request.values(b"expect") else CONTINUE
     if head.status == CONTINUE.status:
-        await peer.send_body(request)
+        try:
+            await peer.send_body(request)
+        except h2.exceptions.StreamClosedError:
+            # A proxy that refuses a request may end the upload after its response.
+            peer.is_open = False
         head = await peer.receive_head()
     else:
         peer.is_open = False
