@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import filterfalse
+
 import attrs
 
 from meshd.app.settings import MeshFiles
@@ -23,11 +25,11 @@ class MeshConfigOverrideStore:
     files: MeshFiles
     loader: Loader = attrs.field(factory=Loader)
     _last_valid: Entry | None = attrs.field(default=None, init=False)
-    _maps: ChunkCache[Entry, Entry] = attrs.field(
-        factory=lambda: ChunkCache[Entry, Entry](lambda some: [each for each in some if _is_map(each)]), init=False
+    _config_maps: ChunkCache[Entry, Entry] = attrs.field(
+        factory=lambda: ChunkCache[Entry, Entry](lambda chunk: list(filter(_is_config_map, chunk))), init=False
     )
     _others: ChunkCache[Entry, Entry] = attrs.field(
-        factory=lambda: ChunkCache[Entry, Entry](lambda some: [each for each in some if not _is_map(each)]), init=False
+        factory=lambda: ChunkCache[Entry, Entry](lambda chunk: list(filterfalse(_is_config_map, chunk))), init=False
     )
 
     @property
@@ -37,20 +39,20 @@ class MeshConfigOverrideStore:
     def read(self) -> SourceSet:
         """Invalid settings never replace valid ones."""
         sources = self.store.read()
-        entries = list(maps := self._maps(sources.entries))
+        entries = list(config_maps := self._config_maps(sources.entries))
         findings: list[Finding] = []
         for name, file in self.files.named:
             apply_settings(self.loader, entries, findings, name, str(file))
         if self._last_valid is not None and any(finding.level is Level.ERROR for finding in findings):
-            entries = [entry for entry in maps if entry.key != self._last_valid.key] + [self._last_valid]
+            entries = [entry for entry in config_maps if entry.key != self._last_valid.key] + [self._last_valid]
         elif entries and entries[-1].file in {str(file) for _, file in self.files.named}:
             # The same object as long as its content does not change: see ``FileSource``.
             self._last_valid = entries[-1] = self._last_valid if self._last_valid == entries[-1] else entries[-1]
-        every = concatenate(self._others(sources.entries), entries)
-        return attrs.evolve(sources, entries=every, findings=(*sources.findings, *findings))
+        all_entries = concatenate(self._others(sources.entries), entries)
+        return attrs.evolve(sources, entries=all_entries, findings=(*sources.findings, *findings))
 
 
-def _is_map(entry: Entry) -> bool:
+def _is_config_map(entry: Entry) -> bool:
     return entry.key is not None and entry.key.kind == "ConfigMap"
 
 

@@ -26,14 +26,14 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
     """
     behind = {_proxy_key(each): each for each in answer.behind}
     ejecting = {_proxy_key(each): each.hosts for each in answer.ejecting}
-    placed = {_proxy_key(each): each.cluster for each in answer.placed}
+    clusters = {_proxy_key(each): each.cluster for each in answer.placed}
     problems = {_proxy_key(each): each.problem for each in answer.unhealthy}
     absent = {_proxy_key(each): each.reason for each in answer.absent}
     starting = {_proxy_key(each) for each in answer.starting}
-    served: dict[str, list[str]] = {}
+    certificate_errors: dict[str, list[str]] = {}
     for certificate in answer.certificates:
         for proxy in certificate.proxies if certificate.state == "error" else ():
-            served.setdefault(proxy, []).append(f"{certificate.name}: {certificate.problem}")
+            certificate_errors.setdefault(proxy, []).append(f"{certificate.name}: {certificate.problem}")
 
     def row(node: NodeStatus, since: float = 0.0) -> dict[str, Any]:
         key = _proxy_key(node)
@@ -44,18 +44,17 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
         cells = _row(node, behind.get(key), problems.get(key, ""))
         if absence:
             cells |= {"status": "SILENT" if since else "UNKNOWN", "healthy": False, "health": ""}
-        cells["served_certificates"] = served.get(f"{node.name}.{node.namespace}", [])
-        more = {"silent_since": _format_time(since), "cluster": placed.get(key, ""), "absent": absence}
+        cells["served_certificates"] = certificate_errors.get(f"{node.name}.{node.namespace}", [])
+        more = {"silent_since": _format_time(since), "cluster": clusters.get(key, ""), "absent": absence}
         return {**cells, "ejected": ejecting.get(key, 0), **more, "starting": key in starting and not absence}
 
     # A proxy that returned with another identity has two rows.
     silent = sorted(answer.silent, key=lambda each: (each.node.namespace, each.node.name))
-    every = [*((node, 0.0) for node in answer.nodes), *((each.node, each.since) for each in silent)]
+    proxies = [*((node, 0.0) for node in answer.nodes), *((each.node, each.since) for each in silent)]
     for name in names:
-        if not any(_has_name(node, name) for node, _ in every):
+        if not any(_has_name(node, name) for node, _ in proxies):
             raise MeshdError(f"there is no proxy {name!r}; `meshd proxy-status` without a name shows all proxies")
-    selected = [each for each in every if not names or any(_has_name(each[0], name) for name in names)]
-    return [row(*each) for each in selected]
+    return [row(node, since) for node, since in proxies if not names or any(_has_name(node, name) for name in names)]
 
 
 def _last_request_text(node: NodeStatus, since: float) -> str:

@@ -222,7 +222,7 @@ Bookinfo runs: {services} services in {count} versions with a sidecar each, a ga
 {len(plan.members())} processes on this machine. Ready after {start_duration:.1f} s.
 
   page     {plan.url}
-  map      {plan.map}
+  map      {plan.console_url}
            (the services and their requests, in your browser)
   store    {store}
            (Istio's YAML; a new file is active within a second)

@@ -48,7 +48,7 @@ class DemoSettings:
 
 @attrs.frozen
 class Workload:
-    """One version of one service, with its sidecar."""
+    """One version of one service, with the ports of its application and its sidecar."""
 
     service: str
     version: str
@@ -115,7 +115,7 @@ class Plan:
         return f"http://{self.gateway}/productpage"
 
     @property
-    def map(self) -> str:
+    def console_url(self) -> str:
         """The URL of the console, which begins with a map of the mesh."""
         return f"http://{Address(HOST, self.console)}/"
 

@@ -6,10 +6,8 @@ then by content). The functions here block: call them in a thread if the storage
 - The files are ``*.yaml``, ``*.yml`` and ``*.json`` in any letter case, in all subdirectories that are not hidden.
   A file that was given by name is always read.
 - Another file that looks like configuration causes a warning (``files.skipped_reason``).
-- Symbolic links are followed, but each directory is read only once, so that loops
-  end.
-- Anything that cannot be read causes a finding, and the previous content
-  stays in force.
+- Symbolic links are followed, but each directory is read only once, so that loops end.
+- Anything that cannot be read causes a finding, and the previous content stays in force.
 """
 
 from __future__ import annotations
@@ -158,7 +156,7 @@ class DirectoryStore:
             lambda some: chain.from_iterable(each.content.entries for each in some)
         )
         self._uncertain = ChunkCache[Entry, str](uncertain_files)
-        self._irregular: set[str] = set()
+        self._rechecked: set[str] = set()
         """The files that every reading checks, because their state may change without a notification."""
 
     def expect(self, paths: Collection[str]) -> None:
@@ -169,7 +167,7 @@ class DirectoryStore:
         """All current documents."""
         expected, self._expected = self._expected, None
         scan, self._scan = self._scan, None
-        changed = None if scan is None or expected is None else self._check(scan, expected)
+        changed = None if scan is None or expected is None else self._read_changed(scan, expected)
         if scan is None or changed is None:
             scan = _Scan()
             for path in self.paths:
@@ -181,8 +179,8 @@ class DirectoryStore:
         self._update(changed)
         self._scan, self._other_files = scan, scan.other_files
         entries = self._entries(self._files.values())
-        irregular = {path: self._files[path] for path in sorted(self._irregular)}
-        findings = (*scan.findings, *(each for file in irregular.values() for each in file.findings))
+        rechecked = {path: self._files[path] for path in sorted(self._rechecked)}
+        findings = (*scan.findings, *(each for file in rechecked.values() for each in file.findings))
         findings += tuple(
             Finding(FILE_SKIPPED, Level.WARNING, scan.other_files[path].warning, origin=Origin(path))
             for path in sorted(path for path, file in scan.other_files.items() if file.warning)
@@ -190,7 +188,7 @@ class DirectoryStore:
         )
         uncertain = (
             *scan.uncertain,
-            *(path for path, file in irregular.items() if file.uncertain),
+            *(path for path, file in rechecked.items() if file.uncertain),
             *self._uncertain(entries),
         )
         sources = SourceSet(self.name, entries, findings, tuple(sorted(set(uncertain))))
@@ -205,10 +203,10 @@ class DirectoryStore:
             for path, file in changed.items()
         }
         self._texts = self._texts.updated({path: text for path, text in texts.items() if text != self._texts.get(path)})
-        self._irregular.difference_update(changed)
-        self._irregular.update(path for path, file in changed.items() if file and (file.uncertain or file.is_emptied))
+        self._rechecked.difference_update(changed)
+        self._rechecked.update(path for path, file in changed.items() if file and (file.uncertain or file.is_emptied))
 
-    def _check(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
+    def _read_changed(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
         """The present state of the files at these paths; None if other files may have changed, too."""
         if len(self.paths) > 1 or scan.findings or (scan.has_links and changed):
             return None
@@ -218,11 +216,11 @@ class DirectoryStore:
             if scan.directories.get(root) != (status.st_dev, status.st_ino):
                 return None
             bases = (real, Path(root).absolute())
-            inner = [
+            relative_paths = [
                 next(Path(each).relative_to(one) for one in bases if Path(each).is_relative_to(one)) for each in changed
             ]
-            shown = (each for each in inner if not _is_ignored(each))
-            paths = {*self._irregular, *(str(root / each) for each in shown)}
+            relevant = (each for each in relative_paths if not _is_ignored(each))
+            paths = {*self._rechecked, *(str(root / each) for each in relevant)}
             statuses = {path: _status_of(path) for path in paths}
         except (OSError, StopIteration):
             return None
@@ -278,11 +276,11 @@ class DirectoryStore:
             return
         try:
             with os.scandir(path) as entries:
-                inner = sorted(entries, key=attrgetter("name"))
+                children = sorted(entries, key=attrgetter("name"))
         except OSError as error:
             self._add_unreadable(scan, path, error, directory=True)
             return
-        for each in inner:
+        for each in children:
             if not each.name.startswith("."):
                 scan.has_links |= each.is_symlink()
                 self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)

@@ -262,7 +262,7 @@ class RedisClient:
         if self._connection is not None:
             self._connection.abort(RedisFault(CLOSED_MESSAGE))
 
-    def keep(self, start: Callable[[Callable[[], Awaitable[None]]], object]) -> None:
+    def ensure_running(self, start: Callable[[Callable[[], Awaitable[None]]], object]) -> None:
         """Start ``run`` with a function such as ``start_soon`` of a nursery, unless it is already started."""
         if not self._running and not self._closed.is_set():
             self._running = True

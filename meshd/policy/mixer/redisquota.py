@@ -93,7 +93,7 @@ def make_redis_quota(action: MixerAction, adapter_context: AdapterContext) -> As
     ).labels(adapter_context.rule.partition(" ")[2])
 
     async def handle(instance: Instance) -> Refusal | None:
-        client.keep(instance.exchange.start_task)
+        client.ensure_running(instance.exchange.start_task)
         values = {name: to_text(value) for name, value in instance.values.items()}
         limit = limit_for(action, values)
         try:

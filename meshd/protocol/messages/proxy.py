@@ -22,13 +22,7 @@ from typing import Any, Protocol, TypeVar, cast
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages.validators import (
-    at_most,
-    between,
-    matching,
-    one_line,
-    one_of,
-)
+from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from meshd.units import KIB
@@ -47,7 +41,7 @@ MAX_WORKERS = 256
 MAX_REASON_LENGTH = 512
 """The maximum number of characters of a reason in a status header. Most servers accept at most 8 KiB of headers."""
 MAX_BATCH_PARTS = 512
-"""The maximum number of parts in one request."""
+"""The maximum number of snapshot parts in one request."""
 MAX_PEM_SIZE = 256 * KIB
 
 NODE_HEADER = b"meshd-node"
@@ -236,7 +230,7 @@ class PollStatus:
 
 @attrs.frozen
 class PartsRequest:
-    """A request for several parts."""
+    """A request for several parts of a snapshot."""
 
     digests: tuple[str, ...] = attrs.field(validator=at_most(MAX_BATCH_PARTS))
 

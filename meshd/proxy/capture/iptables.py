@@ -353,7 +353,7 @@ def _inbound_redirect(config: CaptureConfig) -> Iterator[Rule]:
 
 
 def _inbound_tproxy(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
-    """Mark the packets. A routing rule (``routes``) sends marked packets to this machine."""
+    """Mark the packets. A routing rule for ``route_table`` sends marked packets to this machine."""
     mark = config.mark
     yield Rule("mangle", DIVERT, f"-j MARK --set-mark {mark}")
     yield Rule("mangle", DIVERT, "-j ACCEPT")
@@ -371,7 +371,7 @@ def _inbound_tproxy(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
 
 
 def _source_rules(config: CaptureConfig, sources: SourceRange) -> Iterator[Rule]:
-    """Translate the source addresses of ``net/sources.py``. Only the first packet of a connection passes the lists."""
+    """Translate the source addresses of ``net/sources.py``. Only the first packet of a connection passes these rules."""
     hop_limit = "-m hl --hl-eq" if sources.is_ipv6 else "-m ttl --ttl-eq"
     yield Rule("nat", OUTPUT, f"-o lo -s {sources.cidr} -j RETURN")
     for owner in _owner_options(config):

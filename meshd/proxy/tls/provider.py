@@ -91,8 +91,8 @@ def has_no_common_alpn(tls: DownstreamTls, offered: tuple[str, ...]) -> bool:
     """Whether a client outside the mesh offers only application protocols that the server does not have.
 
     Such a client must not get a response in another protocol (RFC 7301; ``acme-tls/1`` asks for a proof of ownership,
-    RFC 8737). HTTP decides about HTTP/1.0. Clients of the mesh offer special names, so this check does not apply to
-    them.
+    RFC 8737). An offer of HTTP/1.0 passes, because the HTTP layer accepts or refuses that version. Clients of the mesh
+    offer special names, so this check does not apply to them.
     """
     if not tls.alpn or not offered or tls.of_the_mesh:
         return False

@@ -26,7 +26,7 @@ async def echo(connection: Connection, command: list[bytes]) -> None:
 @pytest.fixture
 async def client(remote: ServiceNetwork, nursery: trio.Nursery) -> AsyncIterator[RedisClient]:
     made = RedisClient(RedisServer("service"), remote.context)
-    made.keep(nursery.start_soon)
+    made.ensure_running(nursery.start_soon)
     yield made
     made.close()
 
@@ -179,7 +179,7 @@ async def test_closing_ends_what_is_begun(remote: ServiceNetwork, autojump_clock
     for rounds in range(12):
         client = RedisClient(RedisServer("service"), remote.context)
         async with trio.open_nursery() as nursery:
-            client.keep(nursery.start_soon)
+            client.ensure_running(nursery.start_soon)
             nursery.start_soon(give_up, client)
             for _ in range(rounds):
                 await trio.lowlevel.checkpoint()
@@ -198,7 +198,7 @@ async def test_questions_are_bounded(remote: ServiceNetwork, nursery: trio.Nurse
 
     await remote.serve(fake_redis(behave), 6379)
     client = RedisClient(RedisServer("service"), remote.context, RedisLimits(waiting=2))
-    client.keep(nursery.start_soon)
+    client.ensure_running(nursery.start_soon)
 
     async def ask() -> None:
         with pytest.raises(ServiceError, match="is no longer used: the client is closed"):

@@ -378,7 +378,7 @@ class Redis(Copy):
         for host in SERVERS:
             await self.sources.nursery.start(fake_redis(respond).run, self.sources.network, Address(host, PORT))
         self.client, self.version = RedisClient(RedisServer("source", PORT), self.sources.context), 0
-        self.client.keep(self.sources.nursery.start_soon)
+        self.client.ensure_running(self.sources.nursery.start_soon)
 
     async def read_version(self) -> int:
         with suppress(ServiceError):

@@ -56,6 +56,6 @@ async def redis_client(url: str, logins: Path | None = None) -> AsyncIterator[Re
     async with open_socket_network() as network, trio.open_nursery() as nursery:
         context = ClientContext(network, resolver, Timers(), random.Random(), time.time, client_tls)
         client = RedisClient(read_server(url), context, logins=str(logins or ""))
-        client.keep(nursery.start_soon)
+        client.ensure_running(nursery.start_soon)
         yield client
         client.close()

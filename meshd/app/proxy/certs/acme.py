@@ -110,7 +110,7 @@ class AcmeSecrets(Mapping[str, SecretMaterial]):
 class SnapshotCertificates:
     """Applies snapshots with the current certificates and challenges.
 
-    ``redirect``: whether port 80 may redirect to HTTPS. This is False after another program had the port.
+    ``_redirect``: whether port 80 may redirect to HTTPS. This is False after another program had the port.
     """
 
     certificates: AutomaticCertificates
@@ -175,7 +175,7 @@ def create_snapshot_certificates(
     """Create the automatic certificates of a gateway, and its page for `meshd cert list`."""
     assert settings.acme is not None
     certificates = create_certificates(settings.acme, state, deps, proxy.registry)
-    additions = SnapshotCertificates(certificates, proxy)
-    proxy.pages = {**proxy.pages, CERTIFICATES_PAGE: Action(additions.page)}
-    certificates.publish = additions.publish
-    return additions
+    snapshot_certificates = SnapshotCertificates(certificates, proxy)
+    proxy.pages = {**proxy.pages, CERTIFICATES_PAGE: Action(snapshot_certificates.page)}
+    certificates.publish = snapshot_certificates.publish
+    return snapshot_certificates

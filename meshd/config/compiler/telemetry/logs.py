@@ -50,7 +50,7 @@ def log_service_of(provider: ExtensionProvider) -> LogService | None:
 def log_target_of_provider(provider: ExtensionProvider) -> LogTarget:
     """The settings for a file, or for an access log service without its address."""
     if provider.envoyFileAccessLog is not None:
-        return logger_of(provider.name, provider.envoyFileAccessLog)
+        return file_log_target(provider.name, provider.envoyFileAccessLog)
     if (otel := provider.envoyOtelAls) is not None:
         text = (otel.logFormat.text if otel.logFormat is not None else "") or ""
         labels = tuple(
@@ -141,7 +141,7 @@ def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config:
         logs = BothAccessLogs(by_file or (LogTarget(),), by_file or (LogTarget(),))
     else:
         logs = BothAccessLogs(
-            *(_loggers(levels, config, side, by_file) for side in (WorkloadMode.CLIENT, WorkloadMode.SERVER))
+            *(_log_targets(levels, config, side, by_file) for side in (WorkloadMode.CLIENT, WorkloadMode.SERVER))
         )
     return None if logs == BothAccessLogs((LogTarget(),), (LogTarget(),)) else logs
 
@@ -150,7 +150,7 @@ def _log_path(path: str) -> str:
     return "" if path == DEFAULT_LOG_PATH else path
 
 
-def _loggers(
+def _log_targets(
     levels: Sequence[Sequence[AccessLogging]],
     config: MeshConfig,
     side: WorkloadMode,
@@ -174,7 +174,7 @@ def is_log_provider(provider: ExtensionProvider) -> bool:
     return provider.envoyFileAccessLog is not None or log_service_of(provider) is not None
 
 
-def logger_of(name: str, provider: EnvoyFileAccessLogProvider) -> LogTarget:
+def file_log_target(name: str, provider: EnvoyFileAccessLogProvider) -> LogTarget:
     """The file and format of a provider; Istio's default format if its own is not valid (validation warns about it)."""
     path, form, omit = _log_path(provider.path or DEFAULT_LOG_PATH), provider.logFormat, provider.omitEmptyValues
     if form is None and name == BUILT_IN_PROVIDER and not omit:

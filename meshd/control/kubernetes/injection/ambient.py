@@ -39,5 +39,5 @@ def without_sidecar_settings(pod: Mapping[str, Any]) -> dict[str, Any]:
 
 def dns_settings(pod: Mapping[str, Any]) -> dict[str, str]:
     """Return the ``proxyMetadata`` for DNS, which ambient mode captures by default."""
-    value = object_at(pod, "metadata", "annotations", "ambient.istio.io/dns-capture")
+    value = object_at(pod, "metadata", "annotations").get("ambient.istio.io/dns-capture")
     return {DNS_CAPTURE: str(parse_bool(value, default=True)).lower()}

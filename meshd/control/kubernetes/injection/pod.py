@@ -298,10 +298,10 @@ def _with_envoy(spec: Mapping[str, Any], image: str, proxy: Mapping[str, Any]) -
 
 
 def _capture_mode(annotations: Annotations, sidecar: Sidecar) -> str:
-    way = annotations.get(CAPTURE, sidecar.capture)
-    if way not in {"init", "node"}:
-        raise annotation_error(CAPTURE, f"{way!r} is not valid: use node or init")
-    return way
+    mode = annotations.get(CAPTURE, sidecar.capture)
+    if mode not in {"init", "node"}:
+        raise annotation_error(CAPTURE, f"{mode!r} is not valid: use node or init")
+    return mode
 
 
 def _exempt_owner(proxy: Mapping[str, Any], default: ProxyUser) -> list[str]:
@@ -357,8 +357,8 @@ def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
         "ports": [{"name": "http-envoy-prom", "containerPort": STATS_PORT, "protocol": "TCP"}],
         # Probe every second, because a native sidecar delays the application, and a gateway its callers, until it is
         # ready.
-        "startupProbe": _ready_probe(1, 600, "?wait=true"),
-        "readinessProbe": _ready_probe(15, 4) | readiness_timing(annotations),
+        "startupProbe": _ready_probe(period=1, failures=600, query="?wait=true"),
+        "readinessProbe": _ready_probe(period=15, failures=4) | readiness_timing(annotations),
         "resources": override_resources(sidecar.resources, annotated_resources(annotations)),
         "securityContext": context,
         "volumeMounts": [

@@ -34,7 +34,7 @@ from meshd.units import SECONDS
 def open_redis(url: str, context: FilterContext) -> RedisClient | None:
     """Find the client of the previous configuration, or create one; None if calls are not possible, as in explanations.
 
-    The client is closed when no configuration uses it any more. Callers must start it first with ``client.keep``.
+    The client is closed when no configuration uses it any more. Callers must start it first with ``client.ensure_running``.
 
     Raises:
         ConfigError: the URL is not that of a Redis server.
@@ -58,7 +58,7 @@ async def _probe(client: RedisClient, deps: ServiceClientContext) -> None:
     """Send a command at intervals, so that an outage is known before a limit needs the server."""
     while True:
         await trio.sleep(PROBE_INTERVAL)
-        client.keep(deps.tasks.start)
+        client.ensure_running(deps.tasks.start)
         dependency, problem = deps.outages.begin(str(client.server), trio.current_time(), optional=True), ""
         try:
             await client.execute(("PING",), within=TIMEOUT)
@@ -185,7 +185,7 @@ class RedisLeaseStore:
     _clock_offset: float | None = attrs.field(default=None, init=False)
 
     async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
-        self._client.keep(self._start)
+        self._client.ensure_running(self._start)
         try:
             start, end = await self._period(allowance) if allowance.period else (0, 0)
             common = (allowance.amount, repr(allowance.per_second / 1000), start, end)

@@ -180,14 +180,14 @@ class PerRouteFilter:
 
     name: str
     """The name under which a route has settings for it."""
-    chain: str
+    message_type: str
     """The type of the filter's message in a chain, where it has no settings."""
     settings: Callable[[Any], Json]
 
     @property
-    def idle(self) -> Json:
+    def without_settings(self) -> Json:
         """A filter that only has an effect for routes with settings."""
-        return extension(self.name, self.chain)
+        return extension(self.name, self.message_type)
 
 
 PER_ROUTE_FILTERS: Final[Mapping[type, PerRouteFilter]] = {
@@ -299,7 +299,7 @@ def http_filters(
             "this proxy without --envoy, or remove claims from the matches of its VirtualServices"
         )
     route_types = {type(each) for route in routes for each in route.filters}
-    return result + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in route_types]
+    return result + [each.without_settings for kind, each in PER_ROUTE_FILTERS.items() if kind in route_types]
 
 
 def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:

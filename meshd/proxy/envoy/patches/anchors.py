@@ -74,7 +74,7 @@ def add_http_anchors(filters: list[Json]) -> None:
     index = _first_index(filters, _AFTER_CORS)
     filters[index:index] = _placeholders("istio.stats")
     for kind, before in ((Cors, "istio.stats"), (Fault, f"{HTTP}cors")):
-        idle = PER_ROUTE_FILTERS[kind].idle
+        idle = PER_ROUTE_FILTERS[kind].without_settings
         if _first_index(filters, {idle["name"]}) == len(filters):
             filters.insert(_first_index(filters, {before}), idle)
     index = _first_index(filters, {f"{HTTP}fault"})

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from meshd.config.compiler.policies.selection import telemetries_for
-from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, logger_of
+from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, file_log_target
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import AccessLogEncoding, DefaultProviders, MeshConfig
 from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, ExtensionProvider, LogFormat
@@ -183,7 +183,7 @@ def test_without_telemetries_a_file_counts() -> None:
     ],
 )
 def test_formats_of_providers(provider: EnvoyFileAccessLogProvider, expected: LogTarget) -> None:
-    assert logger_of("mine", provider) == expected
+    assert file_log_target("mine", provider) == expected
 
 
 HOST = "logs.tools.svc.cluster.local"
