@@ -209,7 +209,7 @@ class Keystore:
                 )
             self.problem = f"{self.directory} cannot be written: {error.strerror}"
         else:
-            # A small part may succeed although a larger one failed. These files are written last.
+            # A small part may succeed although a larger one failed. The JSON files are written last.
             self.problem = "" if name.endswith(".json") else self.problem
 
 

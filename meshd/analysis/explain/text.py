@@ -31,7 +31,7 @@ from meshd.protocol.snapshot.route import RetryPolicy, Session
 from meshd.text import first_names, printable
 
 MAX_ALIGNED_WIDTH: Final = 76
-"""Texts up to this length have their places in one column."""
+"""Texts up to this length have their file and line in one column."""
 
 MAX_MISMATCHES: Final = 8
 """The maximum number of lines of one kind that did not match. The output counts the rest."""
@@ -168,14 +168,14 @@ def _result_text(explanation: Explanation) -> str:
 
 
 def _format_table(lines: list[Line], style: TextStyle) -> list[str]:
-    label = max((len(line.label) for line in lines), default=0)
-    width = max((len(line.text) for line in lines if line.file and len(line.text) <= MAX_ALIGNED_WIDTH), default=0)
-    return [_format_row(line, label, width, style) for line in lines]
+    label_width = max((len(line.label) for line in lines), default=0)
+    text_width = max((len(line.text) for line in lines if line.file and len(line.text) <= MAX_ALIGNED_WIDTH), default=0)
+    return [_format_row(line, label_width, text_width, style) for line in lines]
 
 
-def _format_row(line: Line, label: int, width: int, style: TextStyle) -> str:
-    text = line.text.ljust(width) if line.file else line.text
-    row = f" {line.mark or ' '} {line.label.ljust(label)}  {text}"
+def _format_row(line: Line, label_width: int, text_width: int, style: TextStyle) -> str:
+    text = line.text.ljust(text_width) if line.file else line.text
+    row = f" {line.mark or ' '} {line.label.ljust(label_width)}  {text}"
     location = f"  {line.file}" if line.file else ""
     if line.mark == "-":
         return style.paint(f"{row}{location}".rstrip(), DIM)

@@ -54,7 +54,7 @@ MIN_CORRECT_PAGES = 8
 SAMPLE_PAGES = 120
 CONCURRENT_PAGES = 6
 MIN_SPLIT_PERCENT, MAX_SPLIT_PERCENT = 6, 36
-"""The allowed range around 20 of 120 random choices: four standard deviations in both directions."""
+"""The allowed range around 20 % for 120 random choices: four standard deviations in both directions."""
 MIN_TRAFFIC_REQUESTS = 40
 """Minimum number of requests for the result "none failed"."""
 TRAFFIC_INTERVAL = 0.02
@@ -335,19 +335,19 @@ class Tour:
     async def rotation(self) -> str:
         # New connections get the new certificate. Existing ones keep the old one.
         productpage = self.plan.workload("productpage-v1")
-        before = now = await self.visitor.certificate(productpage)
+        before = current = await self.visitor.certificate(productpage)
         async with self._traffic() as traffic:
             traffic.pause = SLOW_TRAFFIC_INTERVAL
             with trio.move_on_after(ROTATION_TIMEOUT):
-                while now == before:
+                while current == before:
                     await trio.sleep(HANDSHAKE_INTERVAL)
-                    now = await self.visitor.certificate(productpage)
+                    current = await self.visitor.certificate(productpage)
             traffic.pause, sent_before = TRAFFIC_INTERVAL, traffic.sent
             while traffic.sent < sent_before + MIN_TRAFFIC_REQUESTS // 2:
                 await trio.sleep(TRAFFIC_INTERVAL)
-        if now == before:
+        if current == before:
             raise FeatureCheckFailed(f"productpage still shows {before[:12]} after {ROTATION_TIMEOUT:.0f} s")
-        return f"productpage showed {before[:12]}, now {now[:12]}; {traffic.verdict()}"
+        return f"productpage showed {before[:12]}, now {current[:12]}; {traffic.verdict()}"
 
     @contextlib.contextmanager
     def _in_store(self, name: str) -> Iterator[None]:

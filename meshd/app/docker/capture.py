@@ -73,7 +73,7 @@ def _filter_rules(workload: ContainerWorkload, *, ipv6: bool) -> Iterator[Rule]:
         chain = f"ISTIO_FILTER_{hook}"
         yield Rule("filter", hook, f"-j {chain}", 1)
         yield from (Rule("filter", chain, f"{each} -j RETURN") for each in (*common, *allowed))
-        # This rule only counts. Broadcasts of others and late responses of a name server are no loss.
+        # A separate rule counts the lost packets. Broadcasts of others and late DNS responses are no loss.
         counted = "-p udp ! --sport 53 -m addrtype --dst-type LOCAL" if hook == "INPUT" else "-p udp"
         yield Rule("filter", chain, f"{counted} -j DROP")
         yield Rule("filter", chain, "-j DROP")

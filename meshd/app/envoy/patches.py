@@ -120,15 +120,17 @@ class EnvoyPatcher:
         def without(resources: Iterable[str]) -> Mapping[str, str]:
             return dict.fromkeys(resources, f"Envoy rejects the configuration with it: {detail}") | dict(self._rejected)
 
-        every = [*dict.fromkeys(each.resource for each in self._patches)]
+        all_resources = [*dict.fromkeys(each.resource for each in self._patches)]
         of_kind = {each.resource for each in self._patches if each.apply_to in APPLY_TO.get(kind, (each.apply_to,))}
         candidates = sorted(
             of_kind - self._problems.keys() or of_kind, key=lambda each: (each not in self._newest, each)
         )
-        before = {each: reason for each, reason in self._rejected_before.items() if each in set(every) - self._newest}
+        before = {
+            each: reason for each, reason in self._rejected_before.items() if each in set(all_resources) - self._newest
+        }
         singles = [without([each]) for each in candidates[:MAX_OMIT_ATTEMPTS]]
         both = [{**each, **before} for each in (without(()), *singles)] if before else singles
-        attempts = [*both, without(of_kind), without(every if of_kind else ())]
+        attempts = [*both, without(of_kind), without(all_resources if of_kind else ())]
         return [each for index, each in enumerate(attempts) if each != self._rejected and each not in attempts[:index]]
 
     def _report(self, problems: Mapping[str, str]) -> None:

@@ -94,10 +94,10 @@ class QuotaUsageApi:
         return uncached_response(write(QuotasResponse(rows)))
 
     def _find(self, name: str) -> list[Quota]:
-        every = sorted(self.counters.quotas(), key=lambda quota: quota.allowance.name)
-        quotas = [quota for quota in every if name in ("", _quota_name(quota))]
+        all_quotas = sorted(self.counters.quotas(), key=lambda quota: quota.allowance.name)
+        quotas = [quota for quota in all_quotas if name in ("", _quota_name(quota))]
         if name and not quotas:
-            names = ", ".join(_quota_name(quota) for quota in every[:20]) or "none"
+            names = ", ".join(_quota_name(quota) for quota in all_quotas[:20]) or "none"
             raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; the existing ones are: {names}")
         return quotas
 

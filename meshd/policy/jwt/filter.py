@@ -407,7 +407,7 @@ class AsyncTokenCheck:
                     if rule.source is not None:
                         await rule.source.wait_for(exchange, token.key, token.algorithm, rule.rule.timeout)
         except BadToken:
-            return  # The next filter finds the same error and refuses the request.
+            return  # ``TokenCheck`` finds the same error and refuses the request.
 
 
 def make_tokens(specification: TokenRules, context: FilterContext) -> HeadFilter | AsyncTokenCheck:

@@ -72,7 +72,8 @@ class Verdict:
 class _CachedVerdict:
     verdict: Verdict
     until: float
-    uses: int
+    remaining_uses: int
+    """0 for no limit."""
 
 
 class VerdictCache:
@@ -87,8 +88,8 @@ class VerdictCache:
         cached = self._verdicts.pop(key, None)
         if cached is None or now >= cached.until:
             return None
-        if cached.uses != 1:
-            cached.uses -= bool(cached.uses)
+        if cached.remaining_uses != 1:
+            cached.remaining_uses -= bool(cached.remaining_uses)
             self._verdicts[key] = cached
         return cached.verdict
 

@@ -75,13 +75,11 @@ _VERSION: Final = re.compile(r"v?(\d+)(?:\.(\d+))?(?:\.(\d+))?(?:[-+].*)?")
 @for_each(AuthorizationPolicy, RequestAuthentication, Telemetry, "WasmPlugin")
 def check_selectors(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds policies that select the pods of a Gateway by label. Only ``targetRefs`` has an effect for them."""
-    is_foreign = isinstance(document.resource, UntypedResource) and (document.key.group, document.kind) != (
-        EXTENSIONS,
-        "WasmPlugin",
-    )
+    is_wasm_plugin = (document.key.group, document.kind) == (EXTENSIONS, "WasmPlugin")
+    is_foreign = isinstance(document.resource, UntypedResource) and not is_wasm_plugin
     if (
         is_foreign
-        or not context.by(_has_gateway_pods).has(document.namespace)
+        or not context.by(_gateway_pod_namespaces).has(document.namespace)
         or (selector := _selector(document)) is None
     ):
         return
@@ -91,7 +89,7 @@ def check_selectors(context: AnalyzerContext, document: Document) -> Iterator[Pr
         yield INEFFECTIVE_SELECTOR.problem(("spec", "selector"), message)
 
 
-def _has_gateway_pods(document: Document) -> Iterable[str]:
+def _gateway_pod_namespaces(document: Document) -> Iterable[str]:
     workload = known_workload(document)
     return (document.namespace,) if workload is not None and GATEWAY_NAME in workload.labels else ()
 

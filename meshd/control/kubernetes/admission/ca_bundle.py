@@ -44,11 +44,11 @@ def lacks_proxy(pod: Mapping[str, Any], since: str) -> bool:
         or not metadata.get("ownerReferences")
     ):
         return False
-    # A younger pod has passed the webhook, which did not add a proxy. A new pod would not change that.
-    waits = any(
+    has_auto_image = any(
         (each.get("name"), each.get("image")) == (PROXY, "auto") for each in object_at(pod, "spec", "containers")
     )
-    return waits and str(metadata.get("creationTimestamp", "")) <= since
+    # A younger pod has passed the webhook, which did not add a proxy. A new pod would not change that.
+    return has_auto_image and str(metadata.get("creationTimestamp", "")) <= since
 
 
 @attrs.define(eq=False)

@@ -79,8 +79,8 @@ def schema_of(cls: Any, *, defaults: bool = False) -> Schema:
     return _class_schema(cls, defaults=defaults) if attrs.has(cls) else _leaf_schema(cls)
 
 
-def _limits(note: object) -> Schema:
-    limits = {"minimum": note.minimum, "maximum": note.maximum} if isinstance(note, Range) else {}
+def _limits(annotation: object) -> Schema:
+    limits = {"minimum": annotation.minimum, "maximum": annotation.maximum} if isinstance(annotation, Range) else {}
     return {name: limit for name, limit in limits.items() if abs(limit) < MAX_EXACT_NUMBER}
 
 

@@ -43,18 +43,18 @@ def apply_strategic_patch(value: Mapping[str, Any], patch: Mapping[str, Any], pa
         {} if directive == "replace" else {name: old for name, old in value.items() if kept is None or name in kept}
     )
     for name, new in patch.items():
-        place = f"{path}.{name}" if path else str(name)
+        field_path = f"{path}.{name}" if path else str(name)
         if name in {DIRECTIVE, RETAIN_KEYS}:
             continue
         if str(name).startswith("$"):
-            raise ConfigError(f"the directive {name} is not supported", path=place)
+            raise ConfigError(f"the directive {name} is not supported", path=field_path)
         if new is None:
             merged.pop(name, None)
         elif isinstance(new, Mapping):
             old = merged.get(name)
-            merged[name] = apply_strategic_patch(old if isinstance(old, Mapping) else {}, new, place)
+            merged[name] = apply_strategic_patch(old if isinstance(old, Mapping) else {}, new, field_path)
         elif isinstance(new, list) and name in MERGE_KEYS:
-            merged[name] = _merged_list(merged.get(name) or (), new, MERGE_KEYS[name], place)
+            merged[name] = _merged_list(merged.get(name) or (), new, MERGE_KEYS[name], field_path)
         else:
             merged[name] = new
     return merged
@@ -71,14 +71,14 @@ def _merged_list(existing: Sequence[Any], patches: Sequence[Any], keys: tuple[st
         key = next((each for each in keys if each in new), None)
         if key is None:
             raise ConfigError(f"the element needs the field {' or '.join(keys)}", path=item_path)
-        place = next((place for place, old in enumerate(merged) if old.get(key) == new[key]), None)
+        old_index = next((old_index for old_index, old in enumerate(merged) if old.get(key) == new[key]), None)
         if _directive(new, item_path) == "delete":
-            if place is not None:
-                del merged[place]
-        elif place is None:
+            if old_index is not None:
+                del merged[old_index]
+        elif old_index is None:
             merged.append(apply_strategic_patch({}, new, item_path))
         else:
-            merged[place] = apply_strategic_patch(merged[place], new, item_path)
+            merged[old_index] = apply_strategic_patch(merged[old_index], new, item_path)
     return merged
 
 

@@ -162,13 +162,13 @@ class _Reader:
     def _operand(self) -> Node:
         token = self.take()
         if token.kind == "name":
-            return self._postfix(self._name(token), grouped=False)
+            return self._postfix(self._name(token), allows_method=False)
         if token.kind in {"int", "float", "string"}:
-            return self._postfix(_constant(token), grouped=True)
+            return self._postfix(_constant(token), allows_method=True)
         if token.kind == "mark" and token.text == "(":
             node = self.expression(0)
             self._expect(")")
-            return self._postfix(node, grouped=True)
+            return self._postfix(node, allows_method=True)
         if token.text in {"!", "-"}:
             hint = "write == false instead" if token.text == "!" else "negative literals are not supported"
             raise ExpressionError(f"{token.text!r} before a value is not supported; {hint}", token.offset)
@@ -187,18 +187,18 @@ class _Reader:
             return Attribute(".".join(names), first.offset)
         return Constant(ValueType.BOOL, first.text.lower() == "true", first.offset)
 
-    def _postfix(self, node: Node, *, grouped: bool) -> Node:
+    def _postfix(self, node: Node, *, allows_method: bool) -> Node:
         """Parse ``["key"]`` and ``.method(...)`` after an operand."""
-        grouped = grouped or isinstance(node, Call)
+        allows_method = allows_method or isinstance(node, Call)
         while True:
             offset = self._tokens[self._next].offset
             if self._is_next("["):
                 self.take()
                 key = self.expression(0)
                 self._expect("]")
-                node, grouped = Call("[]", (node, key), offset), False
+                node, allows_method = Call("[]", (node, key), offset), False
             elif self._is_next("."):
-                if not grouped:
+                if not allows_method:
                     raise ExpressionError("put the value before the method into parentheses", offset)
                 self.take()
                 name = self._member()
