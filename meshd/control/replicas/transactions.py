@@ -208,7 +208,7 @@ class Replica:
                 copy.remember()
                 return
             self._undo(changes)
-            await self._reread(changes)
+            copy.folder.take(await self._reread(changes))
         raise SharedStateUnavailable("other control planes change the shared state continuously")
 
     def _run_batch(self, batch: Iterable[_Transaction]) -> list[bytes]:
@@ -233,16 +233,16 @@ class Replica:
         # Bans stay in force, and are written to etcd as soon as possible.
         self.copy.folder.restore(name for name, data in changes.items() if data is None or not name.startswith("bans/"))
 
-    async def _reread(self, names: Iterable[str]) -> None:
+    async def _reread(self, names: Iterable[str]) -> dict[str, bytes | None]:
         """Read some files again that others may have changed, because the history does not contain every change."""
         past = self.copy.store.past
         assert past is not None
-        self.copy.folder.take(await self.copy.store.read(names, past))
+        return await self.copy.store.read(names, past)
 
     async def _push_local_changes(self) -> bool:
         """Write the changes that were made outside ``settle``.
 
-        Return False if another control plane has just changed the same files.
+        Return False if another control plane has just changed the state.
         """
         folder, now = self.copy.folder, trio.current_time()
         files: dict[str, bytes | None] = {
@@ -274,7 +274,9 @@ class Replica:
             self._missing = {name: since for name, since in self._missing.items() if name not in confirmed}
             self.copy.remember()
             return True
-        await self._reread(name for name in confirmed if not name.startswith("bans/"))
+        stored = await self._reread(name for name in confirmed if not name.startswith("bans/"))
+        # No command runs again, so its change stays unless the other control plane has changed the same file.
+        folder.take({name: data for name, data in stored.items() if data != folder.known.get(name)})
         return False
 
     def _is_shared(self, name: str) -> bool:

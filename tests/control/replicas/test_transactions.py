@@ -122,6 +122,25 @@ async def test_a_lost_answer_does_nothing_twice(two: Pair, autojump_clock: MockC
     assert await one.redeem(text, "key") == "issued"
 
 
+@pytest.mark.parametrize("role", [None, Role.VIEWER])
+async def test_a_command_survives_an_unrelated_write_of_another_node(two, autojump_clock, monkeypatch, role):
+    one, other = two
+    await one.replica.settle(lambda: one.operators.add("anna", Role.ADMIN))
+    change = FakeClient.change
+
+    async def change_too_late(*arguments):
+        monkeypatch.undo()
+        await other.create_token()
+        return await change(*arguments)
+
+    monkeypatch.setattr(FakeClient, "change", change_too_late)
+    one.operators.remove("anna")
+    expected = () if role is None else (one.operators.add("anna", role)[0],)
+    await trio.sleep(10)
+    assert len(one.tokens.list()) == 1
+    assert one.operators.list() == other.operators.list() == expected
+
+
 async def test_commands_tell_everybody(two: Pair, autojump_clock: MockClock) -> None:
     one, other = two
     one.operators.add("anna", Role.ADMIN)
