@@ -16,12 +16,7 @@ from meshd.analysis.repository.coverage import unchecked_resources
 from meshd.analysis.repository.documents import drop_foreign_documents, without_templates
 from meshd.analysis.repository.files import FileContext, FileResult, Outcome, classify
 from meshd.analysis.repository.listing import list_files
-from meshd.analysis.repository.packages import (
-    Package,
-    Repository,
-    find_packages,
-    read_bytes,
-)
+from meshd.analysis.repository.packages import Package, Repository, find_packages, read_bytes
 from meshd.analysis.repository.render import RenderResult, render
 from meshd.analysis.repository.skipped import ENCRYPTED, SkippedInput
 from meshd.analysis.repository.variants import (
@@ -124,8 +119,8 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
     }
     entries = {name: tuple(_rendered_entries(each, loader)) for name, each in outputs.items()}
     defined = {
-        name: frozenset(each.key for each in file_entries if each.key and configures_mesh(each.key))
-        for name, file_entries in entries.items()
+        name: frozenset(each.key for each in package_entries if each.key and configures_mesh(each.key))
+        for name, package_entries in entries.items()
     }
     results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
     unrendered = [entry for each in results for entry in each.entries]
@@ -133,7 +128,7 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
     groups = group_packages((unrendered, *entries.values()))
     if left_out := {id(each) for group in groups[MAX_VARIANTS:] for each in group}:
         reason = f"the directories have more than {MAX_VARIANTS} variants of their resources: analyze it separately"
-        for name in (name for name, file_entries in entries.items() if id(file_entries) in left_out):
+        for name in (name for name, package_entries in entries.items() if id(package_entries) in left_out):
             outputs[name] = RenderResult(findings=(packages[name].skipped(reason, Level.ERROR),))
         results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
     findings = [*listing.findings, *(finding for each in results for finding in each.findings)]

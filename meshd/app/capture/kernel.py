@@ -204,10 +204,10 @@ def install_rules(config: CaptureConfig, machine: Machine) -> bool:
     if not config.original_source:
         _remove_source_routes(before["ipv4"], machine)
     for family, new_rules in families:
-        was = before[family] or _read_rules(family, machine)
-        note = notes.get(family, {})
-        _restore_rules(family, render_rule_replacement(was, note, new_rules), machine)
-        rules[family] = find_added_rules(was, note, _read_rules(family, machine))
+        saved = before[family] or _read_rules(family, machine)
+        recorded = notes.get(family, {})
+        _restore_rules(family, render_rule_replacement(saved, recorded, new_rules), machine)
+        rules[family] = find_added_rules(saved, recorded, _read_rules(family, machine))
     for command in source_routes("replace", ipv6=config.ipv6) if config.original_source else ():
         machine.run(command)
     _write_notes(rules, machine)

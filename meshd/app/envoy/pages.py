@@ -78,11 +78,11 @@ def read(page: str) -> dict[Series, SeriesCounts]:
     return by_series
 
 
-def counts_since(now: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
+def counts_since(latest: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
     """The difference to an earlier read. A restarted Envoy begins at zero."""
-    numbers = {name: value - before.numbers.get(name, 0.0) for name, value in now.numbers.items()}
+    numbers = {name: value - before.numbers.get(name, 0.0) for name, value in latest.numbers.items()}
     buckets: dict[str, list[int]] = {}
-    for name, counts in now.buckets.items():
+    for name, counts in latest.buckets.items():
         previous = before.buckets.get(name, [0] * len(counts))
         fresh = [count - old for count, old in zip(counts, previous, strict=True)]
         buckets[name] = [fresh[0], *(upper - lower for lower, upper in pairwise(fresh))]
@@ -120,8 +120,8 @@ class EnvoyMetrics:
         except MeshdError:
             return
         before, identities = self._before, self._get_identities()
-        self._before = now = read(response.body.decode("utf-8", "replace"))
-        for series, counted in now.items():
+        self._before = latest = read(response.body.decode("utf-8", "replace"))
+        for series, counted in latest.items():
             last = before.get(series, SeriesCounts())
             if counted != last:
                 self._add(_exchange(series, identities, self._callers), counts_since(counted, last))

@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
 BLACK_HOLE_CLUSTER = "BlackHoleCluster"
-HTTP = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=("http/1.1", "h2c"))
+HTTP_MATCH = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=("http/1.1", "h2c"))
 
 
 def listener_name(bind: ServiceBind) -> str:
@@ -117,7 +117,9 @@ def _listener(snapshot: Snapshot, bind: ServiceBind) -> Listener:
     if http is None or cluster is None or not cluster.client_protocol:
         return Listener(name, bind.port, Direction.OUTBOUND, (http or fallback,))
     # The protocol is unknown, so it is detected from the first bytes.
-    return Listener(name, bind.port, Direction.OUTBOUND, (attrs.evolve(http, match=HTTP),), default_chain=fallback)
+    return Listener(
+        name, bind.port, Direction.OUTBOUND, (attrs.evolve(http, match=HTTP_MATCH),), default_chain=fallback
+    )
 
 
 def _http_chain(snapshot: Snapshot, bind: ServiceBind) -> FilterChain | None:
@@ -158,9 +160,9 @@ def names_of_service(cluster: Cluster) -> tuple[str, ...]:
 
 
 def _tcp_chain(snapshot: Snapshot, cluster: Cluster | None, name: str) -> FilterChain:
-    leads_to = BLACK_HOLE_CLUSTER if cluster is None else cluster.name
-    direct = TcpProxy.to(leads_to, "" if cluster is None else cluster.tcp_refusal)
-    return FilterChain(name, tcp=_rule_for(snapshot, leads_to) or direct)
+    cluster_name = BLACK_HOLE_CLUSTER if cluster is None else cluster.name
+    direct = TcpProxy.to(cluster_name, "" if cluster is None else cluster.tcp_refusal)
+    return FilterChain(name, tcp=_rule_for(snapshot, cluster_name) or direct)
 
 
 def _rule_for(snapshot: Snapshot, cluster: str) -> TcpProxy | None:

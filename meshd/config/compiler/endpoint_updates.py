@@ -1,4 +1,4 @@
-"""Adds the parts that change when endpoints move to a compiled outbound side. Pure.
+"""Completes a compiled outbound side with the parts that change when endpoints move. Pure.
 
 These parts are the endpoints of services, and the reasons why a service has none. Everything else is in a ``StaticOutbound``,
 which a move does not affect. So the work for a move does not depend on the number of services.

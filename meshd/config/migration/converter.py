@@ -164,21 +164,21 @@ def _referenced_resources(
 ) -> Iterator[OldResource]:
     """The resources to which a rule refers, and those that define the charges of its quotas."""
     assert rule.document is not None
-    quota = False
+    has_quota = False
     for action in rule.document.resource.actions:
         named = [("handler", mixer.handlers, action.handler)]
         named += [("instance", mixer.instances, reference) for reference in action.instances]
-        for general, parts, reference in named:
+        for generic_kind, parts, reference in named:
             part = find_part(parts, reference, rule.namespace)
-            quota = quota or (part is not None and part.kind == "quota")
+            has_quota = has_quota or (part is not None and part.kind == "quota")
             # Mixer's parts do not contain resources of an unknown adapter.
             name, namespace = (
                 (reference.partition(".")[0], rule.namespace) if part is None else (part.name, part.namespace)
             )
-            kind = part.kind if part is not None and part.istio_name.count(".") > 1 else general
+            kind = part.kind if part is not None and part.istio_name.count(".") > 1 else generic_kind
             if (kind, namespace, name) in by_name:
                 yield by_name[kind, namespace, name]
-    if quota:
+    if has_quota:
         yield from (each for each in by_name.values() if each.kind in QUOTA_KINDS)
 
 

@@ -136,7 +136,7 @@ _DYNAMIC_DNS_PROTOCOLS = ("HTTP", "HTTP2", "GRPC", "TLS")
 AUTO_ALLOCATE_LABEL = "networking.istio.io/enable-autoallocate-ip"
 """The label with which an entry turns automatic addresses off."""
 
-MAX_HOSTS = 256
+MAX_HOSTS = MAX_ADDRESSES = MAX_PORTS = 256
 MAX_ENDPOINTS = 4096
 
 
@@ -170,7 +170,7 @@ def _check_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
 
 
 def _check_addresses(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
-    yield from fields.check_count(entry.addresses, MAX_HOSTS, path, "addresses")
+    yield from fields.check_count(entry.addresses, MAX_ADDRESSES, path, "addresses")
     for address_path, address in with_paths(entry.addresses, *path):
         yield from fields.check_subnet(address, address_path)
         if "/" in address and entry.resolution not in (Resolution.NONE, Resolution.STATIC):
@@ -186,7 +186,7 @@ def _gets_addresses(document: Document, entry: ServiceEntry) -> bool:
 
 
 def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterator[Problem]:
-    yield from fields.check_count(entry.ports, MAX_HOSTS, path, "ports")
+    yield from fields.check_count(entry.ports, MAX_PORTS, path, "ports")
     numbers: set[int] = set()
     names: set[str] = set()
     for port_path, port in with_paths(entry.ports, *path):

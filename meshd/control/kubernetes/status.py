@@ -62,6 +62,7 @@ class StatusWriter:
     wall_clock: Callable[[], float]
     _forbidden_kinds: frozenset[str] = attrs.field(default=frozenset(), init=False)
     _shortened: dict[str, tuple[str, dict[str, Any]]] = attrs.field(factory=dict, init=False)
+    """By path: the version of an object that has stored only a part of its status, and the whole status."""
 
     async def run(self) -> None:
         """Write until cancelled. The Lease is only used if there are objects of the mesh."""

@@ -68,7 +68,7 @@ class PodIndex:
     by_hostname: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
 
     def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
-        """The index of other resources. The mappings stay the same objects if no pod has changed."""
+        """The index after a change to these resources. The mappings stay the same objects if no pod has changed."""
         removed, added = (
             [each for each in side if each.kind == "Pod" and each.status.get("phase") not in TERMINAL_PHASES]
             for side in difference(self.documents, documents)
@@ -115,9 +115,9 @@ class PodIndex:
         is_known = cluster in {name or self.home for name in listed.names} if cluster else listed.complete
         return is_known and not self.has(workload)
 
-    def _at(self, workload: Workload, index: Mapping[Key, Sequence[Document]], place: str) -> list[Document]:
+    def _at(self, workload: Workload, index: Mapping[Key, Sequence[Document]], host: str) -> list[Document]:
         cluster = dict(workload.registration.labels).get(CLUSTER, "")
-        pods = index.get((workload.namespace, workload.service_account, place), ())
+        pods = index.get((workload.namespace, workload.service_account, host), ())
         in_cluster = [pod for pod in pods if (pod.cluster or self.home) == (cluster or self.home)]
         # A proxy need not name its cluster, nor the control plane its own.
         return in_cluster or [pod for pod in pods if not cluster or not (pod.cluster or self.home)]
@@ -151,11 +151,11 @@ def is_injected(workload: Workload) -> bool:
 
 
 def _index_entries(
-    pods: Iterable[Document], places: Callable[[Document], Iterable[str]]
+    pods: Iterable[Document], hosts_of: Callable[[Document], Iterable[str]]
 ) -> Iterator[tuple[Key, Document]]:
     for pod in pods:
         account = service_account_of(pod.resource.get("spec"))
-        yield from (((pod.namespace, account, place), pod) for place in places(pod))
+        yield from (((pod.namespace, account, host), pod) for host in hosts_of(pod))
 
 
 def _addresses(pod: Document) -> Iterator[str]:

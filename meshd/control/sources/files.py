@@ -274,15 +274,15 @@ class FileSource:
         try:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
-                last, now = await self._read_or_warn(last, publish)
+                last, latest = await self._read_or_warn(last, publish)
                 if not (requested or notified or last is None):
-                    now = await self._read_until_stable(last, now)
+                    latest = await self._read_until_stable(last, latest)
                 # A requested read also retries resources that could not be used before.
-                changed = requested or last is None or _differs(last, now)
+                changed = requested or last is None or _differs(last, latest)
                 if changed:
-                    publish(attrs.evolve(now, debounced=notified))
-                    self._schedule(last, now)
-                last, self._idle = now, True
+                    publish(attrs.evolve(latest, debounced=notified))
+                    self._schedule(last, latest)
+                last, self._idle = latest, True
                 if trio.current_time() >= self._follow_up_at or not (changed or self._only_moves):
                     await self._run_follow_up()
                 notified = not self._only_moves and await self._wait_change(watcher, IDLE_DELAY)
@@ -313,8 +313,8 @@ class FileSource:
 
         # A read from a hung network file system cannot be cancelled. Reads without a thread cannot hang.
         read = partial(self._read, last)
-        now = await (read() if self._run_sync is inline else run_first(read, warn))
-        return last, now
+        latest = await (read() if self._run_sync is inline else run_first(read, warn))
+        return last, latest
 
     async def _read(self, last: SourceSet | None) -> SourceSet:
         """Read the paths that have changed, or everything."""
@@ -330,12 +330,12 @@ class FileSource:
     def _note_paths(self, paths: Collection[str] | None) -> None:
         self._paths = None if paths is None or self._paths is None else self._paths.union(paths)
 
-    def _schedule(self, last: SourceSet | None, now: SourceSet) -> None:
+    def _schedule(self, last: SourceSet | None, latest: SourceSet) -> None:
         """Set the time of the follow-up work. It needs time for every entry, so it waits longer after moved endpoints."""
         if self._after is None:
             return
-        pause = pause_after_move(len(now.entries))
-        changed = () if last is None or not pause else difference(last.entries, now.entries)
+        pause = pause_after_move(len(latest.entries))
+        changed = () if last is None or not pause else difference(last.entries, latest.entries)
         if not changed or not changes_only_endpoints(*([each.document for each in some] for some in changed)):
             pause, self._only_moves = MAX_FOLLOW_UP_DELAY, False
         self._follow_up_at = min(self._follow_up_at, trio.current_time() + pause)
@@ -354,21 +354,21 @@ class FileSource:
             done = await self._run_sync(self._after)
             self._follow_up_at, self._only_moves = math.inf if done else trio.current_time() + MAX_FOLLOW_UP_DELAY, done
 
-    async def _read_until_stable(self, last: SourceSet, now: SourceSet) -> SourceSet:
+    async def _read_until_stable(self, last: SourceSet, latest: SourceSet) -> SourceSet:
         """Read until the files no longer change. A half-written file would remove the routes in its other half."""
         before = last
         for _ in range(MAX_READS):
-            if not _differs(before, now):
+            if not _differs(before, latest):
                 break
             await trio.sleep(REREAD_DELAY)
-            before, now = now, await self._run_sync(self._store.read)
-        return now
+            before, latest = latest, await self._run_sync(self._store.read)
+        return latest
 
 
-def _differs(last: SourceSet, now: SourceSet) -> bool:
+def _differs(last: SourceSet, latest: SourceSet) -> bool:
     """Whether a set differs from the previous one.
 
     The store returns the same entries for an unchanged file. After a change, equal entries may have other line
     numbers.
     """
-    return any(difference(last.entries, now.entries)) or now != last
+    return any(difference(last.entries, latest.entries)) or latest != last

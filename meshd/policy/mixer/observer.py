@@ -163,16 +163,15 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
     writer = context.log_writer
     assert writer is not None
     severity = compile_expression(line.severity) if line.severity else None
-    timestamp = compile_expression(line.timestamp) if line.timestamp else None
+    timestamp = compile_expression(line.timestamp or "context.time")
     variables = tuple((name, compile_expression(text)) for name, text in line.variables)
     levels, min_level = dict(line.levels), LEVELS.index(line.min_level)
-    now = compile_expression("context.time")
 
     def report(attributes: FinishedRequestAttributes) -> None:
         level = line.level if severity is None else levels.get(severity.evaluate(attributes), LEVELS[0])
         if LEVELS.index(level) < min_level:
             return
-        moment = (timestamp or now).evaluate(attributes)
+        moment = timestamp.evaluate(attributes)
         fields = {name: as_json(each.type, each.evaluate(attributes)) for name, each in variables}
         writer.append_later(write_line, line, level, moment, fields)
 

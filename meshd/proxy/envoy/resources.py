@@ -103,14 +103,14 @@ class Translator:
         self._current = {}
         clusters: dict[str, bytes] = {}
         others: dict[Key, Resource] = {}
-        caches: dict[str, Json] = {}
+        dns_caches: dict[str, Json] = {}
         for each, group in all_clusters(snapshot):
-            clusters[each.name], cache = self._cluster(each, group, context)
-            if cache is not None:
-                caches[each.name] = cache
+            clusters[each.name], dns_cache = self._cluster(each, group, context)
+            if dns_cache is not None:
+                dns_caches[each.name] = dns_cache
             if group is not None and uses_eds(each, group):
                 others["endpoints", each.name] = self._endpoints(each, group)
-        context = attrs.evolve(context, caches=caches)
+        context = attrs.evolve(context, caches=dns_caches)
         listeners = [listener(each, *addresses.get(each.name, ("", 0)), context) for each in snapshot.listeners]
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}

@@ -305,5 +305,5 @@ class Objects:
         if not problem:
             return before is not None
         origin = Origin(f"kubernetes://{resource}{f' of {self._cluster}' if self._cluster else ''}")
-        now = self._problems[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, problem, origin=origin)
-        return now != before
+        latest = self._problems[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, problem, origin=origin)
+        return latest != before

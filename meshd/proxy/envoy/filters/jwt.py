@@ -44,10 +44,10 @@ def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
     """
     providers: Json = {}
     requirements = []
-    for number, (rules, locations) in enumerate(_group_locations(spec.rules)):
-        result = {f"rule-{index}-{number}": _provider(spec, index, locations) for index in rules}
-        requirements.append(_requirement([*result], [spec.rules[index] for index in rules]))
-        providers |= result
+    for number, (indexes, locations) in enumerate(_group_locations(spec.rules)):
+        group_providers = {f"rule-{index}-{number}": _provider(spec, index, locations) for index in indexes}
+        requirements.append(_requirement([*group_providers], [spec.rules[index] for index in indexes]))
+        providers |= group_providers
     jwt_filter = extension(
         FILTER,
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",

@@ -94,14 +94,14 @@ class TextMatcher:
             return same or (
                 other.kind is MatcherKind.EXACT and not other.ignore_case and bool(self.matches(other.value.encode()))
             )
-        value, others = self.value, other.literal
+        value, literal = self.value, other.literal
         if other.ignore_case and not self.ignore_case and value.lower() != value.upper():
             return False
         if self.ignore_case:
-            value, others = value.lower(), others.lower()
+            value, literal = value.lower(), literal.lower()
         if self.kind is MatcherKind.EXACT:
-            return other.kind is MatcherKind.EXACT and value == others
-        return others.startswith(value)
+            return other.kind is MatcherKind.EXACT and value == literal
+        return literal.startswith(value)
 
 
 ANY = TextMatcher(MatcherKind.ANY)
@@ -425,13 +425,13 @@ def _shadowed_match_problems(
     covers: Sequence[MatchPosition | None],
 ) -> Iterator[Problem]:
     route = routes[int(path[-1])]
-    route_index = EarlierMatchIndex()
+    earlier_in_rule = EarlierMatchIndex()
     if len(matches) == 1 and covers[0] is None:
         return
     for number, (covered, position) in enumerate(zip(matches, covers, strict=True)):
         match_path = (*path, "match", number)
-        covering = position or route_index.covering(covered)
-        route_index.add(covered, MatchPosition(int(path[-1]), number))
+        covering = position or earlier_in_rule.covering(covered)
+        earlier_in_rule.add(covered, MatchPosition(int(path[-1]), number))
         if covering is None:
             continue
         if covering.rule == path[-1]:
