@@ -123,8 +123,10 @@ class Source:
         self._watchdog.begin(LOAD_TIMEOUT, perf_counter())
         try:
             with path.open("rb") as file:
-                source = read_text(file.read(MAX_FILE_SIZE + 1))
-            exec(compile(source, origin, "exec"), module.__dict__)  # noqa: S102 - that is what an adapter is
+                source = file.read(MAX_FILE_SIZE + 1)
+            if len(source) > MAX_FILE_SIZE:
+                raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=origin)  # noqa: TRY301 - as ``_find``
+            exec(compile(read_text(source), origin, "exec"), module.__dict__)  # noqa: S102 - that is what an adapter is
             code = self._find(module, origin)
         except (ConfigError, OSError, KeyboardInterrupt):
             raise

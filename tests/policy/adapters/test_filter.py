@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from meshd.policy.adapters.loader import Source
+from meshd.policy.adapters.loader import MAX_FILE_SIZE, Source
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.testing import Mesh, Service, echo, respond
 from tests.policy.adapters import plans
@@ -126,6 +126,7 @@ async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -
         ("adapter = 5", "is neither a function nor a class"),
         ("async def adapter(request): return 1 ", "the function changed between async and not async"),
         ("class adapter: pass", "has no method request"),
+        (f"def adapter(request):\n  pass\n#{'-' * MAX_FILE_SIZE}\n  return 3", "has more than 1048576 bytes"),
     ):
         file.write_text(text)
         assert source.current_code(source._next_check + 1) is second
