@@ -153,10 +153,10 @@ def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
 
 
 def _remove_forged_headers(rules: Sequence[TokenRule]) -> Iterator[Json]:
-    """Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``, but Envoy only removes the latter."""
+    """Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``, but Envoy only removes the configured spelling."""
     named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in rules)
-    names = sorted({name.lower() for each in named for name in each if "-" in name})
+    names = sorted({name.lower() for each in named for name in each if "-" in name or "_" in name})
     if names:
-        spellings = "|".join(re.escape(name).replace(r"\-", "[-_]") for name in names)
+        spellings = "|".join(re.sub(r"\\-|_", "[-_]", re.escape(name)) for name in names)
         removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": spellings}}}}
         yield request_mutation_filter("forged claims", [removal])

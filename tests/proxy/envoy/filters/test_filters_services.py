@@ -61,11 +61,11 @@ def test_keys_that_envoy_cannot_get_are_refused(url: str, message: str) -> None:
 
 def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
     rule = TokenRule(
-        "a", keys='{"keys":[]}', payload_header="x-payload", claim_headers=(("X-User", "sub"), ("user", "sub"))
+        "a", keys='{"keys":[]}', payload_header="x_payload", claim_headers=(("X-User", "sub"), ("user", "sub"))
     )
     first, _ = http_filters((TokenRules((rule,)),), (), fail_if_omitted)
     [removal] = first["typed_config"]["mutations"]["request_mutations"]
-    assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]payload|x[-_]user"}}}}
+    assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]user|x[-_]payload"}}}}
 
 
 def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
