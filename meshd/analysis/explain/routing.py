@@ -3,7 +3,7 @@
 The module calls the proxy's own functions, in the proxy's order. For a connection, this is the order of the acceptor
 (``proxy/downstream/listeners.py``). For a request, it is the order of ``proxy/downstream/http.py`` and
 ``proxy/compiler.py``: identity headers, path, route, filters of the chain, filters of the route, action. The
-recorder shows the rules that the reference (``protocol/snapshot/matching.py``) checked before it found
+recorder shows the rules that the reference matcher (``protocol/snapshot/matching.py``) checked before it found
 the same route.
 
 Filters that decide are run. Filters that would wait (a delay, another server) are only described. Random decisions
@@ -130,10 +130,10 @@ class AcceptedConnection:
 
 
 def accept_connection(
-    snapshot: Snapshot, mode: Direction, call: Call, decision: Decision, record: Recorder
+    snapshot: Snapshot, direction: Direction, call: Call, decision: Decision, record: Recorder
 ) -> tuple[Decision, AcceptedConnection | None]:
     """The filter chain of the call's connection; None if there is none, and the decision contains the reason."""
-    listener = find_listener(snapshot, mode, call)
+    listener = find_listener(snapshot, direction, call)
     destination = f"{call.address or 'any address'} port {call.port}"
     if listener is None:
         reason = f"no listener accepts connections to {destination}{_other_listeners_hint(snapshot)}"
@@ -151,13 +151,13 @@ def accept_connection(
     if problem:
         record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=problem, name=chain.name))
         return end_decision(decision, Verdict.RESET, problem), None
-    info = _connection_info(mode, listener, chain, call)
+    info = _connection_info(direction, listener, chain, call)
     for item in build_connection_filters(chain.filters, FILTER_CONTEXT):
         explain = getattr(item, "explain", None)
         denial: Denial | None = explain(info, record) if explain is not None else item.accept(info)  # type: ignore[union-attr]
         if denial is not None:
             return end_decision(decision, Verdict.DENY, denial.reason or denial.detail), None
-    if mode is Direction.INBOUND:
+    if direction is Direction.INBOUND:
         decision = attrs.evolve(decision, mtls=_inbound_tls(chain, call))
     return decision, AcceptedConnection(listener, chain, info)
 
@@ -167,9 +167,9 @@ def end_decision(decision: Decision, verdict: Verdict, reason: str, status: int 
     return attrs.evolve(decision, verdict=verdict, reason=reason, status=status)
 
 
-def find_listener(snapshot: Snapshot, mode: Direction, call: Call) -> Listener | None:
+def find_listener(snapshot: Snapshot, direction: Direction, call: Call) -> Listener | None:
     """The listener of a proxy that gets the call."""
-    if mode is Direction.INBOUND:
+    if direction is Direction.INBOUND:
         return next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
     return select_listener(snapshot.listeners, call.address, call.port)
 
@@ -229,12 +229,12 @@ def _protocol_error(chain: FilterChain, call: Call) -> str:
     return ""
 
 
-def _connection_info(mode: Direction, listener: Listener, chain: FilterChain, call: Call) -> ConnectionInfo:
+def _connection_info(direction: Direction, listener: Listener, chain: FilterChain, call: Call) -> ConnectionInfo:
     terminated = chain.tls is not None
     proven = terminated and call.tls is Tls.MTLS
     principal = call.peer.removeprefix("spiffe://") if proven else ""
     return ConnectionInfo(
-        direction=mode,
+        direction=direction,
         peer=Address(call.client, 0),
         local=Address(call.address, call.port),
         destination_port=call.port,
@@ -343,7 +343,7 @@ def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> 
 def _find_route(
     snapshot: Snapshot, manager: HttpManager, head: RequestHead, decision: Decision, record: Recorder
 ) -> tuple[RouteEntry | Reply, Decision]:
-    """The route from the router, with the reasons from the reference."""
+    """The route from the router, with the reasons from the reference matcher."""
     tables = {table.name: table for table in snapshot.route_tables}
     table = select_table(tables, manager, head.authority)
     decision = attrs.evolve(

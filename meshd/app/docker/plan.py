@@ -197,7 +197,7 @@ def _find_members(state: EngineState) -> Iterator[Container]:
 
 
 def wanted_hold(plan: Plan, interfaces: Sequence[Interface], failures: Sequence[Failure], before: Hold) -> Hold:
-    """The rules after the members were captured. ``interfaces`` must be older than the plan."""
+    """The rules after the members were captured. ``interfaces`` must be read before the plan."""
 
     def bridges_of(networks: Iterable[str]) -> frozenset[str]:
         names = set(networks)

@@ -112,7 +112,7 @@ class EnvoyDataPlane:
         self._admin = EnvoyAdmin(self._sockets.admin, deps)
         log = settings.logging.access_log
         self._translator = SnapshotTranslator(self._sockets, self._limits, "" if log == OFF else log)
-        self._manager = EnvoyManager(self._admin, self._command, self._on_refusal, self._on_rejected)
+        self._manager = EnvoyManager(self._admin, self._command, self._record_rejection, self._retry_without_patches)
         self._patcher = EnvoyPatcher(
             Path(self._sockets.folder),
             lambda module: load(module, client_context(deps)),
@@ -131,7 +131,7 @@ class EnvoyDataPlane:
         self._identity: Identity | None = None
         self._was_ready = False
         self._level = settings.logging.level
-        self._refusals: dict[str, str] = {}
+        self._rejections: dict[str, str] = {}
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
 
     def pack(self, snapshot: Snapshot) -> Resources:
@@ -170,15 +170,15 @@ class EnvoyDataPlane:
         secrets = secrets_for(snapshot, self._identity, self._feed.secrets)
         self._manager.want(self._patcher.apply(resources, snapshot), secrets)
 
-    def _on_rejected(self) -> None:
-        kind = next((each for each in KINDS if each in self._refusals), "")
-        if kind and self._patcher.reject(kind, self._refusals[kind]):
+    def _retry_without_patches(self) -> None:
+        kind = next((each for each in KINDS if each in self._rejections), "")
+        if kind and self._patcher.reject(kind, self._rejections[kind]):
             self._send()
 
-    def _on_refusal(self, kind: str, reason: str) -> None:
-        before = self._refusals.pop(kind, "")
+    def _record_rejection(self, kind: str, reason: str) -> None:
+        before = self._rejections.pop(kind, "")
         if reason:
-            self._refusals[kind] = reason
+            self._rejections[kind] = reason
         if reason == before:
             return
         if reason:
@@ -306,9 +306,9 @@ class EnvoyDataPlane:
 
     def _not_serving_reason(self) -> str:
         """An Envoy that rejected a configuration keeps the old one, if it has one."""
-        refused = (f"Envoy rejects the {kind}: {reason}" for kind, reason in self._refusals.items())
+        problems = (f"Envoy rejects the {kind}: {reason}" for kind, reason in self._rejections.items())
         if self._manager.waiting:
-            return next(refused, self._manager.waiting)
+            return next(problems, self._manager.waiting)
         self._was_ready = self._was_ready or not self._patcher.loading
         return "" if self._was_ready else "a Wasm module is loading"
 

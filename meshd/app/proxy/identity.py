@@ -85,7 +85,7 @@ def with_joined_identity(settings: S, environ: Mapping[str, str]) -> S:
 def _choose_identity(identities: tuple[JoinedIdentity, ...], workload: Workload) -> JoinedIdentity | None:
     """The first identity of a proxy.
 
-    It is the one that its flags name, else the one with the name of its service, else the last one.
+    It is the one that its flags name, else the one with the name of its service, else the newest one.
     """
     if workload.namespace != Workload().namespace:
         identities = tuple(each for each in identities if each.spiffe.namespace == workload.namespace)
@@ -96,7 +96,7 @@ def _choose_identity(identities: tuple[JoinedIdentity, ...], workload: Workload)
 
 
 def _stored_identities(environ: Mapping[str, str]) -> Iterator[JoinedIdentity]:
-    """All stored identities, the last one first."""
+    """All stored identities, the newest first."""
     paths = (state_home(environ) / JOINED_DIRECTORY).glob(f"*/{IDENTITY}")
     for file in sorted(paths, key=lambda each: -each.stat().st_mtime):
         access, identity = read_control(file.parent), _read_identity(file.parent)
@@ -111,12 +111,12 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     one is used.
     """
     assert access.identity is not None
-    first = _read_identity(access.identity)
-    if first is None:
+    joined = _read_identity(access.identity)
+    if joined is None:
         return
     stored, before = _read_identity(state), read_control(state)
     is_same = before is not None and before.url == access.url
-    if is_same and stored is not None and _is_valid(stored, first, now):
+    if is_same and stored is not None and _is_valid(stored, joined, now):
         return
     others = (each for each in state.parent.glob("*") if each != state and _belongs_to(each, access))
     identities = {
@@ -124,7 +124,7 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
         for directory in (access.identity, *others)
         if (identity := _read_identity(directory)) is not None
     }
-    valid = [directory for directory, identity in identities.items() if _is_valid(identity, first, now)]
+    valid = [directory for directory, identity in identities.items() if _is_valid(identity, joined, now)]
     if not valid:
         return
     best = max(valid, key=lambda directory: identities[directory].not_after)
@@ -177,8 +177,8 @@ def _belongs_to(directory: Path, access: ControlAccess) -> bool:
     return stored is not None and stored.url == access.url
 
 
-def _is_valid(identity: Identity, like: Identity, now: float) -> bool:
-    return identity.spiffe_id == like.spiffe_id and identity.not_after > now
+def _is_valid(identity: Identity, joined: Identity, now: float) -> bool:
+    return identity.spiffe_id == joined.spiffe_id and identity.not_after > now
 
 
 def _read_identity(directory: Path) -> Identity | None:

@@ -34,7 +34,7 @@ LIMITS = Limits(answer=5.0, total=5.0, tries=1, body=64 * 1024 * 1024)
 """Seconds. The data is in the proxy's memory, so a proxy that needs longer hangs."""
 GREETING_TIMEOUT = 2.0
 """Seconds for a proxy to return its name. Usually it takes a millisecond, on a busy machine a little longer."""
-_UPSTREAM = re.compile(r"-[^-]*:[0-9]+$")
+_UPSTREAM_ADDRESS_SUFFIX = re.compile(r"-[^-]*:[0-9]+$")
 
 
 Key = TypeVar("Key")
@@ -123,12 +123,14 @@ async def _running_proxies(directory: Path, on_hanging: Callable[[int], None], s
             if greeting is not None and greeting.admin:
                 proxies.append(_proxy_from_greeting(greeting))
         if scope.cancelled_caught:
-            on_hanging(channels[channel])
+            on_hanging(pid_by_channel[channel])
 
     # A process that hangs must not delay the others.
-    channels = {channel: channel.peer_process or 0 for channel in map(Channel, connect_running_processes(directory))}
+    pid_by_channel = {
+        channel: channel.peer_process or 0 for channel in map(Channel, connect_running_processes(directory))
+    }
     async with trio.open_nursery() as nursery:
-        for channel in channels:
+        for channel in pid_by_channel:
             nursery.start_soon(greet, channel)
     return sorted(proxies, key=lambda proxy: (proxy.namespace, proxy.name, proxy.pid))
 
@@ -137,9 +139,8 @@ def _proxy_from_greeting(greeting: Greeting) -> Proxy:
     identity, admin = greeting.who, Address.parse(greeting.admin)
     if is_wildcard_host(admin.host):
         admin = Address("127.0.0.1", admin.port)
-    return Proxy(
-        _UPSTREAM.sub("", identity.name), identity.namespace, identity.kind, admin, greeting.pid, greeting.node
-    )
+    name = _UPSTREAM_ADDRESS_SUFFIX.sub("", identity.name)
+    return Proxy(name, identity.namespace, identity.kind, admin, greeting.pid, greeting.node)
 
 
 def _has_name(proxy: Proxy, name: str) -> bool:

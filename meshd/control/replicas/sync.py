@@ -247,7 +247,7 @@ class StateCopy:
         return len(self.folder.known)
 
     def remember(self, heard: int | None = None) -> None:
-        """Store which changes the directory has."""
+        """Store which changes the directory has. ``heard``: as in ``SyncMark``; None keeps it."""
         past = self.store.past
         if past is not None:
             before = self.mark.heard if self.mark is not None else 0

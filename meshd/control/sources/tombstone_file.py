@@ -64,7 +64,7 @@ class ServiceMemory:
         self._silent: frozenset[str] = frozenset()
         self._clusters: dict[str, str] = {}
         self._hosts = DeclaredHosts()
-        self._saved = ListMapper()
+        self._json_cache = ListMapper()
         self._changed = trio.Event()
         self.sidecars = SidecarHistory(self._notify)
 
@@ -100,8 +100,8 @@ class ServiceMemory:
         if self._checked != (self._hosts, listed, self._changed):
             self._find_gone(listed)
             self._checked = (self._hosts, listed, self._changed)
-        added = [document for service, document in self._gone.items() if service.host not in self._silent]
-        return concatenate(documents, added) if added else documents
+        tombstones = [document for service, document in self._gone.items() if service.host not in self._silent]
+        return concatenate(documents, tombstones) if tombstones else documents
 
     def _find_gone(self, listed: ListedClusters) -> None:
         before, declared = self._gone, self._hosts
@@ -183,7 +183,7 @@ class ServiceMemory:
         self._changed = trio.Event()
 
     def _save(self) -> None:
-        texts = self._saved.map("services", _to_json, tuple(self._known.values()))
+        texts = self._json_cache.map("services", _to_json, tuple(self._known.values()))
         files.write(self._path, f"[{', '.join(texts)}]".encode())
         if self._clusters or self._path.with_name(CLUSTERS_FILE).exists():
             files.write(self._path.with_name(CLUSTERS_FILE), json.dumps(list(self._clusters.items())).encode())

@@ -280,7 +280,7 @@ def response_error_message(body: bytes, max_length: int = MAX_ERROR_LENGTH) -> s
     if not isinstance(data, dict):
         return ""
     texts = [_text_of(data.get(name)) for name in ("message", "error_description", "error", "errors")]
-    hint = _text_of(data.get("mend"))
+    hint = _text_of(data.get("mend"))  # The key of ``ErrorBody.hint`` in the control plane's API.
     return _one_line("; ".join(part for part in (next(filter(None, texts), ""), hint) if part), max_length)
 
 

@@ -171,7 +171,7 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
 
 
 def _entry_fields(size: int, number: int, texts: bytes, ended: float, version: str, *rest: Any) -> _Record:
-    protocol, secrets, reason, connection, started, *others = rest
+    protocol, secrets, reason, connection, started, *others = rest  # others[12] is ``exchange.flags``.
     method, target, authority, request_id, original, head, response = _split(texts)
     return (
         number, size, ended, version, method, target, authority, protocol, secrets, head, response, reason,

@@ -109,7 +109,7 @@ def propose(
 def _draft_proposal(
     kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
 ) -> Proposal:
-    is_named, complete = selected_services(name, config.mesh)
+    is_named, covers_namespaces = selected_services(name, config.mesh)
     hosts = frozenset(service.host for service in config.mesh.services if is_named(service))
     if kind == SIDECARS:
         # With logs, the callers' own lines show all that they call. A record has only the reports of the services.
@@ -124,7 +124,7 @@ def _draft_proposal(
         return Proposal("---\n".join(function(config, calls, lambda service: service.host in known)))
     # A policy applies to workloads, so it must also allow the calls to their other services.
     hosts = hosts_sharing_workloads(config, hosts) - gaps.services
-    namespaces = {service.namespace for service in config.mesh.services if complete and is_named(service)}
+    namespaces = {service.namespace for service in config.mesh.services if covers_namespaces and is_named(service)}
     namespaces -= gaps.namespaces | {each.namespace for each in config.mesh.services if each.host in gaps.services}
     proposal = propose_policies(
         config, calls, lambda service: service.host in hosts, is_complete=namespaces.__contains__
@@ -139,15 +139,15 @@ def _extend_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, regressions: 
             gaps, namespaces=gaps.namespaces.union(namespace_of(each.kind.caller) for each in regressions)
         )
     hosts = frozenset(each.kind.service for each in regressions)
-    gateways = {each.kind.gateway.partition("/")[0] for each in regressions if each.kind.gateway}
+    gateway_namespaces = {each.kind.gateway.partition("/")[0] for each in regressions if each.kind.gateway}
     services = gaps.services | (hosts_sharing_workloads(config, hosts) if kind == POLICIES else hosts)
-    return Gaps(services, gaps.namespaces | gateways, gaps.hint)
+    return Gaps(services, gaps.namespaces | gateway_namespaces, gaps.hint)
 
 
 def _gap_notes(
     kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
 ) -> Iterator[str]:
-    is_named, complete = selected_services(name, config.mesh)
+    is_named, covers_namespaces = selected_services(name, config.mesh)
     if not gaps.hint:
         return
     services = [each for each in config.mesh.services if is_named(each)]
@@ -162,5 +162,5 @@ def _gap_notes(
         yield f"there is no proposal for {first_names(hosts)}, because their callers are unknown: {gaps.hint}"
     proposed = {each.namespace for each in services if each.host in called - gaps.services}
     namespaces = sorted(proposed & gaps.namespaces.union(each.namespace for each in unknown))
-    if kind == POLICIES and complete and namespaces:
+    if kind == POLICIES and covers_namespaces and namespaces:
         yield f"other workloads in {first_names(namespaces)} stay open, because their callers are unknown: {gaps.hint}"
