@@ -182,9 +182,9 @@ def read_log(pid: int) -> str:
     target = Path(f"/proc/{pid}/fd/2").resolve()
     if target.is_file():
         with target.open("rb") as file:
-            file.seek(max(0, target.stat().st_size - MAX_LOG_SIZE))
+            is_cut = file.seek(max(0, target.stat().st_size - MAX_LOG_SIZE)) > 0
             lines = file.read(MAX_LOG_SIZE).decode("utf-8", "backslashreplace")
-        return lines if len(lines) < MAX_LOG_SIZE else lines.partition("\n")[2]
+        return lines.partition("\n")[2] if is_cut else lines
     command = ("journalctl", f"_PID={pid}", "--no-pager", "--quiet", "--output=short-iso", f"--lines={MAX_LOG_LINES}")
     try:
         process = subprocess.run(command, capture_output=True, timeout=5, check=False)  # noqa: S603 - a fixed command

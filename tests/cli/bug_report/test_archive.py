@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.bug_report.archive import MAX_PART_SIZE, BugReport, collect_report, listing, write_archive
+from meshd.cli.bug_report.archive import MAX_PART_SIZE, BugReport, collect_report, listing, read_log, write_archive
 from meshd.errors import MeshdError
 from tests.support.system.programs import finished, running, running_control
 
@@ -94,3 +94,9 @@ def test_a_mesh_full_of_secrets_tells_none(tmp_path: Path) -> None:
     for name, content in files.items():
         for secret in (PLANTED, local, *keys):
             assert secret not in content, name
+
+
+def test_a_cut_log_begins_with_a_whole_line(tmp_path, monkeypatch):
+    (tmp_path / "log").write_text(f"token={PLANTED * 20_000}\ncafé\n", encoding="utf-8")
+    monkeypatch.setattr("meshd.cli.bug_report.archive.Path", lambda _: tmp_path / "log")
+    assert read_log(1)[:20] == "café\n"
