@@ -66,7 +66,7 @@ def _parse_probe(path: str, value: Any) -> Probe:
         return Probe("tcp", host, port, timeout=float(timeout))
     if action is grpc:
         return Probe("grpc", host, port, service=str(action.get("service") or ""), timeout=float(timeout))
-    way = "https" if str(action.get("scheme") or "").upper() == "HTTPS" else "http"
+    protocol = "https" if str(action.get("scheme") or "").upper() == "HTTPS" else "http"
     headers = tuple(
         (str(each.get("name")), str(each.get("value") or ""))
         for each in action.get("httpHeaders") or ()
@@ -74,4 +74,4 @@ def _parse_probe(path: str, value: Any) -> Probe:
     )
     header_names = {name.lower() for name, _ in headers}
     headers += tuple(each for each in HEADERS if each[0].lower() not in header_names)
-    return Probe(way, host, port, str(action.get("path") or "/"), headers, timeout=float(timeout))
+    return Probe(protocol, host, port, str(action.get("path") or "/"), headers, timeout=float(timeout))

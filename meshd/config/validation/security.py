@@ -404,8 +404,8 @@ def _check_condition(condition: Condition, path: Path) -> Iterator[Problem]:
         keys = ", ".join((*CONDITION_KEYS, "request.headers[name]", "request.auth.claims[name]"))
         yield error((*path, "key"), f'"{key}" is not an attribute of a request; known: {keys}')
         return
-    header = key[len(_HEADER_KEY) : -1] if key.startswith(_HEADER_KEY) else ":path"
-    if header not in _PSEUDO_HEADERS and any(fields.check_header_name(header, ())):
+    header = key[len(_HEADER_KEY) : -1] if key.startswith(_HEADER_KEY) else ""
+    if header and header not in _PSEUDO_HEADERS and any(fields.check_header_name(header, ())):
         reason = f'requests cannot have a header with the name "{header}"'
         yield no_effect((*path, "key"), reason)
     for name in ("values", "notValues"):

@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 INDEX = "index.json"
 MAX_INDEX_SIZE = 64 * 1024 * 1024
-"""Bytes. A resource needs about 200, and a store has at most 20,000 files."""
+"""Bytes. A resource needs about 200, and a store has at most 100,000 files."""
 
 Place = tuple[Key, str]
 """A resource, and the file that contains it."""

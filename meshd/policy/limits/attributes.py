@@ -69,6 +69,7 @@ def _token_reader(brackets: str) -> Reader:
 
     path = claim_path(brackets)
     if not path:
+        # ``principal`` has replaced each slash of the subject by a zero byte.
         return lambda exchange: b"".join(principal(claims_of(exchange.request))).replace(b"\0", b"/")
 
     def read(exchange: Exchange) -> bytes:

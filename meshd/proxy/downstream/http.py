@@ -427,7 +427,7 @@ def _record_grpc_status(exchange: ProxyExchange, head: ResponseHead, trailers: H
     if status is not None:
         exchange.grpc_status = status
     elif exchange.grpc_status < 0:
-        # Otherwise a filter for gRPC-Web has read the status from the end of the body.
+        # A filter for gRPC-Web may already have read a status from the end of the body, which stays.
         exchange.grpc_status = grpc_status_of(exchange.status)
 
 

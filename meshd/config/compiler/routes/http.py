@@ -71,7 +71,7 @@ from meshd.protocol.snapshot.route import (
     WeightedCluster,
 )
 
-HOST_NAMES = frozenset({"host", ":authority"})
+HOST_HEADERS = frozenset({"host", ":authority"})
 
 
 @attrs.frozen
@@ -129,7 +129,7 @@ def _host_rewrite(operations: ApiOperations | None) -> str:
     if operations is None:
         return ""
     for written in (operations.set, operations.add):
-        values = {name.lower(): value for name, value in sorted(written.items()) if name.lower() in HOST_NAMES}
+        values = {name.lower(): value for name, value in sorted(written.items()) if name.lower() in HOST_HEADERS}
         host = values.get(":authority") or values.get("host", "")
         if host:
             return host
@@ -237,7 +237,6 @@ def _retry_conditions(text: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
 # Conversion of a VirtualService's http rules to routes.
 
 MILLIONTHS_PER_PERCENT = 10_000
-"""Millionths in one percent."""
 
 NO_BACKEND_STATUS: Final = 500
 """The response of the Gateway API for destinations that do not exist or that a route may not refer to."""
@@ -368,8 +367,8 @@ def _with_missing_cluster_status(route: Route) -> Route:
 
 
 def _route(http: HTTPRoute, match: HTTPMatchRequest | None, bound: BoundVirtualService) -> Route | None:
-    matched = RouteMatch() if match is None else route_match(match, tokens=bound.match_context.gateways != (MESH,))
-    if matched is None:
+    compiled = RouteMatch() if match is None else route_match(match, tokens=bound.match_context.gateways != (MESH,))
+    if compiled is None:
         return None
     name = ".".join(part for part in (http.name, match.name if match else "") if part)
     edits = compile_header_edits(http.headers)
@@ -391,11 +390,11 @@ def _route(http: HTTPRoute, match: HTTPMatchRequest | None, bound: BoundVirtualS
                 combine_header_operations(edits.response, single.response),
                 edits.host or single.host,
             )
-        rewrite, matched = _rewrite(http, matched, edits.host)
+        rewrite, compiled = _rewrite(http, compiled, edits.host)
         action = _forward(http, rewrite, bound)
     if action is None:
         return None
-    return Route(name, matched, action, filters, request_headers=edits.request, response_headers=edits.response)
+    return Route(name, compiled, action, filters, request_headers=edits.request, response_headers=edits.response)
 
 
 def _forward(http: HTTPRoute, rewrite: Rewrite, bound: BoundVirtualService) -> Forward:

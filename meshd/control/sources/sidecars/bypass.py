@@ -78,18 +78,17 @@ class BypassSearch:
         has_sidecar: Callable[[str, int], bool],
         on_found: Callable[[str, list[Document], set[str]], None],
     ) -> None:
-        self._local_addresses, self._history, self._has_sidecar, self._on_found = (
-            local_addresses,
-            history,
-            has_sidecar,
-            on_found,
-        )
+        self._local_addresses = local_addresses
+        self._history = history
+        self._has_sidecar = has_sidecar
+        self._on_found = on_found
         step = Step(dataflow, self._search)
-        # All indexes have a namespace as the first part of their keys.
+        # All indexes have a namespace as the first part of their keys. A host, the name of a Service, a label with
+        # its value, or an address follows.
         self._declared: Index[tuple[str, str], Document] = Index(dataflow, step)
         self._listed: Index[tuple[str, str], Document] = Index(dataflow)
         self._sidecars: Index[tuple[str, str, str], _LabelledEntry] = Index(dataflow)
-        self._entries: Index[tuple[str, str, str], _LabelledEntry] = Index(dataflow)
+        self._plain_entries: Index[tuple[str, str, str], _LabelledEntry] = Index(dataflow)
         self._addresses: Index[tuple[str, str], Key] = Index(dataflow)
         self._known: dict[tuple[str, str], dict[WrittenEndpoint, None]] = {}
         for each in history.written:
@@ -105,7 +104,7 @@ class BypassSearch:
             self._declared.put((namespace, host), document)
         if isinstance(document.resource, WorkloadEntry) and not is_instance(document):
             labels = from_document(document).labels
-            index = self._sidecars if INBOUND_PORT in document.annotations else self._entries
+            index = self._sidecars if INBOUND_PORT in document.annotations else self._plain_entries
             for pair in labels.items():
                 index.put((namespace, *pair), (labels, document))
         elif addresses and isinstance(document.resource, Endpoints):
@@ -127,7 +126,7 @@ class BypassSearch:
         )
         written = [
             each
-            for each in (*declared, *_selected_entries(self._entries, declared), *sidecars)
+            for each in (*declared, *_selected_entries(self._plain_entries, declared), *sidecars)
             if any(machine_of(address, self._local_addresses) in machines for address in written_addresses(each))
         ]
         written += listed

@@ -15,7 +15,7 @@ from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.meshd.routes.regex import has_bare_dot, split_regex
-from meshd.config.compiler.routes.http import HOST_NAMES
+from meshd.config.compiler.routes.http import HOST_HEADERS
 from meshd.config.kinds.fields import Duration, Percent
 from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings, DestinationRule
 from meshd.config.kinds.networking.virtual_service import (
@@ -164,7 +164,7 @@ def _ineffective_edits(headers: Headers | None, path: Path) -> Iterator[Problem]
                     "remove the entry",
                 )
         for name in operations.add:
-            if name.lower() in HOST_NAMES and side == "request":
+            if name.lower() in HOST_HEADERS and side == "request":
                 yield EDIT_WITHOUT_EFFECT.problem(
                     (*path, side, "add", name),
                     f"adding {name} has no effect, because a request has only one host; to replace it, use set or "
@@ -184,7 +184,7 @@ def _overridden_edits(route: Headers | None, destination: Headers | None, path: 
         outer: HeaderOperations | None = getattr(route, side) if route is not None else None
         for name in inner.set if inner is not None else ():
             item_path = (*path, side, "set", name)
-            if side == "request" and name.lower() in HOST_NAMES:
+            if side == "request" and name.lower() in HOST_HEADERS:
                 yield EDIT_WITHOUT_EFFECT.problem(
                     item_path,
                     f"setting {name} for one of several destinations has no effect: a route can only set one host "
@@ -225,7 +225,7 @@ def _rewrites_host(route: HTTPRoute) -> bool:
         return True
     blocks = [route.headers, *(each.headers for each in route.route)]
     edits = [block.request for block in blocks if block is not None and block.request is not None]
-    return any(name.lower() in HOST_NAMES for edit in edits for name in edit.set)
+    return any(name.lower() in HOST_HEADERS for edit in edits for name in edit.set)
 
 
 def _check_cors(policy: CorsPolicy, path: Path) -> Iterator[Problem]:

@@ -77,15 +77,15 @@ def _read_table(value: Message) -> Iterator[Change]:
 
 def _read_host(value: Message) -> Iterator[Change]:
     yield from _read_table(value)
-    yield from _older_policy(value)
+    yield from _read_cors_field(value)
 
 
 def _read_route(value: Message) -> Iterator[Change]:
     yield from (Change(Route, _replace_policy, (each,)) for each in _typed_policy(value))
-    yield from _older_policy(value.message("route"))
+    yield from _read_cors_field(value.message("route"))
 
 
-def _older_policy(value: Message) -> Iterator[Change]:
+def _read_cors_field(value: Message) -> Iterator[Change]:
     if value.has("cors"):
         yield Change(Route, _complete_policy, (_read_policy(value.message("cors")),))
 
@@ -94,7 +94,7 @@ def _build(_settings: None, site: Site) -> Iterator[Cors | RouteCors]:
     if site.name == NAME:
         yield RouteCors(site.resource)
     elif site.levels:
-        yield reduce(_inherit_policy, site.levels)
+        yield reduce(_inherit_policy, site.levels)  # The policies for this route, the most specific first.
 
 
 TABLE_CORS: Final = SettingsTranslator(_read_table, "`CorsPolicy`")
