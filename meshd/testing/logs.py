@@ -93,7 +93,7 @@ class Records:
         Args:
             on_record: Called with every new record.
         """
-        self._note = on_record
+        self._on_record = on_record
         self._kept: deque[AccessRecord] = deque(maxlen=MAX_RECORDS)
         self._waiting: dict[Address, PendingRecord] = {}
 
@@ -101,8 +101,8 @@ class Records:
         """Add the record of a finished request."""
         record = AccessRecord.of(exchange, now)
         self._kept.append(record)
-        if self._note is not None:
-            self._note(record)
+        if self._on_record is not None:
+            self._on_record(record)
         expected = self._waiting.pop(exchange.connection.peer, None)
         if expected is not None:
             expected.record = record

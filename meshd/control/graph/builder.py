@@ -68,17 +68,17 @@ PLAIN_NAMES: Final = {"": NO_ROUTE, "PassthroughCluster": UNKNOWN_HOSTS, "BlackH
 """Istio's cluster names for these calls, which proxies report as the service, with a node that operators understand."""
 
 
-def counters_of(seen: TrafficRow) -> Counters:
+def counters_of(row: TrafficRow) -> Counters:
     """Return the counters in a proxy's report."""
     counters = {
-        REQUESTS: seen.requests,
-        ERRORS: min(seen.errors, seen.requests),
-        SECURE: seen.requests if seen.secure else 0,
-        ARRIVED: 0 if seen.way == LOST else seen.requests,
-        BYTES: seen.bytes,
-        REFUSED: min(seen.refused, seen.requests),
+        REQUESTS: row.requests,
+        ERRORS: min(row.errors, row.requests),
+        SECURE: row.requests if row.secure else 0,
+        ARRIVED: 0 if row.way == LOST else row.requests,
+        BYTES: row.bytes,
+        REFUSED: min(row.refused, row.requests),
     }
-    for bucket_bound, count in zip(seen.times, seen.counts, strict=True):
+    for bucket_bound, count in zip(row.times, row.counts, strict=True):
         bucket = FIRST_BUCKET + bisect_left(TIMES, bucket_bound)
         counters[bucket] = counters.get(bucket, 0) + count
     return {counter: count for counter, count in counters.items() if count}
@@ -209,7 +209,7 @@ class CallReportKey:
     """The key of an account. Workloads are IDs (``GraphNode.id``), "" for an unknown one."""
 
     way: str
-    """``SERVER`` or ``CLIENT``: which end of the calls reported them (``protocol/messages/graph.py``)."""
+    """``SERVER`` if the server reported the calls, else ``CLIENT``, ``HELD`` or ``LOST`` (``protocol/messages/graph.py``)."""
     source: str
     target: str
     service: str
@@ -332,11 +332,11 @@ class CallReports:
         self._reported_at[key] = now
         service = self.nodes.get(reporter.id, reporter).service
         # The callers' reports contain the service by which they call it.
-        called = next((seen.service for seen in signals.seen if seen.way == SERVER and seen.service), service)
-        self.nodes[reporter.id] = attrs.evolve(reporter, service=called or reporter.service)
+        called_service = next((row.service for row in signals.seen if row.way == SERVER and row.service), service)
+        self.nodes[reporter.id] = attrs.evolve(reporter, service=called_service or reporter.service)
         begin = now - min(signals.seconds, HOUR)
-        for seen in signals.seen:
-            self._add_calls(reporter.id, seen, begin, now)
+        for row in signals.seen:
+            self._add_calls(reporter.id, row, begin, now)
 
     def count_reporting(self, keys: Iterable[object], moment: float) -> int:
         """Return how many of these proxies have reported since then."""
@@ -346,10 +346,10 @@ class CallReports:
         """Return how many accounts did not fit within the last minute. Very large numbers are counted only in part."""
         return sum(1 for when in self._left_out.values() if when > now - MINUTE)
 
-    def _add_calls(self, reporter: str, seen: TrafficRow, begin: float, now: float) -> None:
-        other = f"{seen.namespace}/{seen.workload}" if seen.workload else ""
-        source, target = (other, reporter) if seen.way == SERVER else (reporter, other)
-        call_key = CallReportKey(seen.way, source, target, "" if target else seen.service, seen.protocol)
+    def _add_calls(self, reporter: str, row: TrafficRow, begin: float, now: float) -> None:
+        other = f"{row.namespace}/{row.workload}" if row.workload else ""
+        source, target = (other, reporter) if row.way == SERVER else (reporter, other)
+        call_key = CallReportKey(row.way, source, target, "" if target else row.service, row.protocol)
         account = self._accounts.get(call_key)
         if account is None:
             if (
@@ -361,18 +361,18 @@ class CallReports:
                 return
             account = self._accounts[call_key] = Account(call_key)
             self._account_counts[reporter] += 1
-            self._add_peer(other, seen)
-        counters = counters_of(seen)
+            self._add_peer(other, row)
+        counters = counters_of(row)
         if counters.get(REQUESTS) or not account.last:
-            account.secure = seen.secure
+            account.secure = row.secure
         account.add(counters, begin, now)
 
-    def _add_peer(self, other: str, seen: TrafficRow) -> None:
+    def _add_peer(self, other: str, row: TrafficRow) -> None:
         """Store the facts about the other end. It may have no proxy that reports them itself."""
         if other and other not in self.nodes:
-            called = seen.way != SERVER
-            kind, service = ("outside", seen.service) if called else ("unknown", "")
-            self.nodes[other] = GraphNode(other, seen.workload, seen.namespace, kind, service, seen.version)
+            is_server = row.way != SERVER
+            kind, service = ("outside", row.service) if is_server else ("unknown", "")
+            self.nodes[other] = GraphNode(other, row.workload, row.namespace, kind, service, row.version)
 
     def _expire(self, now: float) -> None:
         """Remove everything that is older than an hour."""

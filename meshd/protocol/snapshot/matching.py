@@ -213,13 +213,13 @@ def select_route_in(
     """The first route of a virtual host that matches."""
     for index, route in enumerate(virtual_host.routes):
         try:
-            failed = mismatch_reason(route.match, request)
+            mismatch = mismatch_reason(route.match, request)
         except MatchLimitError as error:
             return NoRoute(str(error), has_hint=True)
         if record is not None:
-            reason = failed or describe_route_match(route.match)
-            record(Step("route", index, not failed, reason, route.origin.resource, route.name))
-        if not failed:
+            reason = mismatch or describe_route_match(route.match)
+            record(Step("route", index, not mismatch, reason, route.origin.resource, route.name))
+        if not mismatch:
             return virtual_host, route
     return NoRoute(no_route_reason(len(virtual_host.routes), virtual_host.name))
 
@@ -387,8 +387,8 @@ def compile_string(match: StringMatch) -> Predicate:
     if match.kind is MatchKind.REGEX:
         return full_match(match.value)
     if match.ignore_case:
-        exact = compile_string(StringMatch(match.kind, expected.lower().decode()))
-        return lambda value: exact(value.lower())
+        case_sensitive = compile_string(StringMatch(match.kind, expected.lower().decode()))
+        return lambda value: case_sensitive(value.lower())
     match match.kind:
         case MatchKind.EXACT:
             return expected.__eq__

@@ -91,7 +91,7 @@ class Sender:
         self._signal = signal
         outcomes = registry.counter(signal.metric, signal.help, ("provider", "outcome"))
         self._sent, self._lost = outcomes.labels(provider, "sent"), outcomes.labels(provider, "lost")
-        self._pending: list[tuple[Encode, Exchange, float, float]] = []
+        self._unencoded: list[tuple[Encode, Exchange, float, float]] = []
         self._waiting: list[bytes] = []
         self._bytes = 0
         self._latest: Exchange | None = None
@@ -106,11 +106,11 @@ class Sender:
 
     def add_later(self, encode: Encode, exchange: Exchange, now: float, wall: float) -> None:
         """Send the result of ``encode`` for a finished exchange. It is encoded soon, together with others."""
-        pending = self._pending
-        pending.append((encode, exchange, now, wall))
+        unencoded = self._unencoded
+        unencoded.append((encode, exchange, now, wall))
         if not self._running:
             self._start(exchange)
-        elif len(pending) >= ENCODE_BATCH:
+        elif len(unencoded) >= ENCODE_BATCH:
             if self._sending:
                 # The task is busy, and unencoded exchanges need more memory than their encoded form.
                 self._encode()
@@ -118,8 +118,8 @@ class Sender:
                 self._send_now.set()
 
     def _encode(self) -> None:
-        pending, self._pending = self._pending, []
-        for encode, exchange, now, wall in pending:
+        unencoded, self._unencoded = self._unencoded, []
+        for encode, exchange, now, wall in unencoded:
             try:
                 encoded = encode(exchange, now, wall)
             except Exception:  # noqa: BLE001 - a bug loses only the items of one exchange
@@ -154,7 +154,7 @@ class Sender:
 
     async def _run(self) -> None:
         try:
-            while self._pending or self._waiting:
+            while self._unencoded or self._waiting:
                 with trio.move_on_after(MAX_BATCH_DELAY):
                     while len(self._waiting) < MAX_BATCH_ITEMS and not self._finishing:
                         self._send_now = trio.Event()

@@ -187,7 +187,7 @@ class Port:
     """``mongo``, ``mysql`` or "". If its address also had a port with another protocol, the proxy would have
     to detect the protocol, which these do not support."""
     any_version: bool = False
-    """Whether it is HTTP, and clients know the version."""
+    """Whether it is HTTP without a declared version (``ANY_HTTP``)."""
 
     @property
     def http2(self) -> bool:

@@ -204,7 +204,7 @@ class References:
     grants: Grants
 
     def fault(self, route: Document, *, enforced: bool) -> Fault | None:
-        """The error in the references of a route; ``enforced`` as for ``Backends``."""
+        """The error in the references of a route. ``enforced``: other namespaces need a ReferenceGrant."""
         return _last_fault(fault for rule in route.resource.rules for fault in self._of_rule(rule, route.key, enforced))
 
     def _of_rule(self, rule: Any, referrer: Key, enforced: bool) -> Iterator[Fault | None]:  # noqa: FBT001 - goes with the referrer
