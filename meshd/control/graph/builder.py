@@ -370,8 +370,8 @@ class CallReports:
     def _add_peer(self, other: str, row: TrafficRow) -> None:
         """Store the facts about the other end. It may have no proxy that reports them itself."""
         if other and other not in self.nodes:
-            is_server = row.way != SERVER
-            kind, service = ("outside", row.service) if is_server else ("unknown", "")
+            other_is_server = row.way != SERVER
+            kind, service = ("outside", row.service) if other_is_server else ("unknown", "")
             self.nodes[other] = GraphNode(other, row.workload, row.namespace, kind, service, row.version)
 
     def _expire(self, now: float) -> None:
