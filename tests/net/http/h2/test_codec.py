@@ -11,7 +11,7 @@ import h2.events
 import h2.exceptions
 import h2.settings
 import pytest
-from hyperframe.frame import FRAMES
+from hyperframe.frame import FRAMES, SettingsFrame
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -425,7 +425,9 @@ def test_what_is_broken_passes_neither() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_much_more_that_is_broken(monkeypatch) -> None:
-    # Newer versions of hyperframe parse ORIGIN and PRIORITY_UPDATE, but a peer without these extensions ignores them.
+    # Newer versions of hyperframe check a setting of RFC 9218, and the frames ORIGIN and PRIORITY_UPDATE.
+    # A peer without these extensions must ignore them.
+    monkeypatch.setattr(SettingsFrame, "NO_RFC7540_PRIORITIES", None, raising=False)
     for frame_type in (0xC, 0x10):
         monkeypatch.delitem(FRAMES, frame_type, raising=False)
     assert sum(disagree(seed) for seed in range(500, 10_000)) > 2_000
