@@ -182,15 +182,21 @@ def read_log(pid: int) -> str:
     target = Path(f"/proc/{pid}/fd/2").resolve()
     if target.is_file():
         with target.open("rb") as file:
-            is_cut = file.seek(max(0, target.stat().st_size - MAX_LOG_SIZE)) > 0
-            lines = file.read(MAX_LOG_SIZE).decode("utf-8", "backslashreplace")
-        return lines.partition("\n")[2] if is_cut else lines
+            file.seek(max(0, target.stat().st_size - MAX_LOG_SIZE - 1))
+            return _last_lines(file.read(MAX_LOG_SIZE + 1))
     command = ("journalctl", f"_PID={pid}", "--no-pager", "--quiet", "--output=short-iso", f"--lines={MAX_LOG_LINES}")
     try:
         process = subprocess.run(command, capture_output=True, timeout=5, check=False)  # noqa: S603 - a fixed command
     except FileNotFoundError:
         return ""
-    return process.stdout[-MAX_LOG_SIZE:].decode("utf-8", "backslashreplace")
+    return _last_lines(process.stdout)
+
+
+def _last_lines(log: bytes) -> str:
+    """Only whole lines are returned, because ``scrub`` finds a secret by the name before it."""
+    if len(log) > MAX_LOG_SIZE:
+        log = log[-MAX_LOG_SIZE:].partition(b"\n")[2]
+    return log.decode("utf-8", "backslashreplace")
 
 
 def _platform_info() -> dict[str, Any]:
