@@ -20,6 +20,7 @@ check.
 
 from __future__ import annotations
 
+import base64
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import accumulate
@@ -266,7 +267,7 @@ def _direct_reason(route: Route) -> str:
 
 
 def _direct_responder(action: DirectResponse, reason: str) -> Callable[[Exchange], Reply]:
-    body = action.body.encode()
+    body = base64.b64decode(action.binary_body) or action.body.encode()
     return lambda _exchange: Reply(action.status, body=body, detail="direct_response", reason=reason)
 
 

@@ -216,6 +216,11 @@ def test_direct_responses_and_redirects_are_replies() -> None:
     assert dict(reply.headers) == {b"location": b"http://e/n?q"}
 
 
+def test_a_binary_body_replaces_the_text() -> None:
+    router = Router.compile([table(route("d", action=DirectResponse(200, "?PNG", binary_body="iVBORw==")))])
+    assert selected(router, request("/")).reply(gateway_exchange()).body == b"\x89PNG"
+
+
 def test_a_bad_expression_names_its_route() -> None:
     broken = RouteMatch(path=StringMatch(MatchKind.REGEX, "("))
     with pytest.raises(ConfigError, match=r"virtual host all: routes\[1\]: .*RE2"):

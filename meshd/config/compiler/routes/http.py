@@ -10,7 +10,6 @@ Source: Istio's ``pilot/pkg/networking/core/route/route.go`` (``TranslateHeaders
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterable
 from typing import Final
 
@@ -495,10 +494,10 @@ def _direct_response(response: HTTPDirectResponse) -> DirectResponse:
     if body is None:
         return DirectResponse(response.status, reason=response.reason)
     if body.bytes is not None:
-        try:
-            return DirectResponse(response.status, base64.b64decode(body.bytes).decode("utf-8", "replace"))
-        except binascii.Error:
-            return DirectResponse(response.status)
+        data = base64.b64decode(body.bytes)
+        text = data.decode("utf-8", "replace")
+        binary_body = "" if text.encode() == data else base64.b64encode(data).decode()
+        return DirectResponse(response.status, text, binary_body=binary_body)
     return DirectResponse(response.status, body.string or "", response.reason)
 
 

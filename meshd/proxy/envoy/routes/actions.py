@@ -331,4 +331,5 @@ def redirect_action(redirect: Redirect, path: StringMatch | None) -> Json:
 
 def direct_response(action: DirectResponse) -> Json:
     """A ``DirectResponseAction``."""
-    return {"status": action.status} | non_empty(body=non_empty(inline_string=action.body))
+    body = non_empty(inline_bytes=action.binary_body) or non_empty(inline_string=action.body)
+    return {"status": action.status} | non_empty(body=body)

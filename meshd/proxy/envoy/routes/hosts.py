@@ -236,9 +236,10 @@ class RouteContext:
 def configuration(name: str, virtual_hosts: list[Json]) -> Json:
     """A ``RouteConfiguration``."""
     bodies = (
-        len(route.get("direct_response", {}).get("body", {}).get("inline_string", "").encode())
+        len(text.encode())
         for host in virtual_hosts
         for route in host["routes"]
+        for text in route.get("direct_response", {}).get("body", {}).values()
     )
     longest = max(bodies, default=0)
     result: Json = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": False}

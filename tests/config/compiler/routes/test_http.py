@@ -222,6 +222,8 @@ def test_direct_responses() -> None:
         ' {directResponse: {status: 200, body: {bytes: "aMOpbGxv"}}}]'
     )
     assert [route.action for route in found] == [DirectResponse(503), DirectResponse(200, "héllo")]
+    (image,) = of("[{directResponse: {status: 200, body: {bytes: iVBORw==}}}]")
+    assert image.action == DirectResponse(200, "\ufffdPNG", binary_body="iVBORw==")
 
 
 def test_mirrors() -> None:

@@ -247,8 +247,9 @@ def test_redirects_write_no_port_that_goes_without_saying() -> None:
     }
 
 
-def test_a_long_body_is_allowed_for() -> None:
-    made = route_configuration(table(route("r", action=DirectResponse(200, "é" * 3000))), fail_if_omitted)
+@pytest.mark.parametrize("body", [{"body": "é" * 3000}, {"binary_body": "////" * 1500}])
+def test_a_long_body_is_allowed_for(body) -> None:
+    made = route_configuration(table(route("r", action=DirectResponse(200, **body))), fail_if_omitted)
     assert made["max_direct_response_body_size_bytes"] == 6000
 
 
