@@ -48,6 +48,7 @@ FIELDS = {
     "request.headers[x-role]": "admin",
     "request.headers[:path]": "/reviews/0?x=1",
     "request.headers[:method]": "GET",
+    "request.headers[:scheme]": "http",
     "request.headers[:authority]": "reviews:9080",
     "request.auth.principal": "https://login.test/anna",
     "request.auth.audiences": "shop",
@@ -75,6 +76,7 @@ def requests() -> list[Exchange]:
         destination_port=8080,
     )
     other.request.claims = {"iss": "https://login.test", "sub": "bob", "aud": "bank", "azp": "other", "group": ""}
+    other.request.scheme = b"https"
     return [first, other]
 
 

@@ -391,3 +391,8 @@ def test_the_limit_for_the_chain_of_a_client(mode: str, limits: set[str]) -> Non
     text = ingress({"auth-tls-secret": "ca", "auth-tls-verify-client": mode, "auth-tls-verify-depth": "3"})
     snapshot = compile_snapshot(Mesh.of(documents(SETTING + text)), GATEWAY)
     assert set(re.findall(r"max_intermediates=(\w+)", repr(snapshot))) == limits
+
+
+@pytest.mark.parametrize("name", ["auth-snippet", "stream-snippet", "modsecurity-snippet"])
+def test_a_forbidden_snippet_closes_its_paths(name: str) -> None:
+    assert protects(config_map({}) + ingress({name: "# a"})) == [True]

@@ -461,6 +461,7 @@ GATEWAY_SERVICE = guard(
 GATEWAYS = {
     **GATEWAY_CASES,
     "disabled for a port": (disabled(routeConfiguration={"portNumber": 81}), set(URLS) - {URLS[2]}),
+    "table of a port": (for_routes("ROUTE_CONFIGURATION", portNumber=81), {URLS[2]}),
     "disabled for some versions": (disabled(proxy={"proxyVersion": "^1\\.9.*"}), URLS),
     "disabled at sidecars": (disabled(context=OUTBOUND), URLS),
     "disabled at waypoints": (disabled(context="WAYPOINT", waypoint={"portNumber": 80}), URLS),

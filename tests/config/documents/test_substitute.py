@@ -167,6 +167,8 @@ SUBSTITUTES = {
         ({"selector": {}, "labls": {"app": "web", "a*": "b", "c": "*", "d": ["e"]}}, WEB),
         ({"selector": {"matchLabels": {"v": 1, "on": True}}}, {"selector": {"matchLabels": {"v": "1", "on": "true"}}}),
         ({"selector": {"matchLabels": "web"}}, None),
+        ({"workloadSelector": {"app": "web"}, "selectr": {"version": "v1"}}, WEB),
+        ({"targetRef": SITE, "targetRfs": [{**SITE, "name": "b"}]}, {"targetRefs": [{**SITE, "group": "gateway.networking.k8s.io"}]}),
         ({"selector": {}, "unknown": 1}, {}),
         ({"targetRefs": [SITE, {"kind": "Gateway"}, {"name": "a"}], "unknown": 1}, {"targetRefs": [{**SITE, "group": "gateway.networking.k8s.io"}]}),
         ({"targetRefs": [{"kind": "Gateway", "nam": "site"}]}, None),

@@ -21,6 +21,7 @@ from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import Ban
 from meshd.control.ca.issuer import ControlIdentity, Issuer, IssueRates
+from meshd.control.ca.serials import machine_prefix
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import IdentityError
 from meshd.net.address import Address
@@ -74,6 +75,7 @@ SECRET = "local.secret"
 WEB = "spiffe://cluster.local/ns/shop/sa/web"
 STRANGER = Caller(Address("10.0.0.5", 4000))
 WORKLOAD = attrs.evolve(STRANGER, spiffe=SpiffeId.parse(WEB))
+CONTAINER = attrs.evolve(WORKLOAD, serial=f"{machine_prefix('one')}12")
 OWNER = Caller(Address("127.0.0.1", 4000), bearer=SECRET)
 CSR = request()["csr"]
 
@@ -151,16 +153,18 @@ def test_a_banned_node_gets_no_certificate(ca: Ca) -> None:
     agent = attrs.evolve(STRANGER, bearer=ca.tokens.create("", "", node="one")[1])
     ca.authority.bans.add(Ban("node", "one", time.time()))
     assert [ca.issue(agent), ca.issue(attrs.evolve(WORKLOAD, node="one"))] == [403, 403]
-    assert ca.logged("event") == [("certificate_refused",)] * 2
+    assert ca.issue(CONTAINER) == 403
+    assert ca.logged("event") == [("certificate_refused",)] * 3
 
 
-def test_a_ban_while_the_certificate_is_signed_counts(ca: Ca) -> None:
+@pytest.mark.parametrize("caller", [attrs.evolve(WORKLOAD, node="one"), CONTAINER])
+def test_a_ban_while_the_certificate_is_signed_counts(ca: Ca, caller: Caller) -> None:
     class BanningLog:
         def write(self, _event: str, **_fields: object) -> None:
             ca.authority.bans.add(Ban("node", "one", time.time()))
 
     ca.issuer = Issuer(ca.authority, ca.tokens, BanningLog())
-    assert ca.issue(attrs.evolve(WORKLOAD, node="one")) == 403
+    assert ca.issue(caller) == 403
 
 
 def test_requests_and_failures_have_rate_limits(ca: Ca) -> None:
@@ -187,3 +191,8 @@ async def test_a_join_token_gives_one_key_its_identity(control: RunningControl) 
     bodies = [request(service_account="ratings"), request(namespace="other"), {"csr": "x"}, request(**own), request()]
     answers = [await client.ask("POST", "/v1/certificates", each, authorization=bearer) for each in bodies]
     assert [each.status for each in answers] == [403, 403, 403, 200, 403]
+
+
+def test_a_token_for_one_node_works_only_there(ca: Ca) -> None:
+    proxy = attrs.evolve(STRANGER, bearer=ca.tokens.create("shop", "web", node="one")[1])
+    assert [ca.issue(attrs.evolve(proxy, node=each)) for each in ("", "two", "one")] == [403, 403, WEB]

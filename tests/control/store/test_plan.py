@@ -5,15 +5,17 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.config.documents.source import read_entries
+from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.text import WrittenResource, read_written
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
+from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.store.plan import (
     ABSENT_DIGEST,
     Action,
     ChangeNotPossible,
+    RecordingMemory,
     StoreContent,
     StoreView,
     digest_of,
@@ -185,3 +187,38 @@ def test_files_become_what_they_were_unless_they_say_the_same() -> None:
         ("ratings", Action.DELETED),
         ("x", Action.CREATED),
     }
+
+
+RATINGS = ROUTE.replace("reviews", "ratings")
+
+
+def test_a_file_with_several_resources() -> None:
+    present = store(mine=f"{RATINGS}---\n{ROUTE}")
+    assert plan_apply(wanted(ROUTE), present).texts == {}
+    restored = {"mine.yaml": f"{RATINGS}---\n{OTHER}".encode()}
+    assert plan_texts(restored, present).texts == restored
+
+
+def test_an_equal_copy_does_not_hide_a_difference() -> None:
+    with pytest.raises(ChangeNotPossible, match="by hand"):
+        plan_apply(wanted(ROUTE), store(own=ROUTE, mine=OTHER))
+    registered = attrs.evolve(store(own=OTHER), registered=lambda _key: wanted(ROUTE)[0].stamp)
+    assert plan_apply(wanted(ROUTE), registered).texts == {OWN: ROUTE.encode()}
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [({"read": lambda _: RATINGS.encode()}, "being changed"), ({"read_only_reason": lambda _: "is remote"}, "is remote")],
+)  # fmt: skip
+def test_a_changed_or_read_only_resource_is_neither_replaced_nor_deleted(changes, reason) -> None:
+    for plan, resources in ((plan_apply, wanted(OTHER)), (plan_delete, [KEY])):
+        with pytest.raises(ChangeNotPossible, match=reason):
+            plan(resources, attrs.evolve(store(own=ROUTE), **changes))
+
+
+def test_the_history_gets_each_new_text_and_each_removal(tmp_path) -> None:
+    kept = []
+    memory = RecordingMemory(LastValidResourceStore(tmp_path), str, lambda _, texts: kept.append(texts))
+    for name in "ab":
+        memory.keep(SourceSet("files", ()), {f"{name}.yaml": (name, b"#")}, Loader())
+        assert (dict(memory.content.digests), kept.pop()) == ({f"{name}.yaml": name}, {name: b"#"})

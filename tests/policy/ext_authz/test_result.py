@@ -26,6 +26,7 @@ def test_parameters(target: bytes, verdict: Verdict, changed: bytes) -> None:
 
 def test_the_message_format_stays_unchanged() -> None:
     head, names = exchange().request, (b":scheme", b"content-length", b"transfer-encoding", b"upgrade", b"x-user")
+    names += (b"connection", b"proxy-connection", b"keep-alive", b"expect", b"te", b"trailer")
     edit_request(head, Verdict(request=tuple(AuthorizerHeaderEdit(name, b"1") for name in names)))
     assert list(head.headers.items()) == [(b"x-user", b"1")]
 

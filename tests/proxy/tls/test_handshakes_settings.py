@@ -11,7 +11,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import MeshdError
 from meshd.net.memory import memory_pair
-from meshd.net.tls.connection import TlsConnection, wrap_server
+from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
@@ -165,3 +165,20 @@ def test_servers_get_their_versions_and_ciphers(version: str) -> None:
         assert [each["name"] for each in context.get_ciphers() if each["protocol"] != "TLSv1.3"] == [cipher]
     without_identity = attrs.evolve(KEYS, source=IdentityHolder(None))
     assert (without_identity.local_uri, without_identity.other_domains) == ("", ())
+
+
+@pytest.mark.parametrize(("minimum", "accepted"), [("TLSv1_2", True), ("TLSv1_3", False)])
+async def test_a_server_below_the_minimum_version_is_refused(minimum: str, accepted: bool) -> None:
+    context = gateway_server(KEYS.contexts, Credential(SERVER.chain_pem, SERVER.key_pem), maximum_version="TLSv1_2")
+    tls = UpstreamTls(TlsMode.SIMPLE, ca_certificates="ca", minimum_version=minimum)
+    assert isinstance(await handshake(tls, "", context=context), TlsConnection) == accepted
+
+
+@pytest.mark.parametrize("anyone", [False, pytest.param(True, marks=needs_messages)])
+async def test_policies_get_the_requested_server_name(anyone: bool) -> None:
+    (near, far), tls = memory_pair(), DownstreamTls("own", "roots", trust_anyone=anyone)
+    _, served = await both(
+        lambda: wrap_client(near, tls_client(MEMBER), server_hostname="a.test"),
+        lambda: handshakes.accept(KEYS, far, tls, "a.test"),
+    )
+    assert served.tls.server_name == "a.test"

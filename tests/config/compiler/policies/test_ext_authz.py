@@ -124,3 +124,14 @@ def test_the_old_name_of_the_request_headers() -> None:
         mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}, includeHeadersInCheck: [a]}}}}") + authorization_policy(ASK)
     )[True]
     assert [each.value for each in found.request_headers] == ["a"]
+
+
+def test_the_path_and_the_headers_of_a_check() -> None:
+    settings = (
+        f"{HTTP}, pathPrefix: /check, failOpen: true, clearRouteCache: true, includeAdditionalHeadersInCheck: {{a: b}}, "
+        "headersToUpstreamOnAllow: [c], headersToDownstreamOnAllow: [d], headersToDownstreamOnDeny: [e]"
+    )
+    found = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{settings}}}}}") + authorization_policy(ASK))[True]
+    assert (found.host, found.path_prefix, found.fail_open, found.reroute) == (HOST, "/check", True, True)
+    assert found.added_headers == (("a", "b"),)
+    assert [each.value for each in (*found.upstream_headers, *found.allowed_headers, *found.denied_headers)] == [*"cde"]

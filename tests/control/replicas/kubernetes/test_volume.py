@@ -7,12 +7,20 @@ import pytest
 from meshd.control.replicas.kubernetes.volume import MAX_CONTAINERS, next_container
 
 TOKEN = {"name": "kube-api-access-x", "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"}
+SETTINGS = {
+    "image": "meshd",
+    "imagePullPolicy": "Never",
+    "command": ["meshd"],
+    "args": ["control"],
+    "env": [{"name": "A", "value": "b"}],
+    "securityContext": {"runAsUser": 1337},
+}
 
 
 def spec(volume, *mounts):
     container = {
         "name": "c",
-        "image": "meshd",
+        **SETTINGS,
         "resources": {},
         "volumeMounts": [{"name": volume, "mountPath": "/s"}, *mounts],
     }
@@ -34,7 +42,7 @@ def test_the_container_gets_the_volume_and_the_token_of_the_old_pod():
     assert next_container(pod() | {"metadata": {"deletionTimestamp": "now"}}, TEMPLATE, "claim") is None
     assert next_container(pod(), TEMPLATE, "claim") == {
         "name": "state-mirror-1",
-        "image": "meshd",
+        **SETTINGS,
         "volumeMounts": mounts,
     }
 

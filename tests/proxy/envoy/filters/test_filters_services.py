@@ -18,9 +18,11 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
 from meshd.proxy.envoy.filters.chain import http_filters, network_filters
+from meshd.proxy.envoy.filters.ext_authz import ext_authz_filters
 from meshd.proxy.envoy.filters.jwt import keys_cluster
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.grpc import extra_clusters
+from tests.support.builders.snapshots import exact
 from tests.support.servers.envoy import fail_if_omitted
 
 FETCHED = TokenRule("https://me.ex", keys_url="https://me.ex/keys", timeout=2)
@@ -102,3 +104,73 @@ def test_a_route_that_a_token_gives_is_no_way_past_an_authorizer() -> None:
     assert http_filters((asked,), (plain,), fail_if_omitted)
     with pytest.raises(ConfigError, match="whose route depends on a token"):
         http_filters((asked,), (plain, late), fail_if_omitted)
+
+
+def settings_of(spec):
+    return http_filters((spec,), (), fail_if_omitted)[-1]["typed_config"]
+
+
+def test_a_provider_has_the_settings_of_its_rule():
+    places = {"headers": (("x-token", "T "),), "parameters": ("p",), "cookies": ("c",)}
+    outputs = {"keep": True, "payload_header": "x-all", "claim_headers": (("x-user", "sub"),), "lists": ("scope",)}
+    rule = TokenRule("me", ("shop",), '{"keys":[{"kid":"first"}]}', **places, **outputs)
+    [provider] = settings_of(TokenRules((rule,), reroute=True))["providers"].values()
+    assert "first" in provider.pop("local_jwks")["inline_string"]
+    assert provider == {
+        "issuer": "me",
+        "audiences": ["shop"],
+        "forward": True,
+        "forward_payload_header": "x-all",
+        "from_headers": [{"name": "x-token", "value_prefix": "T "}],
+        "from_params": ["p"],
+        "from_cookies": ["c"],
+        "claim_to_headers": [{"header_name": "x-user", "claim_name": "sub"}],
+        "payload_in_metadata": "payload",
+        "normalize_payload_in_metadata": {"space_delimited_claims": ["scope"]},
+        "clear_route_cache": True,
+    }
+
+
+def test_each_place_of_a_token_has_its_requirement():
+    def requirement(*rules):
+        [rule] = settings_of(TokenRules(rules))["rules"]
+        assert rule["match"] == {"prefix": "/"}
+        return rule["requires"]
+
+    def combine(word, *requirements):
+        return {f"requires_{word}": {"requirements": list(requirements)}}
+
+    required = attrs.evolve(FETCHED, required=True, headers=(("x-token", ""),))
+    providers = [{"provider_name": "rule-0-0"}, {"provider_name": "rule-1-0"}]
+    optional = [combine("any", each, {"allow_missing": {}}) for each in providers]
+    assert requirement(FETCHED) == optional[0]
+    assert requirement(FETCHED, FETCHED) == combine("any", *providers, combine("all", *optional))
+    second = attrs.evolve(required, headers=(("x-a", ""),))
+    assert requirement(required, second) == combine("all", providers[0], {"provider_name": "rule-1-1"})
+    with pytest.raises(ConfigError, match="in the same place"):
+        requirement(required, required)
+
+
+@pytest.mark.parametrize("http", [True, False])
+def test_the_authorizer_checks_what_the_rules_select(http):
+    selector, check = ext_authz_filters(attrs.evolve(GUARD, own_ports=()), ConnectionOrigin(http=http))
+    rules, settings = selector["typed_config"], check["typed_config"]
+    condition, [name] = settings["filter_enabled_metadata"], rules["shadow_rules"]["policies"]
+    assert condition["filter"] == selector["name"] == check["name"].replace("ext_authz", "rbac")
+    assert condition["path"] == [{"key": f"{rules['shadow_rules_stat_prefix']}shadow_effective_policy_id"}]
+    assert name.startswith(condition["value"]["string_match"]["prefix"])
+    assert (settings["failure_mode_allow"], settings.get("validate_mutations", False)) == (False, http)
+
+
+def test_an_http_authorizer_gets_the_body_and_only_the_listed_headers():
+    headers = {f"{each}_headers": exact(each) for each in ("request", "upstream", "allowed", "denied")}
+    settings = settings_of(attrs.evolve(GUARD, grpc=False, max_body_size=9, added_headers=(("a", "b"),), **headers))
+    body, service = settings["with_request_body"], settings["http_service"]
+    assert (body["max_request_bytes"], body["allow_partial_message"]) == (9, False)
+    assert service["authorization_request"] == {"headers_to_add": [{"key": "a", "value": "b"}]}
+    assert settings["allowed_headers"] == {"patterns": [{"exact": "request", "ignore_case": True}]}
+    assert {name: each["patterns"][0]["exact"] for name, each in service["authorization_response"].items()} == {
+        "allowed_upstream_headers": "upstream",
+        "allowed_client_headers": "denied",
+        "allowed_client_headers_on_success": "allowed",
+    }
