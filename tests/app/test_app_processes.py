@@ -120,6 +120,7 @@ def test_signals_stop_it(tmp_path: Path, number: int) -> None:
         assert "Traceback" not in program.text
 
 
+@pytest.mark.slow
 def test_the_admin_interface_can_stop_it(tmp_path: Path) -> None:
     admin = ("--admin", "127.0.0.1:0", "--health", "off", "--stats", "off", "--access-log", "off")
     with running_forked(tmp_path, *PLAIN, *admin, "--log-format", "json") as program:

@@ -146,6 +146,7 @@ def errors_at(problems: tuple[Problem, ...], path: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("kind", [*ISTIO, *KUBERNETES], ids=lambda kind: f"{kind.group}/{kind.name}")
+@pytest.mark.slow
 def test_structure(converter: Converter, kind: Kind) -> None:
     taken, refused = [], []
     count = 0

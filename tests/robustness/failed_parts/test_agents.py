@@ -22,7 +22,7 @@ async def test_an_old_agent_returns_to_its_first_control_plane(headers, stays, i
     authority = SimpleNamespace(
         trust_domain="cluster.local",
         bans=SimpleNamespace(check=lambda *_, **__: None),
-        others=SimpleNamespace(tokens=()),
+        federated_trust=SimpleNamespace(tokens=()),
         version_for=lambda _: "1",
     )
     api = NodeAgentApi(
