@@ -338,6 +338,8 @@ def _write_problem(
         return _Problem("conflict", f"{key} has changed since you read it: {hint}")
     if stored.by_hand is not None and before is not None and before.stamp != resource.stamp:
         return _Problem("by_hand", _handwritten_message(key, stored.by_hand))
+    if before is None and (others := present.objects(stored.name)):
+        return _Problem("by_hand", f"{key} needs {stored.name}, which contains {others[0].key}: rename the file")
     return _Problem()
 
 

@@ -192,6 +192,11 @@ def test_files_become_what_they_were_unless_they_say_the_same() -> None:
 RATINGS = ROUTE.replace("reviews", "ratings")
 
 
+def test_another_resource_in_the_file_of_a_new_one_is_not_overwritten() -> None:
+    with pytest.raises(ChangeNotPossible, match=r"contains VirtualService default/ratings: rename the file"):
+        plan_apply(wanted(ROUTE), store(own=RATINGS))
+
+
 def test_a_file_with_several_resources() -> None:
     present = store(mine=f"{RATINGS}---\n{ROUTE}")
     assert plan_apply(wanted(ROUTE), present).texts == {}
