@@ -105,6 +105,10 @@ SECOND = (waypoint() + TWIN).replace('"waypoint"', '"second"').replace("name: wa
 ROUTED = waypoint() + service("front", USES) + service("reviews", {}) + route("front", "reviews")
 WORKLOAD = waypoint("workload") + namespace(USES) + service("reviews", {})
 INGRESS = kubernetes_gateway("in") + policy("Service/reviews") + policy("reviews", source(principals=WEB + principal("in-istio")))  # fmt: skip
+NAMED_PORT = USUAL.replace("8080", '"web"') + policy("Service/reviews", FROM_WEB)
+ENDPOINT_AT_80 = resource(
+    "WorkloadEntry", "a", {"address": REVIEWS_SIDECAR.address, "labels": {"app": "reviews"}, "ports": {"web": 80}}
+)
 SERVICE_CASES = {
     "allow of a twin": (USUAL + TWIN + policy("Service/twin"), "a:reviews:reviews !a:twin:twin !a:twin:reviews !a:reviews:x !::reviews"),
     "deny of a twin": (USUAL + TWIN + deny("Service/twin", {}), "a:reviews:reviews !a:twin:twin !a:twin:reviews !a:reviews:x !::reviews"),
@@ -120,6 +124,8 @@ SERVICE_CASES = {
     "closed workload": (WORKLOAD + SECOND + policy("Gateway/waypoint"), "!a:x:x !a:twin:twin"),
     "listed gateway": (USUAL + INGRESS, "in-istio:reviews:x !web:reviews:x"),
     "gateway through the waypoint": (waypoint() + service("reviews", USES | {"istio.io/ingress-use-waypoint": "true"}) + INGRESS, "!in-istio:reviews:x"),
+    "named target port": (NAMED_PORT, "!a:reviews:x web:reviews:x"),
+    "named target port with a known number": (NAMED_PORT + ENDPOINT_AT_80, "a:reviews:x"),
     "excluded port": (USUAL + policy("Service/reviews", to(notPorts=["80"])), "!a:reviews:x"),
     "all but the pod's port": (USUAL + deny("Service/reviews", to(notPorts=["8080"])), "!a:reviews:x"),
     "other port": (USUAL + policy("Service/reviews", when("destination.port", values=["81"])), "!a:reviews:x"),

@@ -23,9 +23,7 @@ from meshd.config.kinds import security as api
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Binding, Waypoint
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.policy.authz.callers import KnownCaller
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Condition, Source
@@ -119,24 +117,14 @@ def _resolve_port_conditions(
     )
 
 
-def _selecting_services(mesh: Mesh, scope: ProxyAttributes) -> tuple[Service, ...]:
-    candidates = mesh.serving.candidates(scope.namespace, scope.labels, "")
-    return tuple(each for each in candidates if selects(each.selector, dict(scope.labels)))
-
-
 def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]:
     """The policies for each port of a sidecar's application; 0 stands for all other ports."""
     mesh, scope, waypoints = view.mesh, view.scope, view.mesh.waypoints
     assert waypoints is not None
     ports = [(each.service, each.port.number, each.number) for each in view.targets]
-    host_ports = {(service.host, port) for service, port, _ in ports}
+    known = {(each.service.host, each.port.number) for each in view.targets if not each.is_assumed}
     # The number of a named target port is unknown until the pod is an endpoint.
-    ports += [
-        (service, port.number, 0)
-        for service in view.flow.call(_selecting_services, mesh, scope)
-        for port in service.ports
-        if (service.host, port.number) not in host_ports and not scope.app_ports
-    ]
+    ports += [(service, port, 0) for service, port, _ in ports if (service.host, port) not in known]
     by_port: dict[int, list[WaypointPolicies]] = {0: []}
     calls = _requests_by_port(view)
     for service, port, target_port in ports:

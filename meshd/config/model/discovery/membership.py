@@ -33,6 +33,8 @@ class Target:
     service: Service
     port: Port
     number: int
+    is_assumed: bool = False
+    """The target port has a name, and neither an endpoint nor the proxy has reported its number."""
 
 
 @attrs.frozen
@@ -65,27 +67,27 @@ class ProxyServiceIndex:
         if cached is None:
             candidates = self.candidates(scope.namespace, scope.labels, scope.address)
             targets = tuple(
-                Target(service, port, number)
+                Target(service, port, number, is_assumed)
                 for service in candidates
                 for port in service.ports
-                for number in sorted(self._workload_ports(scope, service, port))
+                for number, is_assumed in sorted(self._workload_ports(scope, service, port).items())
             )
             checked = frozenset((each.host, each.namespace) for each in candidates)
             cached = put_or_reset(self._targets, scope, (checked, targets), MAX_CACHED_PROXIES)
         return cached[1]
 
-    def _workload_ports(self, scope: ProxyAttributes, service: Service, port: Port) -> set[int]:
-        """The workload's ports that serve a service's port, by its selector and by its endpoints."""
-        ports = set()
+    def _workload_ports(self, scope: ProxyAttributes, service: Service, port: Port) -> dict[int, bool]:
+        """The workload's ports for a service's port, by its selector and endpoints, each with ``is_assumed``."""
+        ports = {}
         if service.selector and selects(service.selector, dict(scope.labels)):
             served = app_port(service, port, {}, scope.app_ports)
             if served is not None and (not scope.app_ports or served in scope.app_ports):
-                ports.add(served)
+                ports[served] = isinstance(port.target, str) and not scope.app_ports
         if scope.address:
             for backend in dict(self._backends[service.host, service.namespace]).get(port.number, ()):
                 is_served = not scope.app_ports or backend.app_port in scope.app_ports
                 if backend.host == scope.address and is_served:
-                    ports.add(backend.app_port)
+                    ports[backend.app_port] = False
         return ports
 
     def candidates(self, namespace: str, labels: Iterable[tuple[str, str]], address: str) -> list[Service]:
