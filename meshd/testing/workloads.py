@@ -342,7 +342,7 @@ class Machines:
         clocks: Clocks,
         ready: WaitReady,
         *,
-        adapters: Path | None,
+        adapters: Path | None = None,
     ) -> None:
         """Start without any machine.
 

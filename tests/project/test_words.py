@@ -22,7 +22,6 @@ RELEASED = {
     "proxy/dependencies.py": {"on_trouble"},
     "proxy/http/request.py": {"most"},
     "request/exchange.py": {"most"},
-    "testing/cases/results.py": {"why"},
 }
 
 

@@ -141,6 +141,17 @@ async def test_a_command_survives_an_unrelated_write_of_another_node(two, autoju
     assert one.operators.list() == other.operators.list() == expected
 
 
+async def test_a_write_conflict_does_not_lift_a_ban(two, autojump_clock, etcd):
+    one, _ = two
+    await one.ban(WEB)
+    await trio.sleep(1)
+    (path,) = (one.state / "bans").iterdir()
+    del etcd.items[next(key for key in etcd.items if key.endswith(path.name))]
+    files.write(path, path.read_bytes() + b" ")
+    await trio.sleep(6)
+    assert path.exists()
+
+
 async def test_commands_tell_everybody(two: Pair, autojump_clock: MockClock) -> None:
     one, other = two
     one.operators.add("anna", Role.ADMIN)
