@@ -15,9 +15,10 @@ from meshd.errors import ConfigError
 from meshd.net.http.paths import normalizer
 from meshd.policy.context import FilterContext
 from meshd.policy.outages import Outages
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, needs_inspection, server_first_ports
+from meshd.protocol.snapshot.chains import needs_inspection, server_first_ports
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import BLOCK_ALL, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 from meshd.proxy.config import (
@@ -74,8 +75,6 @@ if TYPE_CHECKING:
     from meshd.telemetry.recorder.observer import Recorder
 
 
-_BLOCK_ALL = "block_all"
-"""The virtual host for unknown hosts if ``outboundTrafficPolicy`` is ``REGISTRY_ONLY``."""
 _HTTP_PROTOCOLS = frozenset(("http/1.0", "http/1.1", "h2c"))
 """The protocols that can be detected in plaintext."""
 
@@ -393,7 +392,7 @@ async def _direct_response(exchange: Exchange) -> Response:
     entry = exchange.entry
     assert entry is not None
     reply = entry.reply(exchange)
-    if entry.virtual_host == _BLOCK_ALL:
+    if entry.virtual_host == BLOCK_ALL:
         # Loaded here because most proxies refuse no host.
         from meshd.proxy.reasons import blocked_host_reason, wanted_address
 

@@ -14,13 +14,11 @@ from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.addresses import OUTBOUND
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.names import OUTBOUND_BLACK_HOLE, parse_cluster_name
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.capture.records import format_ports, similar_services_hint, unreachable_port_reason
 from meshd.request.exchange import ConnectionInfo
 
-BLACKHOLE_CHAIN: Final = "virtualOutbound-blackhole"
-"""Istio's name of the filter chain for connections to the outbound port itself that are not HTTP."""
 BIND_PREFIX: Final = "bind_"
 """The names of the listeners for ``--bind SERVICE:PORT=ADDRESS`` are ``bind_SERVICE_PORT``."""
 
@@ -85,7 +83,7 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
         return _bind_reason(clusters, host, int(info.listener.rpartition("_")[2]), namespace)
     if info.direction is Direction.INBOUND:
         return f"port {info.destination_port} is a port of this proxy itself: connect to the port of the application"
-    if info.chain.startswith(BLACKHOLE_CHAIN):
+    if info.chain.startswith(OUTBOUND_BLACK_HOLE):
         return (
             "the outbound port of this proxy is an HTTP proxy, and the client did not send HTTP: for other protocols,"
             " start the sidecar with --bind SERVICE:PORT=ADDRESS, and connect to this address"

@@ -12,7 +12,6 @@ from meshd.analysis.explain.config import MeshConfiguration, find_cluster
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, LocalityPreference, Verdict
 from meshd.analysis.explain.request import Call
 from meshd.analysis.explain.routing import end_decision
-from meshd.config.compiler.names import BLOCK_ALL
 from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.proxy import ProxyAttributes
@@ -30,7 +29,7 @@ from meshd.protocol.snapshot.cluster import (
     UpstreamTls,
 )
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
-from meshd.protocol.snapshot.names import BLACK_HOLE
+from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.capture.records import unreachable_port_reason

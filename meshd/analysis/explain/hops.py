@@ -48,7 +48,7 @@ from meshd.analysis.explain.first_hop import (
 from meshd.analysis.explain.hosts import resolve_call_address, unknown_host_reason
 from meshd.analysis.explain.live_state import reject_banned_client, unlisted_ejections_text, with_ejections
 from meshd.analysis.explain.names import printed_name
-from meshd.analysis.explain.request import MESH_ALPN, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
+from meshd.analysis.explain.request import MESH_OFFERS, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
 from meshd.analysis.explain.routing import accept_connection, decide_http_request
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import KnownWorkload
@@ -368,7 +368,7 @@ def _forwarded_call(config: MeshConfiguration, last: Hop, cluster: Cluster, serv
     keeps_http2 = cluster.follows_clients and call.protocol is Protocol.HTTP2
     http_version = Protocol.HTTP2 if cluster.http2 or keeps_http2 else Protocol.HTTP
     protocol = Protocol.TCP if call.protocol is Protocol.TCP else http_version
-    offered = () if security is Tls.PLAINTEXT else (MESH_ALPN if uses_mesh_tls else WEB_ALPN)[protocol]
+    offered = () if security is Tls.PLAINTEXT else (MESH_OFFERS if uses_mesh_tls else WEB_ALPN)[protocol]
     forwards_tls = not decision.route_config and call.tls is not Tls.PLAINTEXT and security is Tls.PLAINTEXT
     if forwards_tls:
         # The proxy only forwards the client's own TLS, so the server sees the client's handshake.

@@ -10,7 +10,11 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Decision
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.request import Call, Protocol
-from meshd.config.compiler.names import (
+from meshd.config.model.discovery.services import Service, hidden_host_reason
+from meshd.config.model.hosts import covers, domains, is_ip
+from meshd.net.address import is_ip_literal
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import (
     ALLOW_ANY,
     ALLOW_ANY_DYNAMIC_DNS,
     BLACK_HOLE,
@@ -18,10 +22,6 @@ from meshd.config.compiler.names import (
     DYNAMIC_DNS,
     PASSTHROUGH,
 )
-from meshd.config.model.discovery.services import Service, hidden_host_reason
-from meshd.config.model.hosts import covers, domains, is_ip
-from meshd.net.address import is_ip_literal
-from meshd.protocol.snapshot.matches import Direction
 from meshd.text import similar_names
 
 

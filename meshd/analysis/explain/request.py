@@ -19,6 +19,7 @@ from meshd.certs.jwt.tokens import make_unsigned_token
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER, TCP_OFFER
 from meshd.text import similar_names
 
 
@@ -48,11 +49,7 @@ class Tls(StrEnum):
 
 
 SCHEME_PORTS: Final = {"http": 80, "https": 443, "tcp": 0}
-MESH_ALPN: Final = {
-    Protocol.HTTP: ("istio-http/1.1", "istio", "http/1.1"),
-    Protocol.HTTP2: ("istio-h2", "istio", "h2"),
-    Protocol.TCP: ("istio-peer-exchange", "istio"),
-}
+MESH_OFFERS: Final = {Protocol.HTTP: HTTP1_OFFER, Protocol.HTTP2: H2_OFFER, Protocol.TCP: TCP_OFFER}
 WEB_ALPN: Final = {Protocol.HTTP: ("http/1.1",), Protocol.HTTP2: ("h2",), Protocol.TCP: ()}
 SNIFFED_PROTOCOLS: Final = {Protocol.HTTP: ("http/1.1",), Protocol.HTTP2: ("h2c",), Protocol.TCP: ()}
 
@@ -164,7 +161,7 @@ class Call:
             protocol=protocol,
             tls=tls,
             sni=options.sni or (host if as_browser and not is_ip_literal(host) else ""),
-            alpn=_parse_alpn(options.alpn, tls, WEB_ALPN[protocol] if as_browser else MESH_ALPN[protocol]),
+            alpn=_parse_alpn(options.alpn, tls, WEB_ALPN[protocol] if as_browser else MESH_OFFERS[protocol]),
             peer=_parse_spiffe_id(options.peer),
             client=_parse_ip(options.client, "--client"),
         )

@@ -34,7 +34,7 @@ from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionProperties, select_chain, select_listener
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.filters import (
     Cors,
     ExternalAuthorization,
@@ -55,6 +55,7 @@ from meshd.protocol.snapshot.matching import (
     strip_trailing_dot,
     text,
 )
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
 from meshd.proxy.http.headers import ForwardingHeaders

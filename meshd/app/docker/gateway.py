@@ -20,12 +20,12 @@ from meshd.app.docker.settings import DockerSettings
 from meshd.app.docker.sidecar import MAX_RETRY_DELAY, STOP_TIMEOUT, CapturedContainer
 from meshd.app.docker.visitors import bind_ipv6
 from meshd.app.process.children import RestartBackoff
+from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.errors import MeshdError
 from meshd.net.address import is_wildcard_host
 from meshd.net.handover import BoundSocket
 
 NAME: Final = "istio-ingressgateway"
-NAMESPACE: Final = "istio-system"
 BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
 """With this default for networks, an engine publishes ports at one address only."""
 
@@ -123,7 +123,7 @@ class DockerGateway:
         plan = ProxyPlan(
             is_gateway=True,
             hostname=self.name,
-            namespace=NAMESPACE,
+            namespace=GATEWAY_NAMESPACE,
             service=NAME,
             service_account=NAME,
             labels=(("istio", "ingressgateway"),),

@@ -31,6 +31,7 @@ from meshd.net.network import SocketListener, SocketNetwork
 from meshd.net.sniffing import inspect
 from meshd.net.tcp import SocketConnection
 from meshd.protocol.messages.docker import service_address
+from meshd.protocol.snapshot.names import MESH_ALPN, outbound_cluster
 from meshd.proxy.capture.records import Names
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination
@@ -46,7 +47,6 @@ HELLO_TIMEOUT: Final = 5 * SECONDS
 MAX_WAITING_CONNECTIONS: Final = 1024
 """For each listening socket. Further connections wait in the kernel."""
 ENDED: Final = "its container has ended"
-MESH_PROTOCOLS: Final = frozenset({"istio", "istio-peer-exchange", "istio-http/1.0", "istio-http/1.1", "istio-h2"})
 _SERVER_NAME: Final = re.compile(r"outbound_\.([0-9]{1,5})_\.")
 """Source: Istio's ``outbound_.PORT_.SUBSET_.HOST``."""
 
@@ -302,7 +302,7 @@ class ContainerNetwork:
     def _find_service(self, host: str, port: int) -> str:
         """The virtual address of a service; "" while the port has no endpoint."""
         config = self.current_config()
-        upstream = config.upstream(f"outbound|{port}||{host}") if config is not None else None
+        upstream = config.upstream(outbound_cluster(port, "", host)) if config is not None else None
         if config is None or upstream is None or not upstream.hosts:
             return ""
         return next(iter(upstream.cluster.addresses or config.names().find(host) or ()), "")
@@ -347,7 +347,7 @@ def tunnel_destination(server_name: str, protocols: Sequence[str], state: Contai
     named = _SERVER_NAME.match(server_name)
     ports = [each.number for each in state.ports]
     # With these protocols, the sidecar ends TLS itself and requires a certificate. Other TLS may reach the application.
-    if named is None or not ports or MESH_PROTOCOLS.isdisjoint(protocols):
+    if named is None or not ports or set(protocols).isdisjoint(MESH_ALPN):
         return 0
     # A Service of the user may have another port than the application.
     return int(named[1]) if int(named[1]) in ports else ports[0]

@@ -32,8 +32,7 @@ from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
 from meshd.protocol.messages.proxy import read
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND
-from meshd.protocol.snapshot.names import BLACK_HOLE
+from meshd.protocol.snapshot.names import BLACK_HOLE, VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS

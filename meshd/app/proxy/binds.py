@@ -10,10 +10,10 @@ from meshd.app.settings import ServiceBind
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import BLACK_HOLE, outbound_cluster
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
-BLACK_HOLE_CLUSTER = "BlackHoleCluster"
 HTTP_MATCH = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=("http/1.1", "h2c"))
 
 
@@ -82,9 +82,7 @@ def unresolved_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> tuple[
     unrouted_names = {
         listener.name
         for listener in snapshot.listeners
-        if all(
-            chain.tcp is not None and chain.tcp.clusters == ((BLACK_HOLE_CLUSTER, 1),) for chain in listener.every_chain
-        )
+        if all(chain.tcp is not None and chain.tcp.clusters == ((BLACK_HOLE, 1),) for chain in listener.every_chain)
     }
     return tuple(bind for bind in binds if listener_name(bind) in unrouted_names)
 
@@ -99,7 +97,7 @@ def _workload_cluster(snapshot: Snapshot, bind: ServiceBind) -> Iterator[tuple[C
         return
     cluster = _service_cluster(snapshot, attrs.evolve(bind, host=service))
     if cluster is not None and cluster.headless:
-        name = f"outbound|{cluster.port}||{workload}.{cluster.service}"
+        name = outbound_cluster(cluster.port, "", f"{workload}.{cluster.service}")
         members = (each for group in snapshot.endpoints if group.cluster == cluster.name for each in group.endpoints)
         yield (
             attrs.evolve(cluster, name=name, service_name=f"{workload}.{cluster.service_name}", headless=False),
@@ -160,7 +158,7 @@ def names_of_service(cluster: Cluster) -> tuple[str, ...]:
 
 
 def _tcp_chain(snapshot: Snapshot, cluster: Cluster | None, name: str) -> FilterChain:
-    cluster_name = BLACK_HOLE_CLUSTER if cluster is None else cluster.name
+    cluster_name = BLACK_HOLE if cluster is None else cluster.name
     direct = TcpProxy.to(cluster_name, "" if cluster is None else cluster.tcp_refusal)
     return FilterChain(name, tcp=_rule_for(snapshot, cluster_name) or direct)
 

@@ -10,7 +10,8 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.errors import StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address
-from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND, VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 
 

@@ -25,7 +25,7 @@ from meshd.app.proxy.ipv6 import listen_at_ipv6_loopback, with_ipv6_outbound
 from meshd.app.proxy.probes import AppProbes
 from meshd.app.proxy.program import Proxy
 from meshd.app.proxy.sources.abc import Feed, PlainFeed
-from meshd.app.proxy.sources.plain import INBOUND, OUTBOUND, VERSION, local_listener_name, plain_snapshot
+from meshd.app.proxy.sources.plain import VERSION, local_listener_name, plain_snapshot
 from meshd.app.proxy.warnings import exposure_warning, loopback_warning, plain_proxy_warning, waiting_warning
 from meshd.app.settings import ControlAccess, ListenAddress, ServiceBind, SidecarSettings
 from meshd.app.state import node_name, state_home
@@ -35,6 +35,7 @@ from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_h
 from meshd.net.network import allows_foreign_sources
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Probe, Snapshot
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.admin.server import Action, Page, Query
@@ -149,14 +150,14 @@ class SidecarRole:
                 )
             return listener.address
 
-        self._outbound = bind(OUTBOUND, settings.outbound, "outbound")
+        self._outbound = bind(VIRTUAL_OUTBOUND, settings.outbound, "outbound")
         if settings.captured and (ipv6 := listen_at_ipv6_loopback(deps, self._outbound, "outbound")) is not None:
             names.append((VIRTUAL_OUTBOUND_IPV6, Binding(ipv6.address)))
             reserved[ipv6.address] = ipv6
             self._has_ipv6_outbound = True
         if settings.upstream is not None or settings.captured:
             port = reserve_inbound_port(settings, deps)
-            names.append((INBOUND, Binding(port.address)))
+            names.append((VIRTUAL_INBOUND, Binding(port.address)))
             reserved.update((each.address, each) for each in port.reserved)
             self._inbound, self._taken_over = port.address, port.taken_over
         for each in settings.binds:
@@ -377,7 +378,7 @@ class SidecarRole:
                 snapshot = with_original_sources(snapshot)
                 self._log_loopback_ports(snapshot)
         else:
-            others = tuple(each for each in snapshot.listeners if each.name != INBOUND)
+            others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_INBOUND)
             snapshot = attrs.evolve(snapshot, listeners=others)
         if self._has_ipv6_outbound:
             snapshot = with_ipv6_outbound(snapshot)
@@ -433,7 +434,7 @@ class SidecarRole:
 
     def describe(self, addresses: Mapping[str, Address]) -> dict[str, str]:
         local = "" if self._inbound is None else local_listener_name(Address(LOOPBACK, self._inbound.port))
-        return {INBOUND if name == local else name: str(address) for name, address in addresses.items()}
+        return {VIRTUAL_INBOUND if name == local else name: str(address) for name, address in addresses.items()}
 
 
 class Sidecar(NamedTuple):

@@ -9,8 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.net.address import Address, is_loopback
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionProperties, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 
 STRICT_POLICY: Final = (

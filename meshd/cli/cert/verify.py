@@ -166,9 +166,9 @@ def _with_sidecar_alpn(options: TlsClientOptions) -> TlsClientOptions:
     """The protocols that a sidecar offers. A sidecar that also accepts plain text forwards other TLS to its application."""
     if options.alpn:
         return options
-    from meshd.proxy.upstream.pool import ISTIO_HTTP1
+    from meshd.protocol.snapshot.names import HTTP1_OFFER
 
-    return attrs.evolve(options, alpn=ISTIO_HTTP1)
+    return attrs.evolve(options, alpn=HTTP1_OFFER)
 
 
 def _confirm_by_handshake(

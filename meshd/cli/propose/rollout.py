@@ -11,11 +11,11 @@ import yaml
 from meshd.cli.clients.traffic import evaluate_traffic
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import find_resources, send_request
+from meshd.config.kinds.security import DRY_RUN
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectRow, SentText
 
-DRY_RUN: Final = "istio.io/dry-run"
 PROPOSED_ANNOTATION: Final = "meshd.dev/proposed"
 """An annotation of policies that were proposed and applied in dry run: the time, in seconds since the epoch."""
 KIND: Final = "authorizationpolicies"

@@ -11,14 +11,14 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.policies.authn import disables_mtls, peer_authentications_for
 from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.kubernetes import from_pod
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, spiffe_id
 from meshd.config.yaml.document import Document
-from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, TlsMode, UpstreamTls
+from meshd.protocol.snapshot import names
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, TlsMode, UpstreamTls, by_cluster
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 
 POD_ADDRESSES_SINCE: Final = 5
@@ -68,6 +68,4 @@ def with_pod_addresses(half: SnapshotHalf, group: EndpointGroup, trust_domains: 
     snapshot = half.snapshot
     if not group.endpoints:
         return half
-    return half.with_destinations(
-        tuple(map(secured, snapshot.clusters)), names.by_cluster((*snapshot.endpoints, group))
-    )
+    return half.with_destinations(tuple(map(secured, snapshot.clusters)), by_cluster((*snapshot.endpoints, group)))

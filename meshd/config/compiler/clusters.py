@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.http import TlsDefaults
 from meshd.config.compiler.tls import AUTO_MTLS_DISABLED, TlsClientProperties, backend_tls, upstream_tls
 from meshd.config.kinds.networking import destination_rule as api
@@ -37,6 +36,7 @@ from meshd.config.model.discovery.services import Port, Protocol, Service, Sourc
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation.destination_rule import MIN_WEIGHT_UPDATE_PERIOD
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import (
     BackendUtilization,
     Balancing,

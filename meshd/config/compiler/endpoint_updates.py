@@ -16,7 +16,6 @@ import attrs
 
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members, excerpt_of
-from meshd.config.compiler.names import by_cluster
 from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.compiler.visibility import replaced_routes
 from meshd.config.model.discovery.clusters import Endpoints
@@ -24,7 +23,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.lists import splice
 from meshd.incremental.persistent import changed_keys
-from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, by_cluster
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 
 MAX_SELECTED_CLUSTERS: Final = 100

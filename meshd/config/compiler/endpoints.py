@@ -12,7 +12,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_endpoints
 from meshd.config.compiler.policies.authn import mode_at
@@ -29,6 +28,7 @@ from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
 from meshd.config.model.resource import NamedResource
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.persistent import changed_keys
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
 UNREADY_ENDPOINTS_SINCE: Final = 6

@@ -17,11 +17,11 @@ from operator import attrgetter
 
 import attrs
 
-from meshd.config.compiler import names, servers
+from meshd.config.compiler import servers
 from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
-from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
+from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart
 from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import connection_match, tcp_route, tls_routes
@@ -37,10 +37,12 @@ from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.hosts import NameIndex, covers, specificity
 from meshd.config.model.resource import LAST_ROUTE, NamedResource, ServerAdditions
 from meshd.config.model.routing.rules import VisibleVirtualService, gateways_of, virtual_services
-from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot import names
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, by_name
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import MESH_ALPN
 from meshd.protocol.snapshot.route import Forward, Route, RouteTable, VirtualHost
 
 
@@ -282,7 +284,7 @@ def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_polici
     return CompiledGateway(
         listeners,
         tables,
-        names.by_name(clusters),
+        by_name(clusters),
         compile_backends(view, uses),
         compile_auto_passthrough_clusters(view, served) if any(map(auto_passthrough, served)) else None,
         uses=uses,

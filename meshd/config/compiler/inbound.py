@@ -19,7 +19,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.clusters import connection_limits, connection_pool, keeps_protocol, ping_settings
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.policies.authn import Policy, effective_mtls_mode, ports_with_mode
@@ -35,10 +34,12 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation.services import UNIX
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import MESH_ALPN, MESH_HTTP_ALPN, MESH_TCP_ALPN
 from meshd.protocol.snapshot.root import ServedPort
 from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, RouteTable, VirtualHost, WeightedCluster
 
@@ -187,10 +188,6 @@ def default_destination_port(served: Iterable[InboundPort], app_ports: tuple[int
 
 # The filter chains of an inbound port, by protocol and mutual TLS.
 
-MESH_HTTP_ALPN: Final = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
-MESH_TCP_ALPN: Final = ("istio", "istio-peer-exchange")
-MESH_ALPN: Final = (*MESH_TCP_ALPN, *MESH_HTTP_ALPN)
-"""The ALPN protocols of a sidecar, which distinguish mesh mTLS from the application's own TLS."""
 PLAIN_HTTP: Final = ("http/1.1", "h2c")
 """The results of protocol detection."""
 SERVED_ALPN: Final = ("h2", "http/1.1")

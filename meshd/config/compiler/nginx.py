@@ -7,12 +7,12 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.hosts import DOMAIN
 from meshd.config.model.nginx.result import Backend
 from meshd.config.model.resource import ServerAdditions
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Balancing, Cluster, Discovery, Endpoint, EndpointGroup, Hashing
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.nginx import HASH_HEADER, NginxLocation

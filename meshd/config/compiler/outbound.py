@@ -21,13 +21,11 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.dataflow import MeshDataflow, backends_of
 from meshd.config.compiler.endpoints import knows_unready_endpoints
 from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP, TLS
-from meshd.config.compiler.names import by_name
 from meshd.config.compiler.ports import bindable_listeners
 from meshd.config.compiler.routes.hosts import (
     LEGACY_PORT,
@@ -50,8 +48,9 @@ from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScop
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import changed_keys
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.chains import is_any_address
-from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, by_name
 from meshd.protocol.snapshot.diff import Replacements, find_replacements
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy

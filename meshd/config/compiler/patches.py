@@ -17,7 +17,6 @@ import attrs
 
 from meshd.config.compiler import refusals
 from meshd.config.compiler.clusters import ExtraClusters
-from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import secrets_of
 from meshd.config.compiler.providers import service_cluster
 from meshd.config.compiler.tls import secret_refs
@@ -41,7 +40,7 @@ from meshd.config.model.patches.versions import is_older_copy
 from meshd.config.model.providers import find_service
 from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, EnvoyPatch
 from meshd.protocol.snapshot.filters import (
     Authorization,

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from meshd.config.compiler import names
 from meshd.config.model.proxy import PROXY_PORTS
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.listener import Listener
 
 WILDCARD_ADDRESSES = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound

@@ -11,7 +11,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.tls import web_tls
 from meshd.config.compiler.view import ProxyView, SharedView
@@ -21,6 +20,7 @@ from meshd.config.kinds.networking.destination_rule import ClientTLSmode, Client
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import DOMAIN, is_ip, resolve
 from meshd.config.model.mesh import Mesh
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.tracing import Collector, Form
 

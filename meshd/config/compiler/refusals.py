@@ -14,7 +14,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
@@ -31,6 +30,7 @@ from meshd.config.model.unsupported.parts import (
     TrafficRefusal,
     Workloads,
 )
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.envoy import ISTIO_PORTS
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, FilterSpec

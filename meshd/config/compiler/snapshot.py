@@ -17,7 +17,6 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
-from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import MeshIssuer, compile_tokens, rules_for
@@ -43,7 +42,7 @@ from meshd.config.model.patches.filters.jwt import JWT_AUTHN
 from meshd.config.model.proxy import ProxyAttributes, peer_of, probe_of, with_workload_group_labels
 from meshd.config.model.routing.scope import policy_of
 from meshd.config.model.unsupported.parts import UNKNOWN_HOSTS, TrafficRefusal
-from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.encoder import OwnPlace, SnapshotHalf, join, merge_halves
 from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.filters import (

@@ -19,7 +19,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.http import ConnectionSettings, TlsDefaults
 from meshd.config.compiler.policies.authn import Policy, mode_at
 from meshd.config.kinds.kubernetes import Secret
@@ -32,6 +31,7 @@ from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL, O
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES_PREFIX, PASSWORD_PREFIXES, secret_at, value_of, version
 from meshd.config.validation.fields import known_curves
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls, Listener
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets

@@ -30,6 +30,7 @@ import attrs
 from meshd.config.kinds.fields import grouped
 from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH
 
 REQUESTS: Final = 0
 ERRORS: Final = 1
@@ -64,7 +65,7 @@ UNKNOWN_HOSTS: Final = GraphNode("unknown-hosts", "unknown hosts", "", "outside"
 """The target of calls to hosts that the mesh does not know, if the proxy does not report the hosts."""
 BLOCKED: Final = GraphNode("blocked", "blocked calls", "", "outside")
 """The same for calls that the proxy does not forward."""
-PLAIN_NAMES: Final = {"": NO_ROUTE, "PassthroughCluster": UNKNOWN_HOSTS, "BlackHoleCluster": BLOCKED}
+PLAIN_NAMES: Final = {"": NO_ROUTE, PASSTHROUGH: UNKNOWN_HOSTS, BLACK_HOLE: BLOCKED}
 """Istio's cluster names for these calls, which proxies report as the service, with a node that operators understand."""
 
 

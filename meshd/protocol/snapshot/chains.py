@@ -17,13 +17,12 @@ import attrs
 from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 
 Chains = tuple[FilterChain, ...]
 
-VIRTUAL_OUTBOUND: Final = "virtualOutbound"
 VIRTUAL_OUTBOUND_IPV6: Final = "virtualOutbound-ipv6"
 """A copy of ``virtualOutbound`` at ``::1``, which a sidecar adds itself."""
-VIRTUAL_INBOUND: Final = "virtualInbound"
 
 
 def select_listener(listeners: Iterable[Listener], host: str, port: int) -> Listener | None:

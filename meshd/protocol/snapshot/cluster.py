@@ -6,6 +6,7 @@ The names follow Istio: ``outbound|9080|v1|reviews.default.svc.cluster.local``, 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
 
@@ -427,3 +428,13 @@ class Cluster:
         """
         tls = self.tls
         return tls is not None and tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL} and not tls.sni
+
+
+def by_name(clusters: Iterable[Cluster]) -> tuple[Cluster, ...]:
+    """The clusters in canonical order, without duplicates."""
+    return tuple(cluster for _, cluster in sorted({each.name: each for each in clusters}.items()))
+
+
+def by_cluster(groups: Iterable[EndpointGroup]) -> tuple[EndpointGroup, ...]:
+    """The groups in canonical order, one for each cluster."""
+    return tuple(group for _, group in sorted({each.cluster: each for each in groups}.items()))

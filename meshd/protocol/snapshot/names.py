@@ -1,21 +1,79 @@
-"""The names of clusters: their parts, and their text for people. Pure.
+"""Istio's names of clusters, listeners, routes, virtual hosts and protocols, which the compiler and the proxies share. Pure.
 
 Metrics and JSON have Istio's names, such as ``outbound|9080|v2|reviews.default.svc.cluster.local``. Most people do not
-know these.
+know these, so ``cluster_text`` translates them.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+PASSTHROUGH: Final = "PassthroughCluster"
+"""The cluster for unknown hosts."""
 BLACK_HOLE: Final = "BlackHoleCluster"
 """The cluster without endpoints, for connections that the proxy closes."""
+INBOUND_PASSTHROUGH: Final = "InboundPassthroughCluster"
+VIRTUAL_INBOUND: Final = "virtualInbound"
+INBOUND_CATCH_ALL: Final = "virtualInbound-catchall-http"
+INBOUND_BLACK_HOLE: Final = "virtualInbound-blackhole"
+VIRTUAL_OUTBOUND: Final = "virtualOutbound"
+OUTBOUND_CATCH_ALL: Final = "virtualOutbound-catchall-tcp"
+OUTBOUND_BLACK_HOLE: Final = "virtualOutbound-blackhole"
+"""The filter chain for connections to the outbound port itself that are not HTTP."""
+PASSTHROUGH_CHAIN: Final = "PassthroughFilterChain"
+"""The name of the chain for connections that match no other chain of a listener."""
+ALLOW_ANY: Final = "allow_any"
+BLOCK_ALL: Final = "block_all"
+"""The virtual host that refuses unknown hosts if ``outboundTrafficPolicy`` is ``REGISTRY_ONLY``."""
+ALLOW_ANY_DYNAMIC_DNS: Final = "allow_any_dynamic_dns"
+"""The name of the virtual host and route table for HTTP to unknown ports."""
+DYNAMIC_DNS: Final = "AllowAnyDynamicDNSCluster"
+DEFAULT_ROUTE: Final = "default"
 SPECIAL: Final = {
     BLACK_HOLE: "no destination",
-    "PassthroughCluster": "the original address of the call, which the mesh does not know",
-    "InboundPassthroughCluster": "the original port of the application",
-    "AllowAnyDynamicDNSCluster": "the host of the call, resolved with DNS",
+    PASSTHROUGH: "the original address of the call, which the mesh does not know",
+    INBOUND_PASSTHROUGH: "the original port of the application",
+    DYNAMIC_DNS: "the host of the call, resolved with DNS",
 }
+
+MESH_HTTP_ALPN: Final = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
+MESH_TCP_ALPN: Final = ("istio", "istio-peer-exchange")
+MESH_ALPN: Final = (*MESH_TCP_ALPN, *MESH_HTTP_ALPN)
+"""The ALPN names by which a PERMISSIVE server distinguishes TLS of the mesh from TLS of the application."""
+H2_OFFER: Final = ("istio-h2", "istio", "h2")
+HTTP1_OFFER: Final = ("istio-http/1.1", "istio", "http/1.1")
+TCP_OFFER: Final = ("istio-peer-exchange", "istio")
+"""The ALPN names that a client in the mesh offers for each protocol."""
+
+
+def outbound_cluster(port: int, subset: str, host: str) -> str:
+    """``outbound|9080|v1|reviews.default.svc.cluster.local``."""
+    return f"outbound|{port}|{subset}|{host}"
+
+
+def inbound_cluster(port: int) -> str:
+    """``inbound|9080||``: the cluster and route table of an application's port."""
+    return f"inbound|{port}||"
+
+
+def server_name(port: int, subset: str, host: str) -> str:
+    """The SNI of mesh mTLS: ``outbound_.9080_.v1_.reviews.default.svc.cluster.local``."""
+    return f"outbound_.{port}_.{subset}_.{host}"
+
+
+def virtual_host(host: str, port: int) -> str:
+    """``reviews.default.svc.cluster.local:9080``, in lower case for the comparison with the hosts of requests."""
+    return f"{host.lower()}:{port}"
+
+
+def listener(address: str, port: int) -> str:
+    """``0.0.0.0_9080``; no address means all addresses."""
+    return f"{address or '0.0.0.0'}_{port}"  # noqa: S104 - a name
+
+
+def policy(namespace: str, name: str) -> str:
+    """``ns[default]-policy[reviews]``, as in response code details."""
+    return f"ns[{namespace}]-policy[{name}]"
 
 
 class ClusterName(NamedTuple):

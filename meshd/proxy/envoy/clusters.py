@@ -19,6 +19,7 @@ from meshd.protocol.snapshot.cluster import (
     Warmup,
     names_of,
 )
+from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER
 from meshd.proxy.envoy.context import EnvoySockets
 from meshd.proxy.envoy.endpoints import (
     MTLS_MATCH,
@@ -28,7 +29,7 @@ from meshd.proxy.envoy.endpoints import (
     weighs_localities,
 )
 from meshd.proxy.envoy.sans import AcceptedIdentities
-from meshd.proxy.envoy.tls import MESH_EITHER, MESH_H2, MESH_HTTP1, mesh_client_socket, web_client_socket
+from meshd.proxy.envoy.tls import ANY_HTTP_OFFER, mesh_client_socket, web_client_socket
 from meshd.proxy.envoy.values import Json, ReportOmission, any_match, duration, extension, non_empty, typed
 
 HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
@@ -320,7 +321,7 @@ def _transport_sockets(
     if tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
         return {"transport_socket": _with_proxy_protocol(cluster, web_client_socket(tls, cluster.service, sockets))}
     tls = attrs.evolve(tls, sni=tls.sni or cluster.service)
-    alpn = MESH_EITHER if cluster.follows_clients else MESH_H2 if cluster.http2 else MESH_HTTP1
+    alpn = ANY_HTTP_OFFER if cluster.follows_clients else H2_OFFER if cluster.http2 else HTTP1_OFFER
     endpoints = [each for each in group.endpoints if cluster.uses_mesh_mtls(each)] if group is not None else []
     expected_ids = tls.subject_alt_names or tuple(
         dict.fromkeys(

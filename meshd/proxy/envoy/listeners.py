@@ -16,8 +16,6 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import (
-    VIRTUAL_INBOUND,
-    VIRTUAL_OUTBOUND,
     ConnectionProperties,
     describe_match,
     is_any_address,
@@ -28,6 +26,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Discovery, TlsMode
 from meshd.protocol.snapshot.filters import Authorization, FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.proxy.envoy.clusters import tunneling_config
 from meshd.proxy.envoy.context import TranslationContext
 from meshd.proxy.envoy.endpoints import workload_metadata_match

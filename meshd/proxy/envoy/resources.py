@@ -9,8 +9,9 @@ from typing import Any, Final, TypeVar, cast
 
 import attrs
 
-from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND, VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.proxy.envoy.context import TranslationContext

@@ -12,10 +12,10 @@ from typing import Final
 
 import attrs
 
+from meshd.certs.spiffe.id import SCHEME
 from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.proxy.envoy.values import Json, extension
 
-SCHEME: Final = "spiffe://"
 NODE_AGENTS: Final = "meshd/node/*"
 """The path of node agents, after their trust domain. They are not workloads."""
 SERIAL: Final = "meshd.peer_serial"

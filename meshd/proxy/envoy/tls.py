@@ -32,6 +32,7 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
+from meshd.protocol.snapshot.names import TCP_OFFER
 from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     FILE_LISTS,
@@ -264,11 +265,8 @@ def _file(path: str) -> Json:
 CONTEXTS: Final = "envoy.extensions.transport_sockets.tls.v3"
 SOCKET: Final = "envoy.transport_sockets.tls"
 
-MESH_H2: Final = ("istio-h2", "istio", "h2")
-MESH_HTTP1: Final = ("istio-http/1.1", "istio", "http/1.1")
-MESH_EITHER: Final = ("istio-http/1.1", "istio")
+ANY_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For clusters that use the protocol of their clients: the first bytes show the protocol."""
-MESH_BYTES: Final = ("istio-peer-exchange", "istio")
 
 
 def opaque_alpn() -> Json:
@@ -279,7 +277,7 @@ def opaque_alpn() -> Json:
     """
     entry = {
         "object_key": "envoy.network.application_protocols",
-        "format_string": {"text_format_source": {"inline_string": ",".join(MESH_BYTES)}},
+        "format_string": {"text_format_source": {"inline_string": ",".join(TCP_OFFER)}},
         "shared_with_upstream": "ONCE",
     }
     kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"

@@ -16,9 +16,9 @@ from typing import Final
 import attrs
 
 from meshd.net.address import is_loopback
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 
 SOURCE_IPV4: Final = "127.0.0.6"

@@ -38,6 +38,7 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER, TCP_OFFER
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, PooledConnection
@@ -52,12 +53,6 @@ CHECK_INTERVAL: Final = 5.0
 """Seconds between two checks of busy connections."""
 INBOUND: Final = "inbound|"
 """The prefix of clusters that lead to the application of this proxy."""
-
-ISTIO_H2: Final = ("istio-h2", "istio", "h2")
-ISTIO_HTTP1: Final = ("istio-http/1.1", "istio", "http/1.1")
-ISTIO_TCP: Final = ("istio-peer-exchange", "istio")
-"""The ALPN names that workloads offer. With them, a PERMISSIVE server distinguishes TLS of the mesh from TLS of the
-application."""
 
 
 def endpoint_uses_tls(cluster: Cluster, endpoint: Endpoint) -> bool:
@@ -122,7 +117,7 @@ class Connector:
         """
         http2 = cluster.http2 or host.http2
         with _fail_after(cluster.limits.connect_timeout):
-            connection = await self._dial(cluster, host, ISTIO_H2 if http2 else ISTIO_HTTP1)
+            connection = await self._dial(cluster, host, H2_OFFER if http2 else HTTP1_OFFER)
             try:
                 return await self._start_http(cluster, connection, http2=http2)
             except BaseException:
@@ -137,7 +132,7 @@ class Connector:
         """
         with _fail_after(cluster.limits.connect_timeout):
             if cluster.tunnel is None:
-                return await self._dial(cluster, host, ISTIO_TCP)
+                return await self._dial(cluster, host, TCP_OFFER)
             client = await self.open(cluster, host)
             # Loaded here because few clusters use a tunnel.
             from meshd.proxy.upstream.tunnel import open_tunnel

@@ -16,15 +16,13 @@ import attrs
 
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH, SERVER, TrafficRow
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL, PASSTHROUGH
 from meshd.protocol.snapshot.route import first_cluster
 from meshd.telemetry.graph.reporter import PendingReport
-from meshd.telemetry.metrics.labels import BLACK_HOLE, BLOCK_ALL
 from meshd.telemetry.recorder.entry import Entry
 from meshd.telemetry.recorder.observer import Recorder
 from meshd.text import mask_unprintable
 
-PASSTHROUGH: Final = "PassthroughCluster"
-"""Istio's name for the cluster of unknown hosts."""
 NO_SERVICE: Final = frozenset({"", PASSTHROUGH, BLACK_HOLE})
 BLOCKED: Final = "blocked: "
 NO_ROUTE: Final = "no route: "

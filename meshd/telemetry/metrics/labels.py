@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer, common_peer
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.protocol.snapshot.route import first_cluster
 from meshd.request.exchange import Exchange
@@ -143,11 +144,6 @@ class PeerLabels:
 
 def _service_labels(cluster: Cluster) -> tuple[str, str, str]:
     return cluster.service, cluster.service_name or cluster.name, cluster.service_namespace
-
-
-BLACK_HOLE: Final = "BlackHoleCluster"
-BLOCK_ALL: Final = "block_all"
-"""Istio's names for the cluster that drops connections, and for the virtual host that refuses requests to unknown hosts."""
 
 
 def intended_cluster(exchange: Exchange) -> str:

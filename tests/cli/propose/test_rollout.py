@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from meshd.cli.propose import rollout
-from meshd.cli.propose.rollout import DRY_RUN, PROPOSED_ANNOTATION, apply_in_dry_run, enforce_policies
+from meshd.cli.propose.rollout import PROPOSED_ANNOTATION, apply_in_dry_run, enforce_policies
+from meshd.config.kinds.security import DRY_RUN
 from meshd.errors import StartError
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectRow
 

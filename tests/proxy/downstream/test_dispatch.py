@@ -16,7 +16,7 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.memory import Wire
 from meshd.net.proxy_protocol import render
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, select_listener, server_first_ports
+from meshd.protocol.snapshot.chains import select_listener, server_first_ports
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, Peer
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Source
 from meshd.protocol.snapshot.listener import (
@@ -28,6 +28,7 @@ from meshd.protocol.snapshot.listener import (
     TcpProxy,
 )
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import MAX_OWN_CONNECTIONS, OwnConnections
 from meshd.proxy.downstream import dispatch

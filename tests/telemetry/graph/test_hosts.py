@@ -8,7 +8,8 @@ import pytest
 
 from meshd.protocol.messages.graph import CLIENT, LOST, SERVER, TrafficRow
 from meshd.protocol.snapshot.matches import Direction
-from meshd.telemetry.graph.hosts import BLACK_HOLE, MAX_HOSTS, PASSTHROUGH, UnknownHosts, divide, is_nameless
+from meshd.protocol.snapshot.names import PASSTHROUGH
+from meshd.telemetry.graph.hosts import BLACK_HOLE, MAX_HOSTS, UnknownHosts, divide, is_nameless
 from meshd.telemetry.recorder.observer import Recorder
 from tests.support.builders.exchanges import reviews_exchange, tell
 

@@ -25,6 +25,7 @@ from meshd.config.model.discovery.kubernetes import PROXY, KnownWorkload, known_
 from meshd.config.model.discovery.services import HEADLESS, Protocol, protocol_of
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
+from meshd.config.model.gateway_api.infrastructure import MANAGED
 from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document, Path
 
@@ -97,7 +98,6 @@ CONFLICTING_PROTOCOL: Final = Code(
 PROXY_USER: Final = 1337
 """The user of the sidecar. The sidecar does not capture traffic of processes with this user ID."""
 
-MANAGED_LABEL: Final = "gateway.istio.io/managed"
 WAYPOINT_CONTROLLER: Final = "istio.io-mesh-controller"
 
 
@@ -111,7 +111,7 @@ WAYPOINT_CONTROLLER: Final = "istio.io-mesh-controller"
 def check_service_association(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds Services that use the ports of one Deployment in contradictory ways."""
     workload = known_workload(document)
-    if workload is None or document.labels.get(MANAGED_LABEL) == WAYPOINT_CONTROLLER or not in_mesh(workload, context):
+    if workload is None or document.labels.get(MANAGED) == WAYPOINT_CONTROLLER or not in_mesh(workload, context):
         return
     selecting = selecting_services(context, workload)
     yield from _check_port_protocols(document, selecting)
@@ -215,7 +215,7 @@ OTHER_PROTOCOLS: Final = frozenset({"http_proxy", "udp"})
 @for_each(Service)
 def check_port_names(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds ports whose protocol the proxy must detect."""
-    if is_control_plane(document) or document.labels.get(MANAGED_LABEL) in CONTROLLERS:
+    if is_control_plane(document) or document.labels.get(MANAGED) in CONTROLLERS:
         return
     service: Service = document.resource
     alias = service.type == "ExternalName"

@@ -38,13 +38,12 @@ from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.status import Status, StatusWriter
 from meshd.control.registry.proxies import Nodes
 from meshd.net.abc import Work
+from meshd.protocol.messages.proxy import CONTROL_NAMESPACE
 from meshd.units import SECONDS
 
 CHECK_INTERVAL: Final = 0.5 * SECONDS
 """Seconds between two checks for changed resources."""
 LEASE: Final = "meshd-status"
-NAMESPACE: Final = "meshd-system"
-"""The namespace of the Lease when the control plane does not run in a pod."""
 NO_FAULTS: Final[Mapping[GatewayName, DeploymentFault]] = {}
 
 
@@ -67,7 +66,7 @@ class StatusWriterInput:
     nodes: Nodes
     work: Work
     faults: Callable[[], Mapping[GatewayName, DeploymentFault]] | None = None
-    namespace: str = NAMESPACE
+    namespace: str = CONTROL_NAMESPACE
     revision: str = "default"
     _documents: tuple[Document, ...] = attrs.field(default=(), init=False)
     _faults: Mapping[GatewayName, DeploymentFault] = attrs.field(default=NO_FAULTS, init=False)
@@ -169,7 +168,7 @@ async def serve_gateway_api(
 ) -> None:
     """Write statuses to the cluster of ``--store kubernetes://``, and start proxies for its Gateways, until cancelled."""
     server = server_for_url(str(settings.store).removeprefix(SCHEME), deps)
-    namespace = pod_namespace() or NAMESPACE
+    namespace = pod_namespace() or CONTROL_NAMESPACE
     name = f"{deps.hostname}_{secrets.token_hex(8)}"
     election = Election(server, namespace, LEASE, name, deps.wall_clock, deps.rng)
     faults = None

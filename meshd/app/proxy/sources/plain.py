@@ -13,17 +13,20 @@ from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, Endpoi
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
+from meshd.protocol.snapshot.names import (
+    INBOUND_PASSTHROUGH,
+    PASSTHROUGH,
+    VIRTUAL_INBOUND,
+    VIRTUAL_OUTBOUND,
+    inbound_cluster,
+)
 from meshd.protocol.snapshot.root import Snapshot, Telemetry
 from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, RouteTable, VirtualHost, WeightedCluster
 
-INBOUND = "virtualInbound"
-OUTBOUND = "virtualOutbound"
-PASSTHROUGH = "PassthroughCluster"
 HTTP2 = frozenset({"http2", "grpc", "grpc-web"})
 OPAQUE = frozenset({"tcp", "tls", "https"})
 VERSION = "plain"
 """The version of this snapshot. No control plane creates the same one."""
-PASSTHROUGH_INBOUND = "InboundPassthroughCluster"
 
 
 def plain_snapshot(
@@ -38,23 +41,23 @@ def plain_snapshot(
         local: The only address for incoming requests; None uses the address of the process for ``virtualInbound``.
     """
     clusters = [Cluster(PASSTHROUGH, Discovery.ORIGINAL_DESTINATION)]
-    listeners = [_listener(OUTBOUND, 15001, Direction.OUTBOUND, PASSTHROUGH, _outbound_manager())]
+    listeners = [_listener(VIRTUAL_OUTBOUND, 15001, Direction.OUTBOUND, PASSTHROUGH, _outbound_manager())]
     tables = [_route_table(HTTP_PROXY_TABLE, PASSTHROUGH)]
     endpoints: list[EndpointGroup] = []
     if upstream is not None:
-        name = f"inbound|{upstream.port}||"
+        name = inbound_cluster(upstream.port)
         clusters += [
             _application_cluster(name, upstream, protocol),
-            Cluster(PASSTHROUGH_INBOUND, Discovery.ORIGINAL_DESTINATION),
+            Cluster(INBOUND_PASSTHROUGH, Discovery.ORIGINAL_DESTINATION),
         ]
         endpoints.append(EndpointGroup(name, (Endpoint(upstream.host, upstream.port),)))
         tables.append(_route_table(name, name))
         manager = HttpManager(route_table=name)
-        inbound = _listener(INBOUND, 15006, Direction.INBOUND, name, manager, port=upstream.port)
+        inbound = _listener(VIRTUAL_INBOUND, 15006, Direction.INBOUND, name, manager, port=upstream.port)
         if protocol in OPAQUE:
             # Without detection, a server that sends first does not wait for its client.
             inbound = attrs.evolve(inbound, chains=tuple(each for each in inbound.chains if each.http is None))
-        fallback = FilterChain(f"{INBOUND}-passthrough", tcp=TcpProxy(((PASSTHROUGH_INBOUND, 1),)))
+        fallback = FilterChain(f"{VIRTUAL_INBOUND}-passthrough", tcp=TcpProxy(((INBOUND_PASSTHROUGH, 1),)))
         inbound = attrs.evolve(inbound, default_chain=fallback)
         listeners.append(inbound if local is None else _listener_at(inbound, local))
     return Snapshot(

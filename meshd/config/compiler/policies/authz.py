@@ -18,11 +18,11 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.kinds import security as api
 from meshd.config.model.resource import NamedResource
 from meshd.policy.authz.attributes import account_pattern
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,

@@ -12,7 +12,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds import mixer as api
@@ -39,6 +38,7 @@ from meshd.config.model.mixer.rules import (
     with_known_values,
 )
 from meshd.config.model.resource import NamedResource
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.mixer_reports import (
     MixerLine,

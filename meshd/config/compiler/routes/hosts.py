@@ -18,7 +18,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
@@ -26,6 +25,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
 from meshd.config.model.routing.rules import HostIndex, VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
 from meshd.protocol.snapshot.route import (
     DirectResponse,

@@ -15,7 +15,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names
 from meshd.config.compiler.routes.matches import (
     ANY_PATH,
     MatchContext,
@@ -53,6 +52,7 @@ from meshd.config.validation.gateway_api import REDIRECT_CODES
 from meshd.config.validation.virtual_service import GRPC_CODES, http2_error
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.filters import Cors, Fault, FaultAbort, FaultDelay, FilterSpec
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.names import is_editable_header

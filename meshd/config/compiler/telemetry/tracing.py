@@ -10,7 +10,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.policies.selection import provider_named
 from meshd.config.compiler.policies.waypoints import telemetries_of
 from meshd.config.compiler.providers import TraceCollectorClusters, collector_at, collector_of
@@ -22,6 +21,7 @@ from meshd.config.kinds.mesh.proxy_config import Tracing as ProxyTracing
 from meshd.config.kinds.telemetry import CustomTag, WorkloadMode
 from meshd.config.kinds.telemetry import Tracing as TelemetryTracing
 from meshd.policy.checks import layout_for, log_format_error
+from meshd.protocol.snapshot.cluster import by_cluster, by_name
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Snapshot

@@ -34,6 +34,7 @@ from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenfo
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.protocol.snapshot.names import outbound_cluster
 from meshd.protocol.snapshot.nginx import AuthRequest, ClientCertificate, ErrorBackend, NginxLocation
 from meshd.protocol.snapshot.pcre import match_path, needs_pcre
 from meshd.protocol.snapshot.regex import MatchLimitError
@@ -354,7 +355,7 @@ class HostRules:
             settings.annotations.report_unsupported("auth-url", detail, RefusalScope.PATHS)
             return None
         backend = attrs.evolve(backend, max_response_head=settings.backend.max_response_head)
-        return attrs.evolve(auth, cluster=f"outbound|{port}|{self._subset(backend)}|{name}")
+        return attrs.evolve(auth, cluster=outbound_cluster(port, self._subset(backend), name))
 
     def _plain_location(self, host: Host, target: str) -> Location | None:
         """The location of a path, if it forwards the request unchanged and refuses none."""
@@ -415,7 +416,7 @@ def _has_satisfy(host: Host) -> bool:
 
 
 def _cluster(destination: Destination, subset: str) -> str:
-    return f"outbound|{destination.port.number if destination.port else 0}|{subset}|{destination.host}"
+    return outbound_cluster(destination.port.number if destination.port else 0, subset, destination.host)
 
 
 def _constants(location: Location) -> dict[str, str]:

@@ -18,6 +18,7 @@ from meshd.config.documents.publish import (
 )
 from meshd.config.documents.source import Entry, read_entries
 from meshd.config.kinds.problems import Level
+from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import service_host
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars.workloads import Workload
@@ -26,7 +27,6 @@ from meshd.protocol.messages.health import PROXIES, WARNING, Line, report
 
 ORIGIN: Final = "the label meshd.dev/host"
 NAME: Final = "docker"
-NAMESPACE: Final = "istio-system"
 
 
 @attrs.define(eq=False)
@@ -57,7 +57,7 @@ class PublishedSites:
                 conflicts.add(f"{site.host}{site.path}: {first.host} gets the requests, and not {destination.host}")
         self._conflicts, self._without_https = tuple(sorted(conflicts)), tuple(sorted(without_https))
         if routes != self._routes:
-            text = resources_text(route_resources(routes, name=NAME, namespace=NAMESPACE, redirect=True))
+            text = resources_text(route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True))
             loader = Loader(without_certificate=None if self.has_acme else Level.ERROR)
             self._routes, self._entries = routes, read_entries(loader, text, ORIGIN)
         return self._entries

@@ -17,9 +17,10 @@ from urllib.parse import urlsplit
 from meshd.errors import ConfigError
 from meshd.net.clients.blocklist import blocked_address_reason
 from meshd.policy.jwt.tokens import IN_COOKIE, IN_HEADER, IN_PARAMETER, LocationKey, used_token_locations
+from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
-from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
+from meshd.proxy.envoy.filters.rbac_matchers import PAYLOAD
 from meshd.proxy.envoy.values import Json, duration, extension, non_empty, request_mutation_filter
 from meshd.text import to_base64url
 
@@ -49,7 +50,7 @@ def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
         requirements.append(_requirement([*group_providers], [spec.rules[index] for index in indexes]))
         providers |= group_providers
     jwt_filter = extension(
-        FILTER,
+        TOKENS_NAME,
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",
         providers=providers,
         rules=[{"match": {"prefix": "/"}, "requires": _all_of(requirements)}],

@@ -6,13 +6,14 @@ spelling would have its own limit, so such attributes are refused.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.policy.authz.rules import HEADER_KEY
+from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.filters import (
     AuthorizationPolicy,
@@ -25,12 +26,11 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.proxy.envoy.filters import rbac
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin, RuleWriter, request_mark_action, request_mark_filter
-from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
+from meshd.proxy.envoy.filters.rbac_matchers import PAYLOAD
 from meshd.proxy.envoy.grpc import grpc_service
 from meshd.proxy.envoy.values import Json, duration, extension
 
 ADDRESS: Final = "masked_remote_address"
-_HEADER: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
 _STRING_CLAIMS: Final = frozenset({("iss",), ("sub",), ("jti",)})
 """Claims that are always texts (RFC 7519, section 4.1).
 
@@ -55,7 +55,7 @@ def local_rate_limit_actions(attribute: str, key: str) -> list[tuple[str, Json]]
         return [(ADDRESS, {ADDRESS: {"v4_prefix_mask_len": 32, "v6_prefix_mask_len": 64}})]
     if attribute in _EXPRESSIONS:
         return [(key, _expression_action(key, _EXPRESSIONS[attribute]))]
-    if header := _HEADER.fullmatch(attribute):
+    if header := HEADER_KEY.fullmatch(attribute):
         name = header[1].lower()
         return [(key, _expression_action(key, f"'{name}' in request.headers ? request.headers['{name}'] : ''"))]
     paths = [("iss",), ("sub",)] if attribute == "request.auth.principal" else [_claim_path(attribute)]
@@ -68,7 +68,7 @@ def rate_limit_service_action(attribute: str, key: str) -> Json:
     Raises:
         ConfigError: Envoy would send another value than meshd's own proxy.
     """
-    if header := _HEADER.fullmatch(attribute):
+    if header := HEADER_KEY.fullmatch(attribute):
         return {"request_headers": {"header_name": header[1].lower(), "descriptor_key": key}}
     if attribute in {"request.path", "request.method"}:
         return _expression_action(key, _EXPRESSIONS[attribute])
@@ -92,7 +92,7 @@ def _expression_action(key: str, text: str) -> Json:
 
 
 def _claim_action(key: str, path: tuple[str, ...], **settings: str) -> Json:
-    claim = {"key": FILTER, "path": [{"key": each} for each in (PAYLOAD, *path)]}
+    claim = {"key": TOKENS_NAME, "path": [{"key": each} for each in (PAYLOAD, *path)]}
     return {"metadata": {"descriptor_key": key, "metadata_key": claim, **settings}}
 
 

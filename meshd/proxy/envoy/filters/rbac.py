@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.certs.spiffe.id import SCHEME
 from meshd.errors import ConfigError
 from meshd.policy.authz.rules import is_http_key, needs_http
 from meshd.policy.cidr import read_block
@@ -38,7 +39,6 @@ from meshd.proxy.envoy.filters import rbac_matchers
 from meshd.proxy.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS, string_match_regex
 from meshd.proxy.envoy.values import MAX_PORT, Json, extension, string_matcher
 
-SPIFFE: Final = "spiffe://"
 _HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
 _ADDRESSES: Final = ("source.ip", "remote.ip")
 
@@ -164,17 +164,17 @@ class RuleWriter:
         if not self.origin.verified:
             return PRINCIPALS.never
         if match.kind is MatchKind.EXACT:
-            return _authenticated_principal({"exact": f"{SPIFFE}{match.value}"})
+            return _authenticated_principal({"exact": f"{SCHEME}{match.value}"})
         if match.kind is MatchKind.PREFIX:
-            return _authenticated_principal({"prefix": f"{SPIFFE}{match.value}"})
-        return _authenticated_principal({"safe_regex": {"regex": f"{SPIFFE}{string_match_regex(match)}"}})
+            return _authenticated_principal({"prefix": f"{SCHEME}{match.value}"})
+        return _authenticated_principal({"safe_regex": {"regex": f"{SCHEME}{string_match_regex(match)}"}})
 
     def _namespace(self, match: StringMatch) -> Json:
         """A star matches only within its own part of the SPIFFE ID."""
         if not self.origin.verified:
             return PRINCIPALS.never
         namespace = string_match_regex(match).replace(".*", "[^/]*").replace(".+", "[^/]+")
-        return _authenticated_principal({"safe_regex": {"regex": f"{SPIFFE}[^/]+/ns/{namespace}/[^/]*/.*"}})
+        return _authenticated_principal({"safe_regex": {"regex": f"{SCHEME}[^/]+/ns/{namespace}/[^/]*/.*"}})
 
 
 def _authenticated_principal(matcher: Json) -> Json:

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.policy.authz.rules import OVERRIDES
+from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES, compile_any
@@ -81,7 +82,6 @@ PERMISSIONS: Final = RbacMatchers("rules", "not_rule")
 PRINCIPALS: Final = RbacMatchers("ids", "not_id")
 
 
-FILTER: Final = "envoy.filters.http.jwt_authn"
 PAYLOAD: Final = "payload"
 """The key of the payload in the metadata of that filter (Istio's name)."""
 
@@ -93,7 +93,7 @@ def claim_principal(path: Sequence[str], match: StringMatch) -> Json:
     """A principal for requests whose token has this value."""
     text = {"string_match": string_matcher(match)}
     matcher = {
-        "filter": FILTER,
+        "filter": TOKENS_NAME,
         "path": [{"key": each} for each in (PAYLOAD, *path)],
         "value": {"or_match": {"value_matchers": [text, {"list_match": {"one_of": text}}]}},
     }

@@ -27,18 +27,13 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.chains import (
-    VIRTUAL_OUTBOUND,
-    ConnectionProperties,
-    is_any_address,
-    other_owner,
-    select_chain,
-)
+from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, other_owner, select_chain
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
+from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.envoy.context import TranslationContext
 from meshd.proxy.envoy.filters.chain import table_filters

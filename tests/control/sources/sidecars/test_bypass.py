@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from meshd.config.compiler import names
 from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Discovery
 from tests.support.builders.compiled import cluster, compiled
 from tests.support.builders.documents import documents
