@@ -212,7 +212,7 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
     history = History(state / "history", "kubernetes")
-    history.past = mark_unknown_content(history.past)
+    history.recorded = mark_unknown_content(history.recorded)
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
     cluster = create_store_source(settings, history, memory, deps)
     history.authors = cluster.source.objects.authors

@@ -36,6 +36,6 @@ def describe_cause(error: BaseException) -> str:
         (each for each in reversed(modules) if each.partition(".")[0] not in sys.stdlib_module_names), "meshd"
     )
     package = module.partition(".")[0]
-    place = module if package in {"meshd", "__main__"} else f"the library {package}"
+    origin = module if package in {"meshd", "__main__"} else f"the library {package}"
     text = printable(" ".join(str(error).split())[:MAX_CAUSE_LENGTH])
-    return f"with an unexpected {type(error).__name__} in {place}{': ' if text else ''}{text}"
+    return f"with an unexpected {type(error).__name__} in {origin}{': ' if text else ''}{text}"

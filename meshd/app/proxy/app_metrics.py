@@ -69,9 +69,9 @@ async def _fetch(probe: Probe, deps: ProcessDependencies) -> list[bytes]:
     from meshd.net.clients.dialer import Dialer
     from meshd.proxy.health.probes import fetch, request_of
 
-    place = Address(probe.host, probe.port)
-    connection = await Dialer(deps.network, deps.resolver, METRICS_TIMEOUT).connect(place.host, place.port)
-    head, body = await fetch(connection, request_of(probe, place), MAX_METRICS_SIZE)
+    address = Address(probe.host, probe.port)
+    connection = await Dialer(deps.network, deps.resolver, METRICS_TIMEOUT).connect(address.host, address.port)
+    head, body = await fetch(connection, request_of(probe, address), MAX_METRICS_SIZE)
     if head.status != 200:
         raise ConfigError(f"status {head.status}")
     return body if not body or body[-1].endswith(b"\n") else [*body, b"\n"]

@@ -120,8 +120,8 @@ class SharedNotes:
         return notes
 
     def _search(self, item: int, start: int) -> Note:
-        for place in range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size):
-            number, passed, level, counted, moment = _ENTRY.unpack_from(self._memory, place)
+        for offset in range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size):
+            number, passed, level, counted, moment = _ENTRY.unpack_from(self._memory, offset)
             if number == item:
                 return passed, level, counted, moment
             if not number:
@@ -138,8 +138,8 @@ class SharedNotes:
     def _place_for(self, item: int, start: int) -> int:
         """The place of the item's own note, else a free one, else that of the oldest note."""
         places = range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size)
-        taken = {place: _ENTRY.unpack_from(self._memory, place) for place in places}
-        return min(taken, key=lambda place: (taken[place][0] != item, taken[place][0] != 0, taken[place][-1]))
+        taken = {offset: _ENTRY.unpack_from(self._memory, offset) for offset in places}
+        return min(taken, key=lambda offset: (taken[offset][0] != item, taken[offset][0] != 0, taken[offset][-1]))
 
 
 class Slots:

@@ -79,9 +79,9 @@ def parse_change_log(text: bytes) -> ChangeLog:
         ConfigError: a newer release has written it.
     """
     try:
-        past = read_json(text, ChangeLog)
+        change_log = read_json(text, ChangeLog)
     except ConfigError as error:
         raise ConfigError("a newer release has written the shared state: upgrade this control plane") from error
-    if not past.steps:
+    if not change_log.steps:
         raise ConfigError("the shared state has no history: restore it from a backup")
-    return past
+    return change_log

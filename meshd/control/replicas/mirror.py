@@ -105,23 +105,23 @@ class Mirror:
             ConfigError: both sides belong to different meshes, or neither has a CA.
             OSError, AuditWriteError: the directory cannot be used.
         """
-        past, revision = await self.store.read_past()
+        change_log, revision = await self.store.read_change_log()
         is_quiet = self._folder is not None and not self._folder.may_have_changed()
         if (
             is_quiet
-            and past is self.store.past
+            and change_log is self.store.change_log
             and revision == self._revision
             and self._size_of_log() == self._log_size
         ):
             return True
         folder, self._folder = StateFiles(self.state, flush=True), None
-        if past is None:
+        if change_log is None:
             await self._initialize(_without_reports(folder.differences()))
             return False
-        self.store.past = past
-        stored = _without_reports(await self.store.read_all(past))
+        self.store.change_log = change_log
+        stored = _without_reports(await self.store.read_all(change_log))
         local = _without_reports(folder.differences())
-        base = self._read_base(past, local, stored)
+        base = self._read_base(change_log, local, stored)
         changes = merge(base, local, stored)
         self._save_replaced(changes.replaced)
         folder.take(changes.to_directory)
@@ -129,7 +129,7 @@ class Mirror:
             return False
         common = {name: _hash(data) for name, data in _without_reports({**stored, **changes.to_store}).items()}
         if common != base:
-            files.write(self.state / BASE_FILE, json.dumps({"mesh": past.mesh, "files": common}).encode())
+            files.write(self.state / BASE_FILE, json.dumps({"mesh": change_log.mesh, "files": common}).encode())
         if not await self._exchange_certificates(revision):
             return False
         self._folder = folder
@@ -150,9 +150,9 @@ class Mirror:
     def _read_file(self) -> dict[str, object]:
         return json_object(files.read(self.state / BASE_FILE, limit=MAX_BASE_SIZE) or b"") or {}
 
-    def _read_base(self, past: ChangeLog, local: Files, stored: Files) -> dict[str, str]:
+    def _read_base(self, change_log: ChangeLog, local: Files, stored: Files) -> dict[str, str]:
         found = self._read_file()
-        if found.get("mesh") == past.mesh and isinstance(base := found.get("files"), dict) and _root_files(local):
+        if found.get("mesh") == change_log.mesh and isinstance(base := found.get("files"), dict) and _root_files(local):
             return base
         if _root_files(local) and _root_files(local).isdisjoint(_root_files(stored)):
             raise ConfigError(

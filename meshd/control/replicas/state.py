@@ -384,7 +384,7 @@ class StateStore:
     """The name of the store in messages."""
     lease: str = ""
     """The lease with which the reports of this control plane expire."""
-    past: ChangeLog | None = attrs.field(default=None, init=False)
+    change_log: ChangeLog | None = attrs.field(default=None, init=False)
     _revisions: dict[str, int] = attrs.field(factory=dict, init=False)
     _gone: dict[str, int] = attrs.field(factory=dict, init=False)
     """Removed files, until the watch has reported their removal."""
@@ -401,25 +401,25 @@ class StateStore:
     def _history_key(self) -> str:
         return f"{self.prefix}past"
 
-    def _history_values(self, past: ChangeLog) -> dict[str, bytes]:
+    def _history_values(self, change_log: ChangeLog) -> dict[str, bytes]:
         return {
-            self._latest_key: past.newest.id.encode(),
-            self._history_key: self.encryption.encrypt("past", past.to_bytes()),
+            self._latest_key: change_log.newest.id.encode(),
+            self._history_key: self.encryption.encrypt("past", change_log.to_bytes()),
         }
 
     def _file_values(self, folder: str, part: Files) -> dict[str, bytes]:
         return {folder + name: self.encryption.encrypt(name, data) for name, data in part.items() if data is not None}
 
-    def _folder(self, past: ChangeLog | None = None) -> str:
-        found = past or self.past
+    def _folder(self, change_log: ChangeLog | None = None) -> str:
+        found = change_log or self.change_log
         assert found is not None
         return f"{self.prefix}files/{found.folder}/"
 
-    async def read_past(self) -> tuple[ChangeLog | None, int]:
+    async def read_change_log(self) -> tuple[ChangeLog | None, int]:
         """Return the present history, None if there is none, and the revision of etcd."""
         item, revision = await self.client.get(self._latest_key)
-        if item is not None and self.past is not None and item.value == self.past.newest.id.encode():
-            return self.past, revision
+        if item is not None and self.change_log is not None and item.value == self.change_log.newest.id.encode():
+            return self.change_log, revision
         found, revision = await self.client.get_some((self._latest_key, self._history_key))
         if self._latest_key not in found or self._history_key not in found:
             return None, revision
@@ -427,12 +427,12 @@ class StateStore:
 
     async def has_state(self) -> bool:
         """Whether a control plane has written a state here."""
-        past, _ = await self.read_past()
-        return past is not None
+        change_log, _ = await self.read_change_log()
+        return change_log is not None
 
-    async def read(self, names: Iterable[str], past: ChangeLog) -> dict[str, bytes | None]:
+    async def read(self, names: Iterable[str], change_log: ChangeLog) -> dict[str, bytes | None]:
         """Return the present content of some files; None for missing files."""
-        wanted, folder = sorted(names), self._folder(past)
+        wanted, folder = sorted(names), self._folder(change_log)
         contents: dict[str, bytes | None] = {}
         for at in range(0, len(wanted), MAX_FILES_PER_REQUEST):
             part = wanted[at : at + MAX_FILES_PER_REQUEST]
@@ -448,9 +448,9 @@ class StateStore:
         target[name] = revision
         other.pop(name, None)
 
-    async def read_all(self, past: ChangeLog) -> dict[str, bytes]:
+    async def read_all(self, change_log: ChangeLog) -> dict[str, bytes]:
         """Return all files."""
-        found = await self.client.get_all(self._folder(past))
+        found = await self.client.get_all(self._folder(change_log))
         contents = {name: item for name, item in found.items() if is_shared_name(name)}
         self.old = frozenset(name for name, item in contents.items() if self.encryption.is_old(item.value))
         self._revisions, self._gone = {name: item.revision for name, item in contents.items()}, {}
@@ -470,15 +470,15 @@ class StateStore:
         return True
 
     async def _write(self, part: Files, lines: bytes, end: float) -> bool:
-        assert self.past is not None
-        past, folder, identifier = self.past, self._folder(), secrets.token_hex(8)
-        compares = [Compare(self._latest_key, value=past.newest.id.encode())]
+        assert self.change_log is not None
+        change_log, folder, identifier = self.change_log, self._folder(), secrets.token_hex(8)
+        compares = [Compare(self._latest_key, value=change_log.newest.id.encode())]
         compares += [Compare(folder + name, self._revisions.get(name, 0)) for name in part]
         puts = self._file_values(folder, part)
         leases = {key: self.lease for key in puts if self.lease and key.startswith(folder + REPORTS_PREFIX)}
         if any(not needs_no_agreement(name) for name in part):
-            past = past.with_step(Step.after(past.newest, identifier, part))
-            puts |= self._history_values(past)
+            change_log = change_log.with_step(Step.after(change_log.newest, identifier, part))
+            puts |= self._history_values(change_log)
         if lines:
             name = f"log/{round(end):011d}-{identifier}"
             puts[self.prefix + name] = self.encryption.encrypt(name, lines)
@@ -490,7 +490,7 @@ class StateStore:
             if item is None or item.value != identifier.encode():
                 return False
             revision = item.revision
-        self.past, self.written = past, revision
+        self.change_log, self.written = change_log, revision
         self.old -= part.keys()
         for name, data in part.items():
             self._note(name, revision, gone=data is None)
@@ -505,11 +505,11 @@ class StateStore:
 
     async def initialize(self, contents: Mapping[str, bytes], mesh: str, number: int) -> bool:
         """Write a complete state. Return False if there already is one."""
-        past = ChangeLog(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
-        folder, files_of_all = self._folder(past), f"{self.prefix}files/"
+        change_log = ChangeLog(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
+        folder, files_of_all = self._folder(change_log), f"{self.prefix}files/"
         for part in _split_files(contents):
             await self.client.change((), self._file_values(folder, part))
-        written = self._history_values(past)
+        written = self._history_values(change_log)
         if await self.client.change([Compare(self._latest_key)], written) is None:
             item, _ = await self.client.get(self._latest_key)
             if item is None or item.value != written[self._latest_key]:
@@ -540,8 +540,8 @@ class StateStore:
 
     def is_step(self, event: Event) -> bool:
         """Whether another control plane has made a change that is not known here."""
-        assert self.past is not None
-        return event.key == self._latest_key and event.value != self.past.newest.id.encode()
+        assert self.change_log is not None
+        return event.key == self._latest_key and event.value != self.change_log.newest.id.encode()
 
     def lines(self, event: Event) -> bytes:
         """Return the audit log lines in an event of a watch."""

@@ -120,8 +120,8 @@ class StateCopy:
 
     async def catch_up(self) -> int:
         """Read all changes from etcd. Return the revision that they belong to."""
-        past, revision = await self.store.read_past()
-        if past is None:
+        change_log, revision = await self.store.read_change_log()
+        if change_log is None:
             if self.mark is None:
                 raise ConfigError(f"there is no state in {self.store.place}")
             log.warning(
@@ -130,30 +130,30 @@ class StateCopy:
             )
             if not await self.initialize():
                 # Another control plane was faster, and may not have had all changes.
-                past, revision = await self.store.read_past()
-                if past is not None:
-                    await self._follow(past, older=True)
-        elif past is not self.store.past:
-            await self._follow(past)
+                change_log, revision = await self.store.read_change_log()
+                if change_log is not None:
+                    await self._follow(change_log, older=True)
+        elif change_log is not self.store.change_log:
+            await self._follow(change_log)
         return revision
 
-    async def _follow(self, past: ChangeLog, *, older: bool = False) -> None:
-        if self.mark is not None and self.mark.mesh not in ("", past.mesh):
+    async def _follow(self, change_log: ChangeLog, *, older: bool = False) -> None:
+        if self.mark is not None and self.mark.mesh not in ("", change_log.mesh):
             raise ConfigError(
                 f"{self.store.place} contains the state of another mesh: check the URL in --store, or start with an empty "
                 "state directory to use that state"
             )
-        known, before = self.mark.step if self.mark is not None else Step(), self.store.past
-        names = past.since(known)
-        if older or not past.has(known):
+        known, before = self.mark.step if self.mark is not None else Step(), self.store.change_log
+        names = change_log.since(known)
+        if older or not change_log.has(known):
             names = None
-            await self._restore_protections(past)
-        elif names is not None and before is not None and before.folder == past.folder:
-            self.folder.take(await self.store.read(names, past))
+            await self._restore_protections(change_log)
+        elif names is not None and before is not None and before.folder == change_log.folder:
+            self.folder.take(await self.store.read(names, change_log))
         else:
             names = None
-            await self._take_all(past)
-        self.store.past = past
+            await self._take_all(change_log)
+        self.store.change_log = change_log
         self.remember()
         self.on_change(frozenset(self.folder.known) if names is None else names)
 
@@ -163,16 +163,16 @@ class StateCopy:
         No other file can have changed since the last read. If one has, it was changed outside the control planes, and
         is restored.
         """
-        past = self.store.past
-        if past is not None:
-            contents = await self.store.read_all(past)
+        change_log = self.store.change_log
+        if change_log is not None:
+            contents = await self.store.read_all(change_log)
             changed = self.folder.differences()
             self.folder.take_all(
                 contents, lambda name, _: name in changed or name not in contents or not needs_no_agreement(name)
             )
 
-    async def _take_all(self, past: ChangeLog) -> None:
-        contents = await self.store.read_all(past)
+    async def _take_all(self, change_log: ChangeLog) -> None:
+        contents = await self.store.read_all(change_log)
         known = dict(self.folder.known)
         # A command has changed these files here, and the change is not in etcd yet. A process that has just started
         # knows no such changes.
@@ -185,9 +185,9 @@ class StateCopy:
 
         self.folder.take_all(contents, keep)
 
-    async def _restore_protections(self, past: ChangeLog) -> None:
+    async def _restore_protections(self, change_log: ChangeLog) -> None:
         """Write back the protecting files after etcd was restored from a backup."""
-        contents = await self.store.read_all(past)
+        contents = await self.store.read_all(change_log)
         credentials = (name for name in contents if name.startswith(("operators/", "tokens/")))
         valid_again = sorted(name for name in credentials if not (self.folder.state / name).exists())
         kept = self.folder.take_all(contents, lambda name, data: data is not None and is_protective_file(name))
@@ -218,11 +218,11 @@ class StateCopy:
         number = self.mark.number + 1 if self.mark is not None else 1
         if not await self.store.initialize(contents, mesh, number):
             return False
-        past, _ = await self.store.read_past()
-        if past is None or past.mesh != mesh:
+        change_log, _ = await self.store.read_change_log()
+        if change_log is None or change_log.mesh != mesh:
             return False
-        await self._take_all(past)
-        self.store.past = past
+        await self._take_all(change_log)
+        self.store.change_log = change_log
         # For the ban of a machine, every control plane must know its valid certificates.
         await self.store.write_lines(unexpired_lines(self.log_path, self.wall_clock()))
         self.remember(self.store.written)
@@ -230,12 +230,12 @@ class StateCopy:
 
     async def save(self) -> int:
         """Copy the state from etcd into a directory of its own. Return the number of files."""
-        past, _ = await self.store.read_past()
-        if past is None:
+        change_log, _ = await self.store.read_change_log()
+        if change_log is None:
             raise ConfigError(
                 f"there is no state in {self.store.place}: check that --store is the same as for the control planes"
             )
-        contents = await self.store.read_all(past)
+        contents = await self.store.read_all(change_log)
         # No control plane uses this directory.
         self.folder.take_all(
             {name: data for name, data in contents.items() if not name.startswith(REPORTS_PREFIX)}, lambda *_: False
@@ -246,12 +246,17 @@ class StateCopy:
             files.write(self.folder.state / SIGNING_ROOT, split_pem(root.decode("ascii"))[0].encode("ascii"))
         return len(self.folder.known)
 
-    def remember(self, heard: int | None = None) -> None:
-        """Store which changes the directory has. ``heard``: as in ``SyncMark``; None keeps it."""
-        past = self.store.past
-        if past is not None:
+    def remember(self, audit_revision: int | None = None) -> None:
+        """Store which changes the directory has. ``audit_revision``: as in ``SyncMark``; None keeps it."""
+        change_log = self.store.change_log
+        if change_log is not None:
             before = self.mark.heard if self.mark is not None else 0
-            mark = SyncMark(past.mesh, past.newest.number, past.newest.id, before if heard is None else heard)
+            mark = SyncMark(
+                change_log.mesh,
+                change_log.newest.number,
+                change_log.newest.id,
+                before if audit_revision is None else audit_revision,
+            )
             if mark != self.mark:
                 mark.write(self.folder.state)
                 self.mark = mark

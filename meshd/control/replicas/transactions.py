@@ -235,9 +235,9 @@ class Replica:
 
     async def _reread(self, names: Iterable[str]) -> dict[str, bytes | None]:
         """Read some files again that others may have changed, because the history does not contain every change."""
-        past = self.copy.store.past
-        assert past is not None
-        return await self.copy.store.read(names, past)
+        change_log = self.copy.store.change_log
+        assert change_log is not None
+        return await self.copy.store.read(names, change_log)
 
     async def _push_local_changes(self) -> bool:
         """Write the changes that were made outside ``settle``.

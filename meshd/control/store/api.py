@@ -73,7 +73,7 @@ class RolloutWaiter:
         Raises:
             ChangeNotPossible: the version does not exist.
         """
-        if request.version and self.history.past.find(request.version) is None:
+        if request.version and self.history.recorded.find(request.version) is None:
             raise _no_version(f"there is no version {request.version!r:.80}")
         with trio.move_on_after(min(request.seconds, MAX_WAIT)):
             while True:
@@ -194,11 +194,11 @@ class ChangeApi:
 
     async def _history(self, body: bytes, _: Operator) -> HistoryResponse:
         await self.changer.wait_ready()
-        past = self.changer.history.past
+        history = self.changer.history.recorded
         if not body:
-            return HistoryResponse(past.version, tuple(map(past_change, past.changes)))
-        index = _find_version(past, read(HistoryRequest, body).version)
-        change = past.changes[index]
+            return HistoryResponse(history.version, tuple(map(past_change, history.changes)))
+        index = _find_version(history, read(HistoryRequest, body).version)
+        change = history.changes[index]
         steps = await self.changer.deps.work(partial(self.changer.steps_of, change)) if change.texts else ()
         row = past_change(change)
         if steps:
@@ -207,15 +207,15 @@ class ChangeApi:
             # There are no texts for a cluster's own objects.
             others = tuple(each for each in row.objects if each.object not in names)
             row = attrs.evolve(row, objects=(*changes, *others), count=len(changes) + len(others))
-        return HistoryResponse(past.version, (row,))
+        return HistoryResponse(history.version, (row,))
 
     async def _rollback(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(RollbackRequest, body)
-        past = self.changer.history.past
-        index = _find_version(past, request.version) if request.version else 1
-        if index >= len(past.changes):
+        history = self.changer.history.recorded
+        index = _find_version(history, request.version) if request.version else 1
+        if index >= len(history.changes):
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
-        version = past.changes[index].version
+        version = history.changes[index].version
         options = _change_options(operator, f"rollback to {version}", request)
         texts = await self.changer.deps.work(lambda: self.changer.texts_after(index))
         if not texts and index:
@@ -227,7 +227,7 @@ class ChangeApi:
         await self.changer.wait_ready()
         started = trio.current_time()
         # Another control plane may have written a version that this one has not seen yet.
-        if not request.version or self.rollout.history.past.find(request.version) is None:
+        if not request.version or self.rollout.history.recorded.find(request.version) is None:
             await self.changer.catch_up(MAX_WAIT)
         seconds = min(request.seconds, MAX_WAIT) - int(trio.current_time() - started)
         response = await self.rollout.wait(attrs.evolve(request, seconds=max(seconds, 0)))
@@ -258,8 +258,8 @@ def _change_options(operator: Operator, operation: str, request: ChangeRequest |
     return ChangeOptions(operator, operation, request.dry_run, request.force, getattr(request, "since", ""))
 
 
-def _find_version(past: ConfigurationHistory, version: str) -> int:
-    index = past.find(version[:VERSION_LENGTH])
+def _find_version(history: ConfigurationHistory, version: str) -> int:
+    index = history.find(version[:VERSION_LENGTH])
     if index is None:
         raise _no_version(f"there is no version {version[:80]!r}")
     return index

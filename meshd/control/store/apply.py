@@ -266,7 +266,7 @@ class ConfigurationChanger:
         """
         if self.deps.writable is None and self.deps.validating is None:
             raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
-        then = self.history.past.texts_after(index)
+        then = self.history.recorded.texts_after(index)
         return {name: self._stored_text(name, digest) for name, digest in then.items()}
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
@@ -304,7 +304,7 @@ class ConfigurationChanger:
         registered = {each.key: each for each in self.deps.documents() if each.name in names and each.marks is None}
         content = self.deps.content()
         entries = [each for each in content.entries if each.key is not None and each.key.name in names]
-        changed = (each for change in self.history.past.changes for each in change.objects)
+        changed = (each for change in self.history.recorded.changes for each in change.objects)
         deleted = {name for action, name in changed if action == Action.DELETED}
         return StoreView(
             StoreContent(entries, content.digests),

@@ -99,7 +99,7 @@ class ConfigurationHistory:
 
 
 def extend_history(
-    past: ConfigurationHistory,
+    history: ConfigurationHistory,
     marks: Marks,
     digests: Digests,
     announced: AnnouncedChange,
@@ -111,7 +111,7 @@ def extend_history(
     """Return the history with the present configuration, if it has changed.
 
     Args:
-        past: The previous history.
+        history: The previous history.
         marks: The marks of the resources in force.
         digests: The digests of the texts that contain them.
         announced: The last announced change of an operator.
@@ -120,16 +120,16 @@ def extend_history(
         default_author: The author of changes without edited texts or a new release.
     """
     version = version_of(marks)
-    if past.changes and version == past.version:
-        return attrs.evolve(past, digests=digests) if UNKNOWN in past.digests.values() else past
-    if not past.changes:
+    if history.changes and version == history.version:
+        return attrs.evolve(history, digests=digests) if UNKNOWN in history.digests.values() else history
+    if not history.changes:
         return ConfigurationHistory(
             marks, digests, (Change(version, now, how="first seen", count=len(marks)),), release
         )
     texts = {
-        name: (past.digests.get(name, ""), digests.get(name, ""))
-        for name in sorted(changed_keys(past.digests, digests))
-        if past.digests.get(name) != digests.get(name)
+        name: (history.digests.get(name, ""), digests.get(name, ""))
+        for name in sorted(changed_keys(history.digests, digests))
+        if history.digests.get(name) != digests.get(name)
     }
     announced_names = {
         name for name, (_, after) in texts.items() if name in announced.texts and announced.texts[name] == after
@@ -137,8 +137,8 @@ def extend_history(
     texts |= {name: (announced.before.get(name, texts[name][0]), texts[name][1]) for name in announced_names}
     # Objects of a cluster are not files that a user has edited. Their author is unknown here.
     files = tuple(name for name in texts if name not in announced_names and not name.startswith(CLUSTER_PREFIX))
-    fallback = default_author if texts or release == past.release else f"meshd {release}"
-    objects = tuple(_changed_resources(past.marks, marks))
+    fallback = default_author if texts or release == history.release else f"meshd {release}"
+    objects = tuple(_changed_resources(history.marks, marks))
     change = Change(
         version,
         now,
@@ -149,7 +149,7 @@ def extend_history(
         len(objects),
         texts,
     )
-    return ConfigurationHistory(marks, digests, (change, *past.changes[: MAX_CHANGES - 1]), release)
+    return ConfigurationHistory(marks, digests, (change, *history.changes[: MAX_CHANGES - 1]), release)
 
 
 def _changed_resources(before: Marks, after: Marks) -> Iterator[tuple[str, str]]:
@@ -168,33 +168,33 @@ def _display_name(identity: str) -> str:
     return f"{kind} {namespace}/{name}" if namespace else f"{kind} {name}"
 
 
-def without_oldest(past: ConfigurationHistory, sizes: Mapping[str, int], max_size: int) -> ConfigurationHistory:
+def without_oldest(history: ConfigurationHistory, sizes: Mapping[str, int], max_size: int) -> ConfigurationHistory:
     """Remove the oldest changes, until the texts that only the history needs have at most this many bytes."""
-    present = set(past.digests.values())
+    present = set(history.digests.values())
     seen: set[str] = set()
     total = 0
-    for index, change in enumerate(past.changes):
+    for index, change in enumerate(history.changes):
         fresh = {digest for pair in change.texts.values() for digest in pair if digest} - present - seen
         total += sum(sizes.get(digest, 0) for digest in fresh)
         if total > max_size and index:
-            return attrs.evolve(past, changes=past.changes[:index])
+            return attrs.evolve(history, changes=history.changes[:index])
         seen |= fresh
-    return past
+    return history
 
 
-def unused_digests(past: ConfigurationHistory, present: Iterable[str], stored: Iterable[str]) -> set[str]:
+def unused_digests(history: ConfigurationHistory, present: Iterable[str], stored: Iterable[str]) -> set[str]:
     """Return the digests of stored texts that nothing uses any more."""
-    return {*stored} - {*present} - {*past.digests.values()} - {*past.named_digests()}
+    return {*stored} - {*present} - {*history.digests.values()} - {*history.named_digests()}
 
 
-def history_to_json(past: ConfigurationHistory) -> dict[str, Any]:
+def history_to_json(history: ConfigurationHistory) -> dict[str, Any]:
     """Return the history as data for JSON."""
-    changes = [attrs.asdict(each, recurse=False) for each in past.changes]
+    changes = [attrs.asdict(each, recurse=False) for each in history.changes]
     return {
-        "marks": dict(past.marks.items()),
-        "digests": dict(past.digests.items()),
+        "marks": dict(history.marks.items()),
+        "digests": dict(history.digests.items()),
         "changes": changes,
-        "release": past.release,
+        "release": history.release,
     }
 
 

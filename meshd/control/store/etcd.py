@@ -72,7 +72,7 @@ class EtcdStore:
     mistake a lost configuration for an empty one, and remove all policies."""
     name: str = attrs.field(default="etcd", init=False)
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
-    past: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
+    recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     content: StoreContent = attrs.field(factory=StoreContent, init=False)
     _revision: int = attrs.field(default=0, init=False)
     _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
@@ -147,26 +147,26 @@ class EtcdStore:
                 f"the configuration is missing in etcd (key {self.prefix}head): restore it, or remove the file {self.mark} "
                 "to begin with an empty configuration"
             )
-        past = ConfigurationHistory() if head is None else unpack_head(head.value)
+        history = ConfigurationHistory() if head is None else unpack_head(head.value)
         if head is None or head.revision != before:
-            await self._fetch(client, past)
-            await self._parse_texts(past)
+            await self._fetch(client, history)
+            await self._parse_texts(history)
             # A change made here in the meantime is newer. The watch reports it immediately.
             if self._revision == before:
-                self._adopt(past, 0 if head is None else head.revision)
+                self._adopt(history, 0 if head is None else head.revision)
         return revision
 
-    async def _parse_texts(self, past: ConfigurationHistory) -> None:
+    async def _parse_texts(self, history: ConfigurationHistory) -> None:
         """Parse the texts, and let other tasks run in between."""
-        for name, digest in past.digests.items():
+        for name, digest in history.digests.items():
             text = self._texts.get(digest)
             if text is not None and (name, digest) not in self._entries:
                 self._entries[name, digest] = read_entries(self._loader, text, name)
                 await trio.lowlevel.checkpoint()
 
-    async def _fetch(self, client: EtcdClient, past: ConfigurationHistory) -> None:
+    async def _fetch(self, client: EtcdClient, history: ConfigurationHistory) -> None:
         """Fetch the texts that are not in memory yet."""
-        wanted = {*past.digests.values(), *past.named_digests()} - self._texts.keys()
+        wanted = {*history.digests.values(), *history.named_digests()} - self._texts.keys()
         if len(wanted) > MAX_KEYS_PER_REQUEST:
             found = await client.get_all(f"{self.prefix}texts/")
             self._texts |= {digest: item.value for digest, item in found.items() if digest in wanted}
@@ -176,21 +176,23 @@ class EtcdStore:
             if item is not None:
                 self._texts[digest] = item.value
 
-    def _adopt(self, past: ConfigurationHistory, revision: int) -> None:
+    def _adopt(self, history: ConfigurationHistory, revision: int) -> None:
         """Make this head the present one."""
-        needed = {*past.digests.values(), *past.named_digests()}
+        needed = {*history.digests.values(), *history.named_digests()}
         # Keep only texts whose hash is correct, so that no other writer can replace them.
         self._texts = {
             digest: text for digest, text in self._texts.items() if digest in needed and digest_of(text) == digest
         }
-        present = {name: digest for name, digest in past.digests.items() if digest in self._texts}
+        present = {name: digest for name, digest in history.digests.items() if digest in self._texts}
         self._entries = {
             (name, digest): self._entries.get((name, digest)) or read_entries(self._loader, self._texts[digest], name)
             for name, digest in sorted(present.items())
         }
-        self._missing = tuple(sorted(past.digests.keys() - present.keys()))
-        self.content = StoreContent(tuple(entry for found in self._entries.values() for entry in found), past.digests)
-        self.shared, self._revision = past, revision
+        self._missing = tuple(sorted(history.digests.keys() - present.keys()))
+        self.content = StoreContent(
+            tuple(entry for found in self._entries.values() for entry in found), history.digests
+        )
+        self.shared, self._revision = history, revision
         if revision and not self._had_configuration():
             self._write_mark()
         self._changes.changed()
@@ -220,9 +222,9 @@ class EtcdStore:
             )
         if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
             raise ConcurrentChange(CONFLICT_MESSAGE)
-        past = self._head_after(texts)
-        while len(head := pack_head(past)) > MAX_VALUE_SIZE and len(past.changes) > 1:
-            past = attrs.evolve(past, changes=past.changes[: len(past.changes) // 2])
+        history = self._head_after(texts)
+        while len(head := pack_head(history)) > MAX_VALUE_SIZE and len(history.changes) > 1:
+            history = attrs.evolve(history, changes=history.changes[: len(history.changes) // 2])
         sizes = [len(head), *(len(text) for text in texts.values() if text is not None)]
         if max(sizes) > MAX_VALUE_SIZE:
             raise NotWritable(
@@ -240,7 +242,7 @@ class EtcdStore:
                 f"{error}. It is unknown whether the configuration was changed: check it with `meshd history`"
             ) from error
         self._texts |= fresh
-        self._adopt(past, revision)
+        self._adopt(history, revision)
         with suppress(ServiceError):
             await self._sweep(client, before - self._texts.keys())
 
@@ -248,16 +250,16 @@ class EtcdStore:
         """Return the head after a change."""
         digests = {name: digest for name, digest in self.shared.digests.items() if name not in texts}
         digests |= {name: digest_of(text) for name, text in texts.items() if text is not None}
-        marks = dict(self.past.marks)
+        marks = dict(self.recorded.marks)
         for name, text in texts.items():
             for document in self._documents(name, self.read_text(name)):
                 marks.pop(object_id(document), None)
             marks |= object_digests(self._documents(name, text))
-        known = attrs.evolve(self.past, digests=self.shared.digests)
-        past = extend_history(known, marks, digests, self._announced, now=self.wall_clock(), release=__version__)
+        known = attrs.evolve(self.recorded, digests=self.shared.digests)
+        history = extend_history(known, marks, digests, self._announced, now=self.wall_clock(), release=__version__)
         # Store the new digests also after a change without an effect, for example in a comment.
-        past = attrs.evolve(past, digests=digests)
-        return without_oldest(past, {digest: len(text) for digest, text in self._texts.items()}, MAX_HISTORY_SIZE)
+        history = attrs.evolve(history, digests=digests)
+        return without_oldest(history, {digest: len(text) for digest, text in self._texts.items()}, MAX_HISTORY_SIZE)
 
     def _documents(self, name: str, text: bytes | None) -> Iterator[Document]:
         for entry in () if text is None else read_entries(self._loader, text, name):
@@ -295,10 +297,10 @@ class EtcdStore:
 
     def record(self, marks: Marks, digests: Digests, now: float) -> ConfigurationHistory:
         """Add the present configuration. Resources from outside the store are known only to this control plane."""
-        known = attrs.evolve(self.shared, marks=self.past.marks or self.shared.marks)
-        past = extend_history(known, marks, digests, AnnouncedChange(), now=now, release=__version__)
-        self.past = attrs.evolve(past, marks=marks, digests=digests)
-        return self.past
+        known = attrs.evolve(self.shared, marks=self.recorded.marks or self.shared.marks)
+        history = extend_history(known, marks, digests, AnnouncedChange(), now=now, release=__version__)
+        self.recorded = attrs.evolve(history, marks=marks, digests=digests)
+        return self.recorded
 
     def flush(self) -> None:
         """Do nothing, because the etcd has the history."""
@@ -308,9 +310,9 @@ class EtcdStore:
         return self._texts.get(digest)
 
 
-def pack_head(past: ConfigurationHistory) -> bytes:
+def pack_head(history: ConfigurationHistory) -> bytes:
     """Return the value of the head. Equal histories have equal values."""
-    return zlib.compress(json.dumps(history_to_json(past), sort_keys=True, separators=(",", ":")).encode(), 9)
+    return zlib.compress(json.dumps(history_to_json(history), sort_keys=True, separators=(",", ":")).encode(), 9)
 
 
 def unpack_head(value: bytes) -> ConfigurationHistory:

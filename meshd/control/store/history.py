@@ -70,13 +70,13 @@ class History:
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
         warning = "the history of the configuration cannot be read, and a new history begins"
-        self.past = (
+        self.recorded = (
             load_json(directory / INDEX, ConfigurationHistory, MAX_INDEX_SIZE, warning) or ConfigurationHistory()
         )
         self._present: Digests = {}
         self._fresh: Mapping[str, bytes] = {}
         self._is_writable = True
-        self._written = self.past
+        self._written = self.recorded
         self._written_at = -math.inf
         self._added_size = 0
 
@@ -102,29 +102,35 @@ class History:
             if self._fresh:
                 self._try_write(lambda: self._add(self._fresh))
                 self._fresh = {}
-            if marks is self.past.marks and digests is self.past.digests:
-                return self.past
+            if marks is self.recorded.marks and digests is self.recorded.digests:
+                return self.recorded
             announced = load_json(self._directory / ANNOUNCED, AnnouncedChange, MAX_INDEX_SIZE) or AnnouncedChange()
-            past = extend_history(
-                self.past, marks, digests, announced, now=now, release=__version__, default_author=self._default_author
+            history = extend_history(
+                self.recorded,
+                marks,
+                digests,
+                announced,
+                now=now,
+                release=__version__,
+                default_author=self._default_author,
             )
-            if past is not self.past:
-                newest = past.changes[0]
+            if history is not self.recorded:
+                newest = history.changes[0]
                 if newest.how == self._default_author and (author := self.authors(newest.texts)):
-                    past = attrs.evolve(past, changes=(attrs.evolve(newest, how=author), *past.changes[1:]))
-                self.past = past
+                    history = attrs.evolve(history, changes=(attrs.evolve(newest, how=author), *history.changes[1:]))
+                self.recorded = history
                 is_recent = 0 <= now - self._written_at < pause_after_move(len(marks))
-                if past.changes[0].by or not is_recent or self._added_size > MAX_HISTORY_SIZE:
+                if history.changes[0].by or not is_recent or self._added_size > MAX_HISTORY_SIZE:
                     self._written_at = now
                     self._try_write(self._write)
-                if past.changes[0].by:
+                if history.changes[0].by:
                     # Otherwise a later manual change with the same content would be attributed to this operator.
                     self._try_write(lambda: files.remove(self._directory / ANNOUNCED))
-            return self.past
+            return self.recorded
 
     def flush(self) -> None:
         with self._lock:
-            if self.past is not self._written:
+            if self.recorded is not self._written:
                 self._try_write(self._write)
 
     def text(self, digest: str) -> bytes | None:
@@ -142,11 +148,13 @@ class History:
     def _write(self) -> None:
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
         stored = os.listdir(texts)  # noqa: PTH208 - a path for each of thousands of files takes too long
-        sizes = {name: (texts / name).stat().st_size for name in set(self.past.named_digests()).intersection(stored)}
-        self.past = without_oldest(self.past, sizes, MAX_HISTORY_SIZE)
-        files.write(self._directory / INDEX, json.dumps(history_to_json(self.past)).encode())
-        self._written, self._added_size = self.past, 0
-        for digest in unused_digests(self.past, self._present.values(), stored):
+        sizes = {
+            name: (texts / name).stat().st_size for name in set(self.recorded.named_digests()).intersection(stored)
+        }
+        self.recorded = without_oldest(self.recorded, sizes, MAX_HISTORY_SIZE)
+        files.write(self._directory / INDEX, json.dumps(history_to_json(self.recorded)).encode())
+        self._written, self._added_size = self.recorded, 0
+        for digest in unused_digests(self.recorded, self._present.values(), stored):
             files.remove(texts / digest)
 
     def _try_write(self, write: Callable[[], object]) -> None:
@@ -167,7 +175,7 @@ class HistoryStorage(Protocol):
     """Stores the history. Its functions may be slow and run in threads."""
 
     @property
-    def past(self) -> ConfigurationHistory:
+    def recorded(self) -> ConfigurationHistory:
         """The known history."""
         ...
 
@@ -209,7 +217,7 @@ class VersionHistory:
     pause: Callable[[], float] = lambda: 0.0
     """Returns a delay in seconds before the history is written. A busy thread would slow down the responses to
     proxies."""
-    past: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
+    recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     _next: tuple[Sequence[Document], Digests] | None = attrs.field(default=None, init=False)
     _fresh: trio.Event = attrs.field(factory=trio.Event, init=False)
     _busy: bool = attrs.field(default=False, init=False)
@@ -219,7 +227,7 @@ class VersionHistory:
     @property
     def version(self) -> str:
         """The version in force; "" before it is known."""
-        return self.past.version
+        return self.recorded.version
 
     @property
     def settled(self) -> bool:
@@ -260,14 +268,14 @@ class VersionHistory:
         if self._next is None:
             return
         (documents, digests), self._next = self._next, None
-        before = self.storage.past
+        before = self.storage.recorded
         self._busy = True
         try:
-            self.past = await self.work(partial(self._record, documents, digests))
+            self.recorded = await self.work(partial(self._record, documents, digests))
         finally:
             self._busy = False
         is_new = before.changes and before.version != self.version
-        self.on_version(self.version, self.past.changes[0] if is_new else None)
+        self.on_version(self.version, self.recorded.changes[0] if is_new else None)
 
     def _record(self, documents: Sequence[Document], digests: Digests) -> ConfigurationHistory:
         old, new = (

@@ -194,8 +194,8 @@ async def test_a_round_with_a_conflict_is_not_complete(mirror, volume, monkeypat
 async def test_the_volume_remembers_its_mesh_and_is_flushed(mirror, volume, monkeypatch):
     again, other = mirror_of(volume, FakeEtcd()), mirror_of(volume, FakeEtcd())
     await synchronize(again)
-    assert again.store.past.mesh == mirror.store.past.mesh != "None"
-    assert set(await again.store.read_all(again.store.past)) == {"ca/key.pem", "roots/a.pem"}
+    assert again.store.change_log.mesh == mirror.store.change_log.mesh != "None"
+    assert set(await again.store.read_all(again.store.change_log)) == {"ca/key.pem", "roots/a.pem"}
     flushed = record_flushes(monkeypatch)
     await again.store.write({"roots/common.txt": b"new"}, b"", 0.0)
     await synchronize(again)

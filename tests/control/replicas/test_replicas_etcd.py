@@ -131,7 +131,7 @@ async def test_an_etcd_that_asks_for_a_password(tmp_path: Path) -> None:
         async with open_dependencies() as deps, trio.open_nursery() as nursery:
             node = real(tmp_path / "one", deps, server)
             with pytest.raises(ServiceError):
-                await node.replica.copy.store.read_past()
+                await node.replica.copy.store.read_change_log()
             node.replica.copy.store.client.close()
             node.replica.copy.store.client = client_of(deps, server, login=("meshd", "meshd's"))
             await node.start(nursery)

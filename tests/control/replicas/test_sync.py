@@ -149,7 +149,7 @@ async def test_a_restarted_copy_gets_the_later_changes(autojump_clock, start, et
 
 async def test_a_change_beside_the_control_planes_gives_no_access(start, etcd):
     one = await start("one", "bans/a", "operators/a", "tokens/a.used", "in-use/local")
-    folder = f"files/{one.store.past.folder}/"
+    folder = f"files/{one.store.change_log.folder}/"
     put(one, "in-use/local", data=b"2")
     before = files_of(one)
     forged = {"bans/a": None, "tokens/a.used": None, "operators/a": b"2", "operators/b": b"2"}
@@ -202,7 +202,7 @@ async def test_a_store_that_is_replaced_during_its_repair_changes_no_file(start,
 
 async def test_a_copy_without_a_mark_reads_a_state_but_writes_none(start, etcd):
     one = await start("one")
-    one.mark = one.store.past = None
+    one.mark = one.store.change_log = None
     await one.catch_up()
     one.mark = None
     etcd.set_back((1, {}))

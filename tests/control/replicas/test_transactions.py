@@ -489,7 +489,10 @@ async def test_a_replica_without_its_watch(two: Pair, autojump_clock, etcd, monk
     for number, act in enumerate((lambda: None, lambda: one.bans.add(Ban(IDENTITY, WEB, 1.0)))):
         one.operators.add(f"user{number}", Role.ADMIN)
         await one.replica.settle(act)
-        assert (read_mark(one.state).number, one.replica.copy.folder.differences()) == (store.past.newest.number, {})
+        assert (read_mark(one.state).number, one.replica.copy.folder.differences()) == (
+            store.change_log.newest.number,
+            {},
+        )
     receipt = receipts.request_replication(one.state, b'{"event":"banned"}\n')
     await trio.sleep(1)
     assert receipt.exists(), "the line is not in the local log yet"

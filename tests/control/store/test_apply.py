@@ -75,7 +75,7 @@ async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]
         validating=store,
     )
     history = VersionHistory(History(directory), inline, lambda: 0.0)
-    history.past = ConfigurationHistory(changes=(Change("1", 0.0),))
+    history.recorded = ConfigurationHistory(changes=(Change("1", 0.0),))
     who = ChangeOptions(Operator("anna", Role.EDITOR), "apply", **options)
     try:
         await ConfigurationChanger(deps, history).apply([SentText("sent.yaml", ROUTE)], "default", who)

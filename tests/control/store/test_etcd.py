@@ -107,8 +107,8 @@ async def test_what_one_changes_all_have(clock, server):
         one.store.announce(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
         await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
         await eventually(lambda: one.names == other.names == ["web"])
-        assert one.store.past.version == other.store.past.version
-        newest = other.store.past.changes[0]
+        assert one.store.recorded.version == other.store.recorded.version
+        newest = other.store.recorded.changes[0]
         assert (newest.by, newest.objects) == ("anna", (("created", "Service default/web"),))
         # Whoever decided by an older form hears so, and nothing is lost.
         await other.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})

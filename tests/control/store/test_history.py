@@ -104,9 +104,9 @@ def test_an_operator_is_named_for_what_he_did_and_for_nothing_else(life: Life) -
 def test_it_outlives_the_process_and_sees_what_happened_meanwhile(life: Life) -> None:
     before = life.put({SERVICE: "1"}, a=b"a")
     again = Life(life.directory)
-    assert again.history.past == before
-    assert again.put({SERVICE: "1"}, a=b"a") is again.history.past
-    assert len(again.history.past.changes) == 1
+    assert again.history.recorded == before
+    assert again.put({SERVICE: "1"}, a=b"a") is again.history.recorded
+    assert len(again.history.recorded.changes) == 1
     past = Life(life.directory).put({}, b=b"nothing")
     assert past.changes[0].objects == (("deleted", "Service default/reviews"),)
 
@@ -143,7 +143,7 @@ def test_it_is_bounded(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_broken_index_begins_anew(life: Life, caplog: pytest.LogCaptureFixture) -> None:
     life.put({SERVICE: "1"}, a=b"a")
     (life.directory / "index.json").write_text('{"changes": 1}')
-    assert Life(life.directory).history.past == ConfigurationHistory()
+    assert Life(life.directory).history.recorded == ConfigurationHistory()
     assert "a new history begins" in caplog.text
 
 
@@ -171,8 +171,8 @@ def test_a_large_index_is_written_at_intervals(life: Life, monkeypatch: pytest.M
     monkeypatch.setattr(module, "pause_after_move", lambda _: 10.0)
     for number in range(3):
         past = life.put({SERVICE: str(number)}, a=b"%d" % number)
-    assert (len(past.changes), len(History(life.directory).past.changes)) == (3, 1)
+    assert (len(past.changes), len(History(life.directory).recorded.changes)) == (3, 1)
     life.history.flush()
-    assert History(life.directory).past == past
+    assert History(life.directory).recorded == past
     life.history.announce(AnnouncedChange("anna", "apply", {"a": digest_of(b"new")}))
-    assert life.put({SERVICE: "new"}, a=b"new") == History(life.directory).past
+    assert life.put({SERVICE: "new"}, a=b"new") == History(life.directory).recorded

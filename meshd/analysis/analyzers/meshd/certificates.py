@@ -298,17 +298,17 @@ def _check_server(
         document.namespace,
     )
     key_pairs: list[tuple[Path, KeyPair]] = []
-    named = [(place, name) for place, name in credential_names(tls, path) if name]
-    for place, name in named:
+    named = [(field_path, name) for field_path, name in credential_names(tls, path) if name]
+    for field_path, name in named:
         secret = lookup.secret(name, *namespaces)
         if secret is None:
             continue
-        unusable = tuple(unusable_credential(lookup.context, place, secret.namespace, secret.name))
+        unusable = tuple(unusable_credential(lookup.context, field_path, secret.namespace, secret.name))
         yield from unusable
         if not unusable:
-            key_pairs.append((place, lookup.of_secret(secret)))
+            key_pairs.append((field_path, lookup.of_secret(secret)))
         if tls.mode in CLIENT_MODES and not tls.caCertCredentialName:
-            yield from _check_authorities(lookup, place, name, namespaces)
+            yield from _check_authorities(lookup, field_path, name, namespaces)
     if tls.caCertCredentialName and tls.mode in CLIENT_MODES:
         yield from _check_authorities(lookup, (*path, "caCertCredentialName"), tls.caCertCredentialName, namespaces)
     if not named:
@@ -325,19 +325,19 @@ def _file_key_pairs(lookup: CertificateLookup, path: Path, tls: ServerTLSSetting
         ((*path, "tlsCertificates", index, "serverCertificate"), each.serverCertificate, each.privateKey)
         for index, each in enumerate(tls.tlsCertificates)
     ]
-    for place, certificate, key in entries:
+    for field_path, certificate, key in entries:
         key_pair = lookup.of_files(certificate, key)
         if key_pair is not None:
-            yield place, key_pair
+            yield field_path, key_pair
 
 
 def _server_problems(
     lookup: CertificateLookup, key_pairs: list[tuple[Path, KeyPair]], hosts: tuple[str, ...]
 ) -> Iterator[Problem]:
     """The problems of all certificates of a server. Each client gets the one for its host."""
-    for index, (place, key_pair) in enumerate(key_pairs):
+    for index, (field_path, key_pair) in enumerate(key_pairs):
         others = tuple(each.chain for _, each in key_pairs if each is not key_pair)
-        yield from lookup.problems(place, key_pair, () if index else hosts, others)
+        yield from lookup.problems(field_path, key_pair, () if index else hosts, others)
 
 
 def _check_authorities(
@@ -367,8 +367,8 @@ def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
                 secret = lookup.secret(f"{each.namespace or document.namespace}/{each.name}")
                 # ``check_certificate_refs`` reports those that cannot be used.
                 if secret is not None and each.kind == "Secret" and not secret_problem(secret.resource, context.now):
-                    place = ("spec", "listeners", index, "tls", "certificateRefs", position)
-                    key_pairs.append((place, lookup.of_secret(secret)))
+                    field_path = ("spec", "listeners", index, "tls", "certificateRefs", position)
+                    key_pairs.append((field_path, lookup.of_secret(secret)))
             hosts = (listener.hostname,) if listener.hostname else ()
             yield from findings_of(document, _server_problems(lookup, key_pairs, hosts))
 
@@ -407,13 +407,13 @@ def _check_client_tls(
     if tls.mode not in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}:
         return
     if tls.credentialName:
-        place = (*path, "credentialName")
+        field_path = (*path, "credentialName")
         secret = lookup.secret(tls.credentialName, document.namespace)
         if secret is not None and tls.mode is ClientTLSmode.MUTUAL:
             from_secret = lookup.of_secret(secret)
-            yield from lookup.problems(place, from_secret) if from_secret.chain else ()
+            yield from lookup.problems(field_path, from_secret) if from_secret.chain else ()
         if not tls.insecureSkipVerify:
-            yield from _check_authorities(lookup, place, tls.credentialName, (document.namespace,))
+            yield from _check_authorities(lookup, field_path, tls.credentialName, (document.namespace,))
         return
     key_pair = lookup.of_files(tls.clientCertificate, tls.privateKey) if tls.mode is ClientTLSmode.MUTUAL else None
     if key_pair is not None:

@@ -142,10 +142,10 @@ class RemoteState:
         async def read_once() -> Files:
             nonlocal mesh
             async with self._open() as copy:
-                past, _ = await copy.store.read_past()
-                if past is None:
+                change_log, _ = await copy.store.read_change_log()
+                if change_log is None:
                     return {}
-                mesh = past.mesh
+                mesh = change_log.mesh
                 await copy.save()
                 if isinstance(copy.store.client, SecretClient):
                     await Checkpoint(copy.folder.state, copy.store.client, self.deps.work).restore()
@@ -156,14 +156,14 @@ class RemoteState:
     async def check_writable(self) -> None:
         """Raises ConfigError if control planes use the state, because they would write their own one back."""
         async with self._open() as copy:
-            past, _ = await copy.store.read_past()
-            if past is None:
+            change_log, _ = await copy.store.read_change_log()
+            if change_log is None:
                 return
             if isinstance(client := copy.store.client, SecretClient):
                 # Without a running control plane, nothing removes the reports of stopped ones.
                 names = await running_control_planes(client.server, client.namespace)
             else:
-                names = [name for name in await copy.store.read_all(past) if name.startswith(REPORTS_PREFIX)]
+                names = [name for name in await copy.store.read_all(change_log) if name.startswith(REPORTS_PREFIX)]
         if names:
             raise ConfigError(f"control planes use the state in {self.place}: stop all of them, and wait a minute")
 

@@ -163,17 +163,17 @@ def text_of(value: Mapping[str, Any]) -> bytes:
     return json.dumps(user_written_content(value), ensure_ascii=False, sort_keys=True).encode("utf-8", "surrogatepass")
 
 
-def mark_unknown_content(past: ConfigurationHistory) -> ConfigurationHistory:
+def mark_unknown_content(history: ConfigurationHistory) -> ConfigurationHistory:
     """Convert the history of a release that did not store the content of a cluster's objects.
 
     Without the mark ``UNKNOWN``, these objects would look as if they had not existed.
     """
-    if past.digests or not past.changes or any(change.texts for change in past.changes):
-        return past
-    keys = (Key(*name.split("/", 3)) for name in past.marks)
+    if history.digests or not history.changes or any(change.texts for change in history.changes):
+        return history
+    keys = (Key(*name.split("/", 3)) for name in history.marks)
     digests = {address_of(key): UNKNOWN for key in keys if is_of_mesh(key.group)}
-    newest, *others = past.changes
+    newest, *others = history.changes
     if others:
         # A rollback to an earlier version is not possible: "the earlier content of the cluster is not stored any more".
         newest = attrs.evolve(newest, texts={"the cluster": (UNKNOWN, UNKNOWN)})
-    return attrs.evolve(past, digests=digests, changes=(newest, *others))
+    return attrs.evolve(history, digests=digests, changes=(newest, *others))

@@ -148,11 +148,11 @@ class BypassSearch:
         stopped = set()
         for each in filter(uses_plaintext, backends):
             endpoint = WrittenEndpoint(host, namespace, each.host, each.port)
-            place = (machine_of(each.host, self._local_addresses), each.port)
-            if place in protected and self._addresses.get((namespace, each.host)):
+            address = (machine_of(each.host, self._local_addresses), each.port)
+            if address in protected and self._addresses.get((namespace, each.host)):
                 self._history.learn_written(endpoint)
                 self._known.setdefault(key, {})[endpoint] = None
-            elif endpoint in self._history.written and not self._has_sidecar(*place):
+            elif endpoint in self._history.written and not self._has_sidecar(*address):
                 stopped.add(str(Address(each.host, each.port)))
         return stopped
 

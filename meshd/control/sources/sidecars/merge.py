@@ -205,8 +205,8 @@ class _Steps:
         self._bypass.add(document)
 
     def _sidecar_of(self, instance: Document) -> Document | None:
-        place = _host_and_port(instance, self._local_addresses, APP_PORT)
-        sidecar = self._by_port.get((APP_PORT, *place)) or self._by_port.get((INBOUND_PORT, *place))
+        address = _host_and_port(instance, self._local_addresses, APP_PORT)
+        sidecar = self._by_port.get((APP_PORT, *address)) or self._by_port.get((INBOUND_PORT, *address))
         # The application may have got a new sidecar after a crash.
         return max(sidecar, key=lambda each: (LAST_CHOICE not in each.annotations, SORT_KEY(each.key)), default=None)
 

@@ -184,7 +184,7 @@ async def test_etcd_is_not_restored_while_a_control_plane_reports(autojump_clock
     await restore(in_etcd)
     with closing(await open_shared_state(in_etcd.location.store, in_etcd.location.key, tmp_path / "a", DEPS)) as shared:
         store = shared.replica.copy.store
-        folder = f"{store.prefix}files/{(await store.read_past())[0].folder}"
+        folder = f"{store.prefix}files/{(await store.read_change_log())[0].folder}"
         etcd.put(f"{folder}/control-planes/a", store.encryption.encrypt("control-planes/a", b""))
     with refused("stop all of them"):
         await restore(in_etcd, "state")

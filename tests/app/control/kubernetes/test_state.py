@@ -87,7 +87,7 @@ async def test_a_control_plane_waits_for_the_state_of_the_volume(
     files.write(files.ensure_directory(volume / "bans") / "last.json", b"{}")
     await mirror.drain()
     shared = state_store_of(state.client)
-    assert "bans/last.json" in await shared.read_all((await shared.read_past())[0])
+    assert "bans/last.json" in await shared.read_all((await shared.read_change_log())[0])
 
 
 @pytest.mark.parametrize(("is_running", "expected"), [(True, "second"), (False, "first")])
