@@ -383,7 +383,8 @@ class Poller:
             keystore.save_part(digest, data)
             if count % 8 == 7:
                 # The first configuration of a large mesh has many files. The first calls run in between.
-                await trio.lowlevel.checkpoint()
+                # A stop must not cancel this, or the next start could use older policies than those in force.
+                await trio.lowlevel.cancel_shielded_checkpoint()
         if self.secrets != self._secrets_on_disk:
             # Each flush delays traffic, so avoid unnecessary ones.
             failures = keystore.failures

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -34,6 +35,7 @@ from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, SecretResponse, read, write
 from meshd.protocol.messages.reports import MAX_EJECTED_ENDPOINTS, EjectedHost, Ejections
 from meshd.protocol.snapshot.root import SecretRef
+from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
 from tests.support.fakes.authorities import StaticSource
@@ -631,6 +633,18 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
 
 
 @pytest.mark.slow
+async def test_a_stop_does_not_cancel_the_saving(control: RunningControl, launch: Launch, saved: Path) -> None:
+    tables = tuple(RouteTable(str(each), ()) for each in range(9))
+    control.publish(reviews=attrs.evolve(snapshot("two"), route_tables=tables))
+    first = launch(state_dir=saved)
+    first.applied = SimpleNamespace(append=lambda _: first.scope.cancel())
+    await first.ended.wait()
+    await first.kill(), await control.stop()
+    again = launch(state_dir=saved)
+    await trio.sleep(1)
+    assert [mark_of(each) for each in again.applied] == ["two"]
+
+
 async def test_parts_on_disk_are_those_in_use(control: RunningControl, launch: Launch, tmp_path: Path) -> None:
     sidecar = launch(control, state_dir=tmp_path / "agent")
     stray = tmp_path / "agent" / "parts" / ("0" * 64)
