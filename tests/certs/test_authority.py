@@ -285,3 +285,11 @@ def test_every_type_of_authority_signs_every_type_of_key(signer: str, now: float
         leaf.verify_directly_issued_by(root.certificate)
         assert leaf.not_valid_after_utc.timestamp() == now + DAY
         assert {str(name.value) for name in names} == {REVIEWS, "localhost", "127.0.0.1", "::1"}
+
+
+@pytest.mark.parametrize(("start", "problem"), [(NOW - 31 * DAY, "has expired"), (NOW + DAY, "not valid before")])
+def test_the_root_above_a_ca_must_be_valid(start: float, problem: str) -> None:
+    root = make_ca(not_before=start)
+    signer = make_ca("signer", not_before=NOW - DAY, parent=root)
+    with pytest.raises(IdentityError, match=problem):
+        CertificateAuthority(CaMaterial(signer.pem, signer.key_pem, root.pem), "cluster.local", clock)

@@ -117,3 +117,12 @@ def test_the_longest_is_bounded():
     assert parse(SIGNATURE + b"\x21\x11" + (MAX_HEADER_SIZE - 16).to_bytes(2, "big")) is None
     with pytest.raises(ProtocolError, match="too long"):
         parse(SIGNATURE + b"\x21\x11" + (MAX_HEADER_SIZE - 15).to_bytes(2, "big"))
+
+
+@pytest.mark.parametrize(("raw", "addresses"), [GOOD[0], GOOD[4], (b"", (None, None))])
+async def test_an_optional_header(raw, addresses):
+    client, server = memory_pair()
+    await client.send(raw + b"hello")
+    assert (await read_header(server, optional=True)).source == addresses[0]
+    with pytest.raises(ProtocolError):
+        await read_header(server)

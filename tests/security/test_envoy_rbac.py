@@ -64,7 +64,10 @@ async def test_policies(nursery: trio.Nursery, autojump_clock) -> None:
 @pytest.mark.parametrize(("address", "status"), [(CLIENT, 200), ("192.0.2.1", CLOSED)])
 async def test_the_network_filter(nursery: trio.Nursery, autojump_clock, address: str, status: int) -> None:
     rules = access("ALLOW", a=policy(principal=block("direct_remote_ip", address)))
-    value = {"name": "own", "typed_config": {"@type": f"{TYPES}.network.rbac.v3.RBAC", "rules": rules}}
+    value = {
+        "name": "own",
+        "typed_config": {"@type": f"{TYPES}.network.rbac.v3.RBAC", "stat_prefix": "a", "rules": rules},
+    }
     proxy = await start_proxy(nursery, envoy_filter(patch("NETWORK_FILTER", "INSERT_FIRST", value, "SIDECAR_INBOUND")))
     assert await proxy.status() == status
 

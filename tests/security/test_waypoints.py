@@ -7,7 +7,10 @@ from functools import partial
 import attrs
 import pytest
 
+from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
+from meshd.config.compiler.policies.callers import unchecked_services
+from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.ambient import (
     FROM_WEB,
@@ -26,10 +29,11 @@ from tests.support.builders.ambient import (
     targets,
     to,
     waypoint,
+    when,
 )
-from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, is_refused
+from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, compiled, is_refused
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import kubernetes_gateway, resource
+from tests.support.builders.resources import kubernetes_gateway, resource, workload_entry
 
 SETTINGS = documents(SETTING)
 SERVER_NAME = "outbound_.80_._.reviews.default.svc.cluster.local"
@@ -60,25 +64,7 @@ def external(protocol: str) -> str:
     return waypoint() + resource("ServiceEntry", "api", {**spec, "addresses": ["240.0.0.9"]}, labels=USES)
 
 
-PUBLIC = policy("ServiceEntry/api", FROM_WEB | to(paths=["/public"]))
 TOKENS = {**targets("Gateway/waypoint"), "jwtRules": [{"issuer": "a", "jwksUri": "https://a.test/keys"}]}
-
-
-@pytest.mark.parametrize(
-    ("text", "account", "url", "refused"),
-    [
-        (external("http") + PUBLIC, "web", "http://api.test/public", False),
-        (external("http") + PUBLIC, "web", "http://api.test/private", True),
-        (external("http") + PUBLIC, "other", "http://api.test/public", True),
-        (external("http") + resource("RequestAuthentication", "a", TOKENS), "web", "http://api.test/", True),
-        (external("tcp") + policy("Gateway/waypoint", FROM_WEB), "web", "tcp://240.0.0.9:80", False),
-        (external("tcp") + policy("Gateway/waypoint", FROM_WEB), "other", "tcp://240.0.0.9:80", True),
-    ],
-    ids=["allowed", "path", "caller", "tokens", "allowed connection", "connection"],
-)  # fmt: skip
-def test_the_callers_of_an_external_host(text: str, account: str, url: str, *, refused: bool) -> None:
-    snapshot = compile_for(attrs.evolve(REVIEWS_SIDECAR, service_account=account), text, SETTINGS)
-    assert is_refused(snapshot, Direction.OUTBOUND, Call.of("GET", url)) == refused
 
 
 def allowed_calls(text: str, calls: str, scheme: str = "http") -> str:
@@ -94,10 +80,6 @@ def allowed_calls(text: str, calls: str, scheme: str = "http") -> str:
     return " ".join(results)
 
 
-def when(key: str, **values: list[str]) -> dict[str, object]:
-    return {"when": [{"key": key, **values}]}
-
-
 deny = partial(policy, action="DENY")
 ONLY_WAYPOINT = policy("reviews", source(principals=WAYPOINT))
 TWIN, DIRECT = service("twin", USES, app="reviews"), service("twin", {}, app="reviews")
@@ -109,7 +91,51 @@ NAMED_PORT = USUAL.replace("8080", '"web"') + policy("Service/reviews", FROM_WEB
 ENDPOINT_AT_80 = resource(
     "WorkloadEntry", "a", {"address": REVIEWS_SIDECAR.address, "labels": {"app": "reviews"}, "ports": {"web": 80}}
 )
+CLOSED = policy("Service/reviews")
+BLOCKED = resource("AccessList", "a", targets("Service/reviews") | {"action": "DENY", "by": "source.principal", "entries": WEB})  # fmt: skip
+FRONT = waypoint() + service("reviews", {}) + service("front", USES)
+HEADLESS = WORKLOAD.replace('"selector"', '"clusterIP": "None", "selector"')
+UNKNOWN = TWIN.replace('"waypoint"', '"unknown"')
+REWRITE = {"rewrite": {"uri": "/"}}
+
+
+def forward(*hosts: str, **more: object) -> dict[str, object]:
+    return {"route": [{"destination": {"host": each}, "weight": 1} for each in hosts], **more}
+
+
+def rules(*http: object, namespace: str = "default", **spec: object) -> str:
+    spec = {"hosts": ["front.default.svc.cluster.local"], "http": http, **spec}
+    return resource("VirtualService", "front", spec, namespace=namespace)
+
+
 SERVICE_CASES = {
+    "policy of another namespace": (USUAL + CLOSED + policy("Service/reviews", {}, namespace="other"), "!a:reviews:x"),
+    "policy of another waypoint": (USUAL + CLOSED + policy("Gateway/other", {}), "!a:reviews:x"),
+    "class without a waypoint": (service("reviews", {}) + CLOSED + policy("GatewayClass/istio-waypoint", {}, namespace="istio-system"), "!a:reviews:x"),
+    "list without a waypoint": (service("reviews", {}) + BLOCKED, "a:reviews:x !web:reviews:x"),
+    "unknown waypoint": (service("reviews", USES) + policy("reviews", source(namespaces=["default"], notPrincipals=WEB)) + deny("reviews", source(notPrincipals=["*/"])), "!a:reviews:x"),
+    "twin with an unknown waypoint": (USUAL + UNKNOWN + ONLY_WAYPOINT, "!a:twin:twin"),
+    "route with an unknown waypoint": (ROUTED.replace(waypoint(), "") + policy("reviews", source(principals=["*/"])), "!a:reviews:front"),
+    "gateway as a waypoint": (kubernetes_gateway("waypoint") + service("reviews", USES) + ONLY_WAYPOINT, "!a:reviews:x"),
+    "account of the waypoint": (waypoint(annotations={"gateway.istio.io/service-account": "web"}) + service("reviews", USES) + ONLY_WAYPOINT, "!a:reviews:x"),
+    "waypoint without a label": (USUAL.replace("istio.io/waypoint-for", "a") + policy("Gateway/waypoint"), "!a:reviews:x"),
+    "label of the class": (WORKLOAD.replace("istio.io/waypoint-for", "a") + resource("GatewayClass", "istio-waypoint", {"controllerName": "istio.io/mesh-controller"}, labels={"istio.io/waypoint-for": "workload"}) + ONLY_WAYPOINT, "a:x:x"),
+    "gateway of another class": (USUAL + INGRESS.replace("gatewayClassName: istio", "gatewayClassName: other"), "!in-istio:reviews:x"),
+    "headless service": (HEADLESS + ONLY_WAYPOINT, "a:reviews:reviews"),
+    "twins without a waypoint": (service("reviews", {}) + DIRECT + CLOSED + policy("Service/twin", {}), "!a:twin:twin"),
+    "route beside a waypoint": (USUAL + service("front", USES) + route("front", "reviews") + deny("Service/front", FROM_WEB), "!web:reviews:FRONT web:reviews:reviews"),
+    "route to a twin": (USUAL + DIRECT + route("reviews", "twin") + ONLY_WAYPOINT, "a:twin:reviews !a:twin:twin"),
+    "route beside a twin": (ROUTED + TWIN + ONLY_WAYPOINT, "a:reviews:front !a:x:x"),
+    "address of a routed service": (ROUTED.replace('"selector": {"app": "front"}', '"clusterIP": "10.96.0.1"') + policy("Service/front"), "!a:reviews:10.96.0.1"),
+    "last backend": (FRONT + rules(forward("missing", "front", "reviews")) + deny("Service/front", to(ports=["80"])), "!a:reviews:front"),
+    "port of a route": (FRONT + rules(forward("reviews", match=[{"uri": {"prefix": "/"}}])) + deny("Service/front", to(ports=["80"])), "!a:reviews:front"),
+    "rewritten request": (FRONT + rules(forward("reviews", **REWRITE)) + ONLY_WAYPOINT, "!a:reviews:front"),
+    "route of another namespace": (FRONT + rules(forward("reviews.default.svc.cluster.local"), namespace="other") + ONLY_WAYPOINT, "!a:reviews:front"),
+    "port that may be another one": (USUAL.replace("8080", '"web"') + ONLY_WAYPOINT, "!a:reviews:x"),
+    "port of a workload": (WORKLOAD + deny("Gateway/waypoint", to(ports=["8080"])), "!a:x:x"),
+    "only the port": (USUAL + policy("Service/reviews", to(ports=["80"])) + deny("reviews", FROM_WEB), "a:reviews:x !web:reviews:x"),
+    "no identity in the rule": (USUAL + policy("reviews", source(notPrincipals=WEB) | when("source.namespace", notValues=["b"])), "::x"),
+    "address in the rule": (USUAL + policy("reviews", when("source.ip", values=["127.0.0.1"])), "!a:reviews:x"),
     "allow of a twin": (USUAL + TWIN + policy("Service/twin"), "a:reviews:reviews !a:twin:twin !a:twin:reviews !a:reviews:x !::reviews"),
     "deny of a twin": (USUAL + TWIN + deny("Service/twin", {}), "a:reviews:reviews !a:twin:twin !a:twin:reviews !a:reviews:x !::reviews"),
     "twin with another waypoint": (USUAL + SECOND + policy("Service/reviews"), "!a:twin:twin"),
@@ -160,3 +186,95 @@ def test_the_token_rules_of_a_service_without_a_waypoint_apply() -> None:
 def test_a_connection_has_no_host_that_selects_a_service() -> None:
     for text in (USUAL + TWIN + deny("Service/twin", {}), ROUTED + ONLY_WAYPOINT):
         assert allowed_calls(text.replace('"http"', '"tcp"'), "a:reviews:x", "tcp") == "!a:reviews:x"
+    assert (
+        allowed_calls(ROUTED.replace('"http"', '"tcp"') + policy("Service/front"), "a:reviews:x", "tcp")
+        == "a:reviews:x"
+    )
+
+
+API, TCP_API = external("http"), external("tcp")
+AT_WAYPOINT = "Gateway/waypoint"
+PATH_A = to(paths=["/a"])
+NEEDS_TOKENS = resource("RequestAuthentication", "a", TOKENS)
+CUSTOM = targets(AT_WAYPOINT) | {"action": "CUSTOM", "provider": {"name": "login"}, "rules": [{}]}
+REDIRECT = {"redirect": {"uri": "/"}}
+UNBOUND = API.replace(waypoint(), "").replace("use-waypoint", "a")
+TCP_ROUTE = FRONT.replace('"http"', '"tcp"').replace('"selector": {"app": "front"}', '"clusterIP": "240.0.0.9", "selector": {"app": "front"}') + workload_entry("a", "10.0.0.3", "app: reviews", "a") + rules(tcp=[forward("reviews")])  # fmt: skip
+CALLER_CASES = {
+    "path": (API + policy("ServiceEntry/api", FROM_WEB | PATH_A), "web:api.test/a !web:api.test/b !other:api.test/a"),
+    "denied path": (API + deny(AT_WAYPOINT, PATH_A), "!web:api.test/a web:api.test/b !envoy:api.test/b"),
+    "denied caller": (API + deny(AT_WAYPOINT, when("source.principal", values=WEB)), "!web:api.test envoy:api.test"),
+    "header": (API + policy(AT_WAYPOINT, when("request.headers[a]", values=["b"])), "!web:api.test"),
+    "address": (API + policy(AT_WAYPOINT, when("source.ip", values=["10.0.0.2"])) + policy("ServiceEntry/api", PATH_A), "envoy:api.test"),
+    "tokens": (API + NEEDS_TOKENS, "!web:api.test"),
+    "accepted tokens": (API + resource("RequestAuthentication", "a", TOKENS, annotations={"meshd.dev/accept-unenforced": "true"}), "web:api.test"),
+    "authorizer": (API + resource("AuthorizationPolicy", "a", CUSTOM), "!web:api.test"),
+    "dry run": (API + resource("AuthorizationPolicy", "a", CUSTOM, annotations={"istio.io/dry-run": "true"}), "web:api.test"),
+    "list": (API + resource("AccessList", "a", targets(AT_WAYPOINT) | {"entries": ["10.9.9.9"]}), "!web:api.test"),
+    "header policy": (API + resource("HeaderPolicy", "a", targets(AT_WAYPOINT) | {"rules": [REWRITE]}), "web:api.test"),
+    "three entries": (UNBOUND.replace("name: api", "name: a") + API + UNBOUND.replace("name: api", "name: z") + policy(AT_WAYPOINT), "!web:api.test"),
+    "other name": (API + service("front", {}) + rules(forward("api.test")) + policy(AT_WAYPOINT), "!web:front"),
+    "redirect": (API.replace(waypoint(), FRONT) + rules(REDIRECT) + policy(AT_WAYPOINT), "!web:front envoy:front !envoy:api.test"),
+    "connection": (TCP_API + policy(AT_WAYPOINT, FROM_WEB), "web: !other:"),
+    "connection and a path": (TCP_API + policy(AT_WAYPOINT, to(notPaths=["/a"])), "!web:"),
+    "server name": (TCP_API + deny(AT_WAYPOINT, when("connection.sni", values=["a"])), "!web:"),
+    "routed connection": (TCP_ROUTE + policy(AT_WAYPOINT, FROM_WEB), "web: !other:"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", CALLER_CASES)
+def test_the_checks_of_callers(case: str) -> None:
+    """A call is ``ACCOUNT:URL``, or a connection if it has no URL. The account ``envoy`` runs Envoy."""
+    text, calls = CALLER_CASES[case]
+    for call in calls.split():
+        account, url = call.lstrip("!").split(":")
+        caller = attrs.evolve(REVIEWS_SIDECAR, service_account=account, envoy=account == "envoy")
+        request = Call.of("GET", f"http://{url}" if url else "tcp://240.0.0.9:80")
+        decision = decide(compiled(SETTING + text, caller), Direction.OUTBOUND, request)
+        assert (decision.verdict in ("allow", "redirect")) == (call[0] != "!"), (call, decision.reason)
+
+
+def edits(name: str) -> str:
+    return rules(
+        forward("front", headers={"request": {"set": {name: "a"}}}), forward("front", headers={"response": {}})
+    )
+
+
+GUARDED = FRONT + policy("Service/front", PATH_A | when("request.headers[X-Role]", values=["a"]))
+UNSELECTED = GUARDED.replace('"selector": {"app": "front"}, ', "")
+VERSION = service("v1", {}, app="front")
+WITH_SIDECAR = workload_entry("a", "10.0.0.3", "app: front", "a")
+UNCHECKED_CASES = {
+    "own pods": (GUARDED + WITH_SIDECAR + VERSION + rules(forward("front", "v1")), ""),
+    "no policy": (FRONT + rules(forward("reviews")), ""),
+    "pod without a sidecar": (GUARDED + WITH_SIDECAR + workload_entry("b", "10.0.0.4", "app: front"), "lacks_sidecars"),
+    "no selector": (UNSELECTED + rules(forward("front")), "lacks_sidecars"),
+    "no selector and a route": (UNSELECTED + rules(forward("reviews")), "lacks_sidecars routes"),
+    "entry with sidecars": (API.replace('"10.0.0.9"', '"10.0.0.9", "serviceAccount": "a"').replace('"resolution"', '"location": "MESH_INTERNAL", "resolution"') + policy(AT_WAYPOINT), ""),
+    "other pods": (GUARDED + rules(forward("reviews")), "routes"),
+    "other port": (GUARDED + VERSION.replace("8080", "8081") + rules(forward("v1")), "routes"),
+    "other namespace": (GUARDED + VERSION.replace("name: v1", "name: v1, namespace: b") + rules(forward("v1.b.svc.cluster.local")), "routes"),
+    "rewrite": (GUARDED + rules(forward("front", **REWRITE), forward("front"), hosts=["front"]), "routes"),
+    "wildcard": (GUARDED + rules(forward("reviews"), hosts=["*.test", "*.cluster.local"]), "routes"),
+    "other wildcard": (GUARDED + rules(forward("reviews"), hosts=["*.test"]), ""),
+    "gateway": (GUARDED + rules(forward("reviews"), gateways=["public"]), ""),
+    "checked header": (GUARDED + edits("X-Role"), "routes"),
+    "unchecked host": (GUARDED + edits("host"), ""),
+    "checked host": (GUARDED + edits("host") + deny(AT_WAYPOINT, {"to": to(hosts=["a"])["to"] + PATH_A["to"]}), "routes"),
+    "excepted host": (GUARDED + edits("host") + deny(AT_WAYPOINT, to(notHosts=["a"])), "routes"),
+    "redirect": (GUARDED + rules(REDIRECT, forward("front")), "routes only_responds"),
+    "redirect and tokens": (GUARDED + rules(REDIRECT) + NEEDS_TOKENS, ""),
+    "response": (GUARDED + rules({"directResponse": {"status": 200}}), "routes only_responds"),
+    "mirror": (GUARDED + rules(forward("front", mirror={"host": "front"})), "routes only_responds"),
+    "mirrors": (GUARDED + rules(forward("front", mirrors=[{"destination": {"host": "front"}}])), "routes only_responds"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", UNCHECKED_CASES)
+def test_callers_check_what_the_sidecars_of_a_service_do_not_see(case: str) -> None:
+    text, reasons = UNCHECKED_CASES[case]
+    services, fields = (
+        unchecked_services(Mesh.of(documents(SETTING + text))),
+        ("lacks_sidecars", "routes", "only_responds"),
+    )
+    assert " ".join(field for each in services for field in fields if getattr(each, field)) == reasons

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import attrs
 import pytest
 
-from meshd.app.capture.kernel import Machine, describe, has_ipv6, install_rules, remove_rules, run_program
+from meshd.app.capture.kernel import (
+    Machine,
+    describe,
+    has_ipv6,
+    install_in_pod,
+    install_rules,
+    remove_rules,
+    run_program,
+)
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import CaptureConfig, Mode
 from tests.support.system.commands import invoke
@@ -166,3 +175,19 @@ def rules(namespace: Namespace) -> list[str]:
 def test_others_than_root_are_told_so() -> None:
     result = run_command(["meshd", "capture", "remove"])
     assert result.returncode == 78
+
+
+def test_earlier_rules_of_both_families_are_replaced_or_removed(tmp_path: Path) -> None:
+    for change in (partial(install_rules, ALL), remove_rules):
+        kernel = Kernel("*nat\n:ISTIO_OUTPUT - [0:0]\n-A OUTPUT -j ISTIO_OUTPUT\nCOMMIT\n")
+        assert change(machine(kernel, tmp_path))
+        assert sum("-D OUTPUT -j ISTIO_OUTPUT" in text for _, text in kernel.commands) == 2
+
+
+def test_a_pod_with_a_global_ipv6_address_does_not_start_without_its_rules(tmp_path: Path, monkeypatch) -> None:
+    pod, scopes = machine(Kernel(missing=frozenset({"ip6tables-restore"})), tmp_path), {"link"}
+    monkeypatch.setattr("meshd.app.capture.kernel.ipv6_scopes", lambda: scopes)
+    install_in_pod(ALL, pod)
+    scopes.add("global")
+    with pytest.raises(StartError, match="ip6tables-restore"):
+        install_in_pod(ALL, pod)

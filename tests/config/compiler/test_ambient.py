@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.config.compiler.ambient import pod_addresses
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import MeshBuilder
@@ -183,3 +184,26 @@ def test_envoy_accepts_the_configuration_of_a_backend():
     )
     scope = ProxyAttributes(labels=(("app", "web"),), address="10.0.0.1", envoy=True)
     assert "main.default" in repr(translated(compiled(text, scope), "/run/envoy"))
+
+
+def test_each_address_has_the_identity_of_its_newest_pod_with_a_sidecar():
+    newer = pod("z", "10.0.0.1").replace('"podIP"', '"podIPs": [{"ip": "fd00::1"}, 1], "podIP"')
+    plain = pod("plain", "10.0.0.2", **{"security.istio.io/tlsMode": "disabled"})
+    disabled = resource("PeerAuthentication", "a", {"mtls": {"mode": "DISABLE"}})
+    mesh = MeshBuilder().build(documents(AMBIENT_NAMESPACE + WEB + newer + plain + disabled))
+    found = [(each.host, each.mtls, each.identity[-1]) for each in pod_addresses(mesh, "", "td").endpoints]
+    assert (found, pod_addresses(mesh, "remote", "td").endpoints) == (
+        [("10.0.0.1", True, "z"), ("fd00::1", True, "z")],
+        (),
+    )
+    single = SETTING + pod("web", "10.0.0.1", **{"istio.io/dataplane-mode": "ambient"})
+    for text, count in ((single, 1), (single + disabled, 0)):
+        assert len(pod_addresses(MeshBuilder().build(documents(text)), "", "td").endpoints) == count
+
+
+def test_only_unknown_destinations_get_automatic_tls():
+    rule = resource("DestinationRule", "web", {"host": "web", "trafficPolicy": {"tls": {"mode": "SIMPLE"}}})
+    assert [each.tls.mode for each in compiled(AMBIENT_NAMESPACE + WEB + rule).clusters if each.tls] == [
+        "AUTO",
+        "SIMPLE",
+    ]

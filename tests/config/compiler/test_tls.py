@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.compiler.http import ConnectionSettings
-from meshd.config.compiler.tls import credential, downstream_tls, secret_refs
+from meshd.config.compiler.tls import OWN_CERTIFICATE, credential, downstream_tls, secret_refs, with_revocation_lists
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig, TLSConfig
@@ -39,6 +39,8 @@ def test_simple() -> None:
         ({"credentialName": "x"}, "kubernetes://x-cacert"),
         ({"credentialName": "x", "caCertCredentialName": "y"}, "kubernetes://y"),
         (FILES, "file-root:/ca"),
+        ({"credentialName": OWN_CERTIFICATE}, "ROOTCA"),
+        ({"tlsCertificates": (TLSCertificate("/c", "/k"), TLSCertificate("/d", "/l", "/ca"))}, "file-root:/ca"),
     ],
 )
 def test_mutual(settings: dict[str, str], roots: str) -> None:
@@ -288,3 +290,38 @@ def test_references() -> None:
 def test_credentials_keep_a_scheme_they_have() -> None:
     assert credential("a") == "kubernetes://a"
     assert credential("kubernetes://a") == "kubernetes://a"
+
+
+def test_the_revocation_lists_of_a_server() -> None:
+    for mode in (ServerTLSmode.MUTUAL, ServerTLSmode.ISTIO_MUTUAL):
+        tls = of(mode=mode, caCrl="/l", cipherSuites=("A",), verifyCertificateSpki=("YQ!==",), **FILES)
+        assert (tls.revocations, tls.cipher_suites, tls.key_hashes) == ("file-crl:/l", ("A",), ("YQ!==",))
+        assert not of(mode=mode, **FILES).revocations
+    secrets = {("gw", "a"): Secret(data=Map({"ca.crl": "YQ=="}))}
+    for names in ({"credentialName": "a"}, {"credentialNames": ("a",)}):
+        tls = of(mode=ServerTLSmode.MUTUAL, caCrl="/l", **names)
+        assert with_revocation_lists(tls, secrets, "gw").revocations == "kubernetes://a-cacert"
+    for lists in ("", "file-crl:/l"):
+        tls = DownstreamTls("a", "kubernetes://b,kubernetes://a", revocations=lists)
+        assert with_revocation_lists(tls, secrets, "gw").revocations == (lists or tls.validation)
+
+
+def test_simple_tls_ignores_the_settings_for_clients() -> None:
+    lists = dict.fromkeys(("subjectAltNames", "verifyCertificateHash", "verifyCertificateSpki"), ("ab",))
+    for more in (lists, {"insecureSkipVerify": True, "caCrl": "/l"}):
+        assert of(mode=ServerTLSmode.SIMPLE, **FILES, **more) == of(mode=ServerTLSmode.SIMPLE, **FILES)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ("ISTIO_MUTUAL, subjectAltNames: [a]", {"subject_alt_names": ("a",), "sni": "outbound_.80_._.web.default.svc.cluster.local"}),
+        ("ISTIO_MUTUAL, sni: a", {"sni": "a"}),
+        ("MUTUAL, clientCertificate: /c, privateKey: /k", {"mode": TlsMode.MUTUAL}),
+        ("SIMPLE, clientCertificate: /c, privateKey: /k", {"client_certificate": "", "private_key": ""}),
+        ("MUTUAL, credentialName: 'configmap://a/b'", {"validation": "configmap://a/b-cacert", "credential": ""}),
+    ],
+)  # fmt: skip
+def test_the_settings_of_a_client(settings, expected) -> None:
+    tls = web(client_rule(settings)).tls
+    assert {name: getattr(tls, name) for name in expected} == expected

@@ -35,7 +35,9 @@ def test_read_files_and_backups_are_not_named(tmp_path, name):
     assert not skipped_reason(tmp_path / name)
 
 
-@pytest.mark.parametrize("text", ["", "a: b\n", f"#!/bin/sh\nmeshd apply - <<E\n{POLICY}E\n", f"Example:\n{POLICY}"])
+@pytest.mark.parametrize(
+    "text", ["", "a: b\n", "kind: b\n", f"#!/bin/sh\nmeshd apply - <<E\n{POLICY}E\n", f"Example:\n{POLICY}"]
+)
 def test_other_content_is_not_named(tmp_path, text):
     (tmp_path / "notes").write_text(text)
     assert not skipped_reason(tmp_path / "notes")
@@ -44,3 +46,8 @@ def test_other_content_is_not_named(tmp_path, text):
 def test_a_pipe_is_not_opened(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     assert not skipped_reason(tmp_path / "pipe")
+
+
+def test_an_unreadable_file_is_judged_by_its_name(tmp_path):
+    name = "too long" * 50
+    assert [bool(skipped_reason(tmp_path / f"{name}.{each}")) for each in ("YAML.off", "off")] == [True, False]

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.authority import Lifetimes, Subject
+from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
@@ -261,3 +261,19 @@ def test_a_list_that_is_overdue_stays_in_force_and_is_told(tmp_path: Path, caplo
 def test_an_empty_file_is_no_list_at_start(tmp_path: Path) -> None:
     """As a Secret has it that is yet to be filled."""
     assert open_with(tmp_path, "").bundle.revocations == ""
+
+
+def test_lists_that_proxies_cannot_receive_are_reported(tmp_path: Path, monkeypatch) -> None:
+    authority = open_with(tmp_path, None)
+    monkeypatch.setattr("meshd.control.ca.authority.MAX_PEM_SIZE", 10)
+    (tmp_path / "ca-crl.pem").write_text(make_crl(CA, SOMEBODY))
+    assert (authority.reload(), "the limit is 10" in authority.unsent[0]) == (False, True)
+
+
+def test_only_a_new_root_waits_and_can_be_withdrawn(tmp_path: Path) -> None:
+    authority, other = open_with(tmp_path, None), make_ca("other")
+    second = ROOT.intermediate("second")
+    for ca, root, changed, waits in ((other, other, True, True), (CA, ROOT, False, False), (second, ROOT, True, False)):
+        signer = CertificateAuthority(CaMaterial(ca.pem, ca.key_pem, root.pem), "cluster.local", time.time)
+        assert (authority.offer(signer), authority.next_signer is signer) == (changed, waits)
+        assert waits or authority.next_signer is None

@@ -187,3 +187,26 @@ def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, mon
         assert not Bans(tmp_path, time.time).all
     next(tmp_path.glob("*.json")).rename(tmp_path / ".temporary")
     assert not bans.all
+
+
+@pytest.mark.parametrize("kind", [NODE, SERIAL])
+async def test_proxies_get_the_serial_numbers_of_a_ban(control: RunningControl, kind: str) -> None:
+    await Client(control, identity_of(control)).ask(
+        "POST", "/v1/certificates", request(), meshd_node="reviews.vm.15006"
+    )
+    (issued,) = unexpired_certificates(control.state / "audit.log", 0)
+    target = {"node": "reviews.vm"} if kind == NODE else {"what": issued.serial}
+    for path, serials in (("/v1/bans", {int(issued.serial, 16)}), ("/v1/bans/lift", set())):
+        await Client(control).ask("POST", path, target, authorization=f"Bearer {LOCAL_SECRET}")
+        assert read_banned(control.authority.bans.text()).serials == serials
+    assert audit_lines(control.state)[-1]["event"] == "unbanned"
+
+
+async def test_the_authority_refuses_a_banned_identity_and_reports_unsent_bans(control, monkeypatch) -> None:
+    control.authority.bans.add(Ban(IDENTITY, REVIEWS, 1.0))
+    with pytest.raises(IdentityError, match="is banned"):
+        control.authority.issue("", REVIEWS)
+    monkeypatch.setattr("meshd.control.ca.bans.MAX_PEM_SIZE", 10)
+    control.authority.reload()
+    assert "more than proxies can receive" in control.authority.unsent[1]
+    assert not control.authority.lists_changed()

@@ -13,6 +13,7 @@ import trio
 
 from meshd.app.control import program as control_program
 from meshd.app.control import stores
+from meshd.config.documents.text import STAMP_PREFIX
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role
 from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import PollingWatcher
@@ -116,6 +117,7 @@ async def test_all_or_nothing_is_applied(mesh: Mesh, open_shop: Open) -> None:
     assert answer["code"] == "refused"
     assert [each["code"] for each in answer["findings"] if each["level"] == "Error"] == ["IST0101"]
     assert list(shop.store.iterdir()) == []
+    assert (await shop.apply(f"{ROUTE}---\na: [", force=True))["code"] == "unusable"
     assert (await shop.apply(ROUTE.replace("{host: reviews}", "{host: nobody}"), force=True))["version"]
 
 
@@ -131,7 +133,6 @@ async def test_who_may_look_changes_nothing(mesh: Mesh, open_shop: Open) -> None
     assert list(shop.store.iterdir()) == []
 
 
-@pytest.mark.slow
 async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     (shop.store / "mine.yaml").write_text(f"# mine\n{ROUTE}")
@@ -140,6 +141,8 @@ async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -
     (shop.store / "mine.yaml").write_text(f"# mine, later\n{OTHER}")
     await shop.mesh.sleep(5)
     assert await shop.said() == "good morning"
+    with pytest.raises(Refusal, match="written by hand"):
+        await shop.apply(ROUTE)
     # A remark is no change, and is not lost by one.
     (shop.store / "mine.yaml").write_text(f"# mine, later, with a remark\n{OTHER}")
     await shop.mesh.sleep(5)
@@ -160,7 +163,6 @@ async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -
     assert (shop.store / "mine.yaml").read_text() == f"# mine, later, with a remark\n{OTHER}"
 
 
-@pytest.mark.slow
 async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     service = "apiVersion: v1\nkind: Service\nmetadata: {name: shop}\nspec: {ports: [{name: http, port: 80}]}\n"
@@ -174,6 +176,8 @@ async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_s
     with pytest.raises(Refusal, match="there is no Service default/shop"):
         await shop.ask("delete", everything)
     assert "changes" not in await shop.ask("delete", attrs.evolve(everything, missing=True))
+    with pytest.raises(Refusal, match="deleted in the meantime"):
+        await shop.apply(ROUTE.replace("name: reviews", f"name: reviews, resourceVersion: {STAMP_PREFIX}a"))
 
 
 @pytest.mark.slow
@@ -187,7 +191,6 @@ async def test_a_service_that_a_sidecar_also_registers_can_be_deleted(mesh: Mesh
     assert await shop.said() == "hello"
 
 
-@pytest.mark.slow
 async def test_a_version_that_was_seen_must_still_be_in_force(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     seen = (await shop.apply(ROUTE))["version"]
@@ -304,3 +307,14 @@ async def test_the_audit_log_says_who_did_what(mesh: Mesh, open_shop: Open) -> N
     lines = (shop.mesh.control.state / "audit.log").read_text().splitlines()
     (line,) = [each for each in map(json.loads, lines) if each["event"] == "configuration_changed"]
     assert (line["by"], line["how"], line["objects"]) == ("anna", "apply", "created VirtualService default/reviews")
+
+
+async def test_a_rollback_without_the_earlier_text_deletes_nothing(mesh: Mesh, open_shop: Open, monkeypatch) -> None:
+    shop = await open_shop(mesh)
+    await shop.apply(ROUTE)
+    await shop.ask("rollback", RollbackRequest())
+    assert list(shop.store.iterdir()) == []
+    await shop.apply(ROUTE), await shop.apply(OTHER)
+    monkeypatch.setattr("meshd.control.store.history.History.text", lambda *_: None)
+    with pytest.raises(Refusal, match="not stored any more"):
+        await shop.ask("rollback", RollbackRequest())

@@ -58,7 +58,7 @@ class FakeKeeper:
         return DryRunResult(plan, write, self.refused, self.found)
 
 
-async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]:
+async def apply(store: FakeKeeper, directory: Path, role: Role = Role.EDITOR, **options: Any) -> list[str]:
     """Apply the route; returns what the audit log has of it."""
     audit: list[str] = []
     deps = ChangeDependencies(
@@ -76,7 +76,7 @@ async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]
     )
     history = VersionHistory(History(directory), inline, lambda: 0.0)
     history.recorded = ConfigurationHistory(changes=(Change("1", 0.0),))
-    who = ChangeOptions(Operator("anna", Role.EDITOR), "apply", **options)
+    who = ChangeOptions(Operator("anna", role), "apply", **options)
     try:
         await ConfigurationChanger(deps, history).apply([SentText("sent.yaml", ROUTE)], "default", who)
     except NotWritable:
@@ -106,3 +106,8 @@ async def test_a_rehearsal_is_all_that_a_dry_run_is(tmp_path: Path) -> None:
 async def test_the_audit_log_says_what_was_not_done(tmp_path: Path) -> None:
     content = await apply(FakeKeeper(full=True), tmp_path)
     assert content == ["configuration_changed", "configuration_not_changed", "refused"]
+
+
+async def test_the_request_of_a_viewer_does_not_reach_the_validation_of_the_store(tmp_path: Path) -> None:
+    await apply(store := FakeKeeper(), tmp_path, Role.VIEWER)
+    assert store.written == [ApplyOptions(skip_validation=True)]

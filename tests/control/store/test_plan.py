@@ -132,6 +132,9 @@ def test_a_registered_resource_is_not_written_down() -> None:
     there = attrs.evolve(store(), registered=lambda _key: registered.stamp)
     assert plan_apply(wanted(ROUTE), there).texts == {}
     assert list(plan_apply(wanted(OTHER), there).texts) == [OWN]
+    assert list(plan_apply(wanted(f"{ROUTE}---\n{RATINGS}"), there).texts.values()) == [RATINGS.encode()]
+    with pytest.raises(ChangeNotPossible, match="occurs twice"):
+        plan_apply(wanted(f"{OTHER}---\n{ROUTE}"), there, dry_run=True)
 
 
 def test_a_secret_with_hidden_values_is_unchanged() -> None:

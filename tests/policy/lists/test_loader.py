@@ -8,6 +8,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.errors import ConfigError
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.proxy.tasks import RESTART_DELAY, BackgroundTasks
@@ -140,3 +141,31 @@ async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, 
     late()
     await trio.sleep(RESTART_DELAY * 3)
     assert len(done) == 3
+
+
+async def test_a_file_is_read_again_only_when_it_is_complete(tmp_path):
+    origin = loader.FileOrigin("a.txt", str(tmp_path))
+    (tmp_path / "a.txt").write_bytes(b"1")
+    assert [await origin.read() for _ in range(2)] == [b"1", None]
+    (tmp_path / "a.txt").write_bytes(b"22")
+    assert [await origin.read() for _ in range(3)] == [None, b"22", None]
+    (tmp_path / "b.txt").mkdir()
+    for name, folder in (("../a.txt", tmp_path / "b.txt"), ("a.txt", ""), ("b.txt", tmp_path)):
+        with pytest.raises(ConfigError, match=r"no directory for lists|not a regular file"):
+            await loader.FileOrigin(name, str(folder)).read()
+
+
+async def test_an_invalid_file_is_reported_until_it_is_corrected(nursery, autojump_clock, tmp_path):
+    (tmp_path / "a.txt").write_bytes(b"invalid")
+    problems = []
+    proxy = await RunningProxy.start(
+        nursery,
+        with_lists(blocked(url="", file="a.txt")),
+        lists=str(tmp_path),
+        on_problem=lambda *each: problems.append(each[-1]),
+    )
+    await trio.sleep(10)
+    assert "is not an IP address" in problems[-1]
+    (tmp_path / "a.txt").write_bytes(ME)
+    await trio.sleep(10)
+    assert ((await proxy.get()).status, problems[1:]) == (403, [""])

@@ -47,7 +47,17 @@ def test_however_it_is_saved(saved: str | bytes) -> None:
     found = addresses(saved)
     inside = ("192.0.2.7", "198.51.100.0", "198.51.100.255", "2001:db8::1", "::ffff:192.0.2.7", "2001:db8::1%eth0")
     assert all(found.find(each) for each in inside)
-    outside = ("192.0.2.6", "192.0.2.8", "198.51.99.255", "198.51.101.0", "2001:db9::", "0.0.0.0", "", "pipe")
+    outside = (
+        "192.0.2.6",
+        "192.0.2.8",
+        "198.51.99.255",
+        "198.51.101.0",
+        "2001:db9::",
+        "0.0.0.0",
+        "",
+        "192.0.2.7/32",
+        "pipe",
+    )
     assert not any(found.find(each) for each in outside)
 
 
@@ -61,6 +71,7 @@ def test_lines_are_those_of_the_file() -> None:
     [
         ("10.0.0.1\n10.0.0.300\n", "line 2: '10.0.0.300' is not an IP address; expected four numbers from 0 to 255"),
         ("10.0.0.1/33", "line 1: '10.0.0.1/33' is not an IP address; an IPv4 prefix has at most 32 bits"),
+        *((each, "is not an IP address") for each in ("256.0.0.1", "1.256.0.1", "1.0.256.1", "1.1.1.1\nCIDR")),
         ("010.0.0.1", "without leading zeros"),
         ("10.0.0.1 - 10.0.0.9", "write a range as blocks"),
         (
@@ -70,7 +81,7 @@ def test_lines_are_those_of_the_file() -> None:
         ("1.1.1.1\nexample.com", "line 2: 'example.com' is not an IP address; expected 192.0.2.7"),
         ("a\nb\nc\nd\n", "line 1: 'a' is not an IP address"),
         ("a\nb\nc\nd\n", "and # before a comment; and more"),
-        ("<!doctype html>\n<p>Sign in</p>", "is a web page or XML, not a list"),
+        (" <!doctype html>\n<p>Sign in</p>", "is a web page or XML, not a list"),
         ("\ufeff\r\n", "is empty; a list without entries must contain a comment"),
         (b"\xff\xfeB\xd8\n", "not valid UTF-16-LE text"),
         (b"10.0.0.1 # B\xe4cker", "line 1: the file is not UTF-8 text: the byte 0xE4"),
@@ -108,11 +119,12 @@ def test_what_a_url_leads_to_is_not_repeated() -> None:
         ("'key 1'", b"key 1"),
         ("Mozilla/5.0 (X11; Linux)", b"Mozilla/5.0 (X11; Linux)"),
         ("C#", b"C#"),
+        ("CIDR", b"CIDR"),
     ],
 )
 def test_values_are_whole_lines(line: str, value: bytes) -> None:
     found = run_all_steps(read_list(f"# keys\n{line}\n".encode(), EntryType.VALUES))
-    assert found.find(value) == 2
+    assert (found.find(value), found.entries) == (2, 1)
 
 
 @pytest.mark.parametrize("line", ["key-1,Ann", "key-1;Ann", "key-1\tAnn", '"key-1","Ann"', "like Gecko, or not"])
@@ -170,3 +182,18 @@ def test_values_are_those_that_each_entry_means(entries: list[str], value: str) 
     line = read_entries(entries, EntryType.VALUES).find(value.encode())
     assert bool(line) is any(map(means, entries))
     assert not line or means(entries[line - 1])
+
+
+@pytest.mark.parametrize(("data", "problem"), [(b' ["a"]', "is JSON"), ("a\u200bb".encode(), "not printable")])
+def test_values_that_would_match_no_caller_are_refused(data: bytes, problem: str) -> None:
+    with pytest.raises(ConfigError, match=problem):
+        run_all_steps(read_list(data, EntryType.VALUES))
+
+
+def test_no_entry_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parser, "ENTRIES_PER_STEP", 2)
+    hosts = ["10.0.0.4", "10.0.0.3", "10.0.0.2", "10.0.0.1", "fe80::1%eth0"]
+    assert all(map(read_entries(hosts, EntryType.ADDRESSES).find, hosts))
+    assert read_entries(["a*", "b*"], EntryType.VALUES).find(b"bc") == 2
+    with pytest.raises(ConfigError, match="not an IP address"):
+        read_entries(["CIDR"], EntryType.ADDRESSES)

@@ -4,8 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.protocol.snapshot.chains import ConnectionProperties, needs_inspection, select_chain, select_listener
-from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener
+from meshd.protocol.snapshot.chains import (
+    ConnectionProperties,
+    needs_inspection,
+    other_owner,
+    select_chain,
+    select_listener,
+    terminates_tls,
+)
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction, Step
 
 
@@ -169,3 +176,19 @@ def test_a_captured_connection_goes_to_its_address_s_listener_or_its_port_s(
 
 def test_a_gateway_takes_only_what_it_listens_for() -> None:
     assert select_listener(LISTENERS[:2], "3.3.3.3", 443) is None
+
+
+def test_the_longest_range_of_a_chain_counts() -> None:
+    chains = (chain("a", prefix_ranges=("10.0.0.0/8", "10.1.1.1/24")), chain("b", prefix_ranges=("10.1.0.0/16",)))
+    listener = Listener("a", 80, Direction.OUTBOUND, chains, host="0.0.0.0")
+    assert select_chain(listener, ConnectionProperties(80, destination_ip="10.1.1.2")) is chains[0]
+    assert select_listener((Listener("b", 80, Direction.INBOUND, ()), listener), "10.1.1.2", 80) is listener
+
+
+def test_a_host_of_another_tls_server_has_another_owner() -> None:
+    secure = FilterChain("a", FilterChainMatch(transport_protocol="tls"), tls=DownstreamTls())
+    named = chain("b", server_names=("b.test",))
+    listener = Listener("a", 80, Direction.GATEWAY, (secure, named))
+    assert [other_owner(listener, secure, each) for each in ("a.test", "b.test.")] == [None, named]
+    assert (other_owner(listener, named, "a.test"), terminates_tls(listener, 80)) == (None, True)
+    assert needs_inspection(Listener("a", 80, Direction.GATEWAY, (secure,)), 80)

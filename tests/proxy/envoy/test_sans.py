@@ -19,7 +19,7 @@ from meshd.proxy.envoy.sans import (
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 
 
-@pytest.mark.parametrize("refused", [("ab", "a"), ("ab*", "b-b"), ("a*", "b*", "-*"), ("-",), ()])
+@pytest.mark.parametrize("refused", [("ab", "a"), ("ab*", "b-b"), ("a*", "b*", "-*"), ("-",), ("a", "a*"), ()])
 def test_an_expression_takes_all_but_what_is_refused(refused: tuple[str, ...]) -> None:
     pattern = re.compile(exclusion_regex(refused))
     for length in range(5):
@@ -51,5 +51,5 @@ def test_nobody_is_not_everybody() -> None:
 
 def test_names_from_outside_the_mesh() -> None:
     names = {"a.example": "DNS", "*.example": "DNS", "10.0.0.1": "IP_ADDRESS", "::1": "IP_ADDRESS", "a@b": "EMAIL"}
-    names |= {"spiffe://a/b": "URI", "urn:a": "URI"}
+    names |= {"spiffe://a/b": "URI", "urn:a": "URI", "a/b": "URI"}
     assert [each["san_type"] for each in subject_alt_name_matchers(names)] == list(names.values())

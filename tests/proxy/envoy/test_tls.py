@@ -20,6 +20,7 @@ from meshd.proxy.envoy.tls import (
     accepted_identities,
     downstream_socket,
     mesh_client_socket,
+    names_of_mesh,
     secret,
     secrets_of,
     web_client_socket,
@@ -51,7 +52,7 @@ def test_every_secret_that_is_named_is_known() -> None:
     shown = {name: each["tls_certificate"] for name, each in found.items() if each and "tls_certificate" in each}
     judged = {name: each["validation_context"] for name, each in found.items() if each and "validation_context" in each}
     assert set(shown) == {"default", "kubernetes://web", "file-cert:/c~/k"}
-    assert shown["file-cert:/c~/k"]["private_key"] == {"filename": "/k"}
+    assert [shown["file-cert:/c~/k"][each]["filename"] for each in ("certificate_chain", "private_key")] == ["/c", "/k"]
     assert judged == {
         "ROOTCA": {"trusted_ca": {"inline_string": ROOT}},
         "file-root:system|file-crl:/l": {"trusted_ca": {"filename": SYSTEM_ROOTS_FILE}, "crl": {"filename": "/l"}},
@@ -66,6 +67,7 @@ def test_every_secret_that_is_named_is_known() -> None:
 def test_what_is_not_here_lets_nobody_in() -> None:
     assert secret("default", None, HELD) is None
     assert secret("ROOTCA", None, HELD) is None
+    assert secret("kubernetes://gone|file-crl:/l", IDENTITY, HELD) is None
     assert secret("kubernetes://gone|clients", IDENTITY, HELD) is None
     assert secret("kubernetes://web-cacert|kubernetes://gone", IDENTITY, HELD) is None, "the lists are missing"
     assert secret("kubernetes://web|clients", IDENTITY, HELD) is None, "the system's authorities are not for clients"
@@ -104,8 +106,9 @@ def test_the_mesh_s_lists_reach_as_far_as_they_can() -> None:
         made = secret("ROOTCA", attrs.evolve(identity, crl_pem=lists), {})
         assert made is not None
         assert made["validation_context"].get("only_verify_leaf_cert_crl") is leaves
-    with pytest.raises(ConfigError, match="up to the root"):
-        secret("ROOTCA", attrs.evolve(identity, crl_pem=root), {})
+    for lists in (root, make_crl(make_ca("other"))):
+        with pytest.raises(ConfigError, match="up to the root"):
+            secret("ROOTCA", attrs.evolve(identity, crl_pem=lists), {})
 
 
 def test_a_gateway_with_a_certificate_of_its_own_takes_the_mesh_s_clients() -> None:
@@ -199,6 +202,7 @@ def test_accepted_servers_in_the_mesh(mode, identities, accepted):
     [
         ({}, "a.test", NAMES, "a.test"),
         ({"sni": "b.test"}, "*.test", NAMES, "b.test"),
+        ({}, "", NAMES, None),
         ({}, "*.test", NAMES[4:], None),
         ({"subject_alt_names": ("b.test",)}, "a.test", ("b.test",), None),
     ],
@@ -238,3 +242,12 @@ def test_the_list_of_a_parent_is_never_ignored():
     identity = attrs.evolve(signer.issue(REVIEWS), crl_pem=make_crl(CA) + make_crl(signer))
     with pytest.raises(ConfigError, match="up to the root"):
         secret("ROOTCA", identity, {})
+
+
+def test_only_tls_that_verifies_needs_roots():
+    servers = (DownstreamTls("a", "", False, trust_domains=("b",)), DownstreamTls("a", "ca", False, trust_anyone=True))
+    listener = Listener("a", 80, Direction.GATEWAY, tuple(FilterChain("a", tls=each) for each in (*servers, None)))
+    clusters = (Cluster("a"), Cluster("b", tls=UpstreamTls(TlsMode.DISABLE, trust_domains=("a",))))
+    snapshot = Snapshot(listeners=(listener,), clusters=clusters)
+    assert (secrets_of(snapshot), names_of_mesh(snapshot)[1:]) == ({"a", "default", "ROOTCA"}, ("a", "b"))
+    assert ["validation_context" in repr(downstream_socket(each, SOCKETS)) for each in servers] == [False, True]

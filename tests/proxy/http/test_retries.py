@@ -53,12 +53,16 @@ def test_a_connection_that_ended_without_a_word_has_failed():
     assert plan("connect-failure").wants_failure(ended, method=b"GET", sent=True)
     assert not plan("connect-failure").wants_failure(ended, method=b"POST", sent=True)
     assert not plan("connect-failure").wants_failure(BROKEN, method=b"GET", sent=True), "half an answer has come"
+    assert not any(plan().wants_failure(each, method=b"GET", sent=True) for each in (ended, REFUSED_STREAM))
 
 
 @pytest.mark.parametrize("on", ["5xx", "gateway-error", "reset", "reset-before-request"])
 def test_what_was_never_sent_may_be_sent_again(on):
     assert plan(on).wants_failure(BROKEN_BEFORE, method=b"POST", sent=False)
     assert plan(on).wants_failure(REFUSED_CONNECTION, method=b"POST", sent=False)
+    assert plan(on).wants_failure(REFUSED_STREAM, method=b"POST", sent=True)
+    assert plan(on).wants_failure(TryTimeout(), method=b"POST", sent=False) == (on != "reset-before-request")
+    assert not plan(on).wants_failure(BROKEN, method=b"POST", sent=False)
 
 
 def test_reset_before_request_does_not_cover_what_was_sent():
@@ -101,6 +105,18 @@ def test_back_off_is_uniform_up_to_a_growing_and_capped_bound():
     assert compiled.backoff(10_000, 0.5) == 0.125
 
 
-def test_a_grpc_status_with_too_many_digits_is_not_retried() -> None:
-    head = ResponseHead(200, headers=Headers.of([(b"grpc-status", b"1" * 5000)]))
-    assert not plan("unavailable").wants(head, grpc=True, method=b"POST")
+@pytest.mark.parametrize(
+    ("on", "status", "header", "grpc", "wanted"),
+    [
+        ("unavailable", 200, (b"grpc-status", b"14"), True, True),
+        ("unavailable", 200, (b"grpc-status", b"0"), True, False),
+        ("unavailable", 200, (b"grpc-status", b"14"), False, False),
+        ("unavailable", 200, (b"grpc-status", b"1" * 5000), True, False),
+        ("connect-failure", 503, (b"x-meshd-reason", b"UF"), False, True),
+        ("connect-failure", 200, (b"x-meshd-reason", b"UF"), False, False),
+        ("connect-failure", 503, (b"x-meshd-reason", b"UO"), False, False),
+        ("unavailable", 503, (b"x-meshd-reason", b"UF"), False, False),
+    ],
+)
+def test_responses(on, status, header, grpc, wanted):
+    assert plan(on).wants(ResponseHead(status, headers=Headers.of([header])), grpc=grpc, method=b"GET") == wanted

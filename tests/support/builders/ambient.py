@@ -58,6 +58,10 @@ def to(**fields: Any) -> dict[str, Any]:
     return {"to": [{"operation": fields}]}
 
 
+def when(key: str, **values: list[str]) -> dict[str, object]:
+    return {"when": [{"key": key, **values}]}
+
+
 def principal(account: str, namespace: str = "default") -> list[str]:
     return [f"cluster.local/ns/{namespace}/sa/{account}"]
 
@@ -114,16 +118,10 @@ WAYPOINT_CASES = {
     "second service of the pods": (USUAL + service("twin", {}, app="reviews") + policy("Service/twin", GET), GETS),
     "port of the service": (USUAL + policy("Service/reviews", to(ports=["80"], methods=["GET"])), GETS),
     "port of the pod": (USUAL + policy("Service/reviews", to(ports=["8080"])), ""),
-    "denied port": (
-        USUAL + policy("Service/reviews", {"when": [{"key": "destination.port", "values": ["80"]}]}, action="DENY"),
-        "",
-    ),
+    "denied port": (USUAL + policy("Service/reviews", when("destination.port", values=["80"]), action="DENY"), ""),
     "both must allow": (USUAL + FOR_WAYPOINT + policy("reviews", source(principals=WEB)), "web GET"),
     "only the waypoint": (USUAL + FOR_WAYPOINT + policy("reviews", source(principals=WAYPOINT)), "web GET, other GET"),
-    "only its namespace": (
-        USUAL + policy("reviews", {"when": [{"key": "source.namespace", "values": ["default"]}]}),
-        IN_MESH,
-    ),
+    "only its namespace": (USUAL + policy("reviews", when("source.namespace", values=["default"])), IN_MESH),
     "all but the waypoint": (USUAL + policy("reviews", source(notPrincipals=WAYPOINT), action="DENY"), IN_MESH),
     "denied caller": (
         USUAL + policy("reviews", source(principals=WEB), action="DENY"),

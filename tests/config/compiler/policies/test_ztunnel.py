@@ -31,11 +31,10 @@ from tests.support.builders.ambient import (
     source,
     to,
     waypoint,
+    when,
 )
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
-
-pytestmark = pytest.mark.slow
 
 CALLS = {
     # The caller, the service that it calls ("" for the address of the pod), and the method.
@@ -98,10 +97,20 @@ CASES = {
     "AuthorizationL7 without a waypoint": (BARE + policy("app", GET), ""),
     "ALLOW keeps its other rules": (BARE + policy("app", GET, WEB), "web post pod"),
     "ALLOW with remote addresses": (BARE + policy("app", source(remoteIpBlocks=["10.0.0.0/8"])), ""),
-    "ALLOW with a server name": (BARE + policy("app", {"when": [{"key": "connection.sni", "values": ["*"]}]}), ""),
+    "ALLOW with a server name": (BARE + policy("app", when("connection.sni", values=["*"])), ""),
     "DENY loses its method": (BARE + policy("app", to(ports=["8080"], methods=["PUT"]), action="DENY"), ""),
     "DENY with only a method": (BARE + policy("app", WEB | GET, action="DENY"), ALL, "post other outside", "MD0163"),
     "DENY with only a method, for TCP": (TCP + policy("app", GET, action="DENY"), ALL),
+    "DENY keeps its caller": (
+        TCP + policy("app", source(principals=principal("web"), requestPrincipals=["a/b"]), action="DENY"),
+        "other outside",
+    ),
+    "DENY with only a token": (TCP + policy("app", source(requestPrincipals=["a/b"]), action="DENY"), ALL),
+    "DENY with a header": (TCP + policy("app", when("request.headers[a]", values=["b"]), action="DENY"), ALL),
+    "DENY with a known condition": (
+        TCP + policy("app", when("source.namespace", values=["default"]), action="DENY"),
+        "outside",
+    ),
     "DENY for all but the waypoint": (
         SERVED + policy("app", source(notPrincipals=principal("waypoint")), action="DENY"),
         "web post other",

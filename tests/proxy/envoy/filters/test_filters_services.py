@@ -46,12 +46,16 @@ def test_an_issuers_keys_have_a_cluster_of_their_own() -> None:
     assert cluster.tls is not None
     assert cluster.tls.sni == "me.ex"
     assert group == EndpointGroup(cluster.name, (Endpoint("me.ex", 443),))
+    plain, literal = (keys_cluster(TokenRule("a", keys_url=each))[0] for each in ("http://a:81/", "https://192.0.2.1/"))
+    assert (plain.port, plain.tls, plain.external, literal.tls.sni) == (81, None, True, "")
+    assert made["typed_config"]["bypass_cors_preflight"] is remote["async_fetch"]["fast_listener"] is True
 
 
 @pytest.mark.parametrize(
     ("url", "message"),
     [
         ("", "set its jwksUri"),
+        ("https:///keys", "is not a valid URL"),
         ("ftp://me.ex/", "is not a valid URL"),
         ("http://169.254.169.254/keys", "169.254.169.254: link-local"),
     ],
@@ -160,6 +164,7 @@ def test_the_authorizer_checks_what_the_rules_select(http):
     assert condition["path"] == [{"key": f"{rules['shadow_rules_stat_prefix']}shadow_effective_policy_id"}]
     assert name.startswith(condition["value"]["string_match"]["prefix"])
     assert (settings["failure_mode_allow"], settings.get("validate_mutations", False)) == (False, http)
+    assert not {"with_request_body", "allowed_headers"} & settings_of(attrs.evolve(GUARD, grpc=False)).keys()
 
 
 def test_an_http_authorizer_gets_the_body_and_only_the_listed_headers():

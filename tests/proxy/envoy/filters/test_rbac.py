@@ -12,7 +12,13 @@ from meshd.config.compiler.policies.authz import compile_authorization, policies
 from meshd.config.model.mesh import Mesh
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import AccessList, AccessLists, AuthorizationRule, Condition, Operation, Source
-from meshd.proxy.envoy.filters.rbac import ConnectionOrigin, RuleWriter, access_list_filters, authorization_filters
+from meshd.proxy.envoy.filters.rbac import (
+    ConnectionOrigin,
+    RuleWriter,
+    access_list_filters,
+    authorization_filters,
+    request_mark_filter,
+)
 from tests.support.builders.ambient import source, to
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
@@ -35,6 +41,7 @@ def matches(matcher, value):
             result = given
         case "and_rules" | "and_ids" | "or_rules" | "or_ids":
             word, members = name.split("_")
+            assert given[members], "Envoy rejects an empty set"
             result = (all if word == "and" else any)(matches(each, value) for each in given[members])
         case "not_rule" | "not_id":
             result = not matches(given, value)
@@ -56,6 +63,7 @@ def matches(matcher, value):
         case "safe_regex":
             result = re.fullmatch(given["regex"], value)
         case _:
+            assert given or name == "exact", "Envoy rejects an empty prefix or suffix"
             pattern = {"exact": "%s", "prefix": "%s.*", "suffix": ".*%s"}[name] % re.escape(given)
             result = re.fullmatch(pattern, value, re.IGNORECASE if matcher.get("ignore_case") else 0)
     return bool(result)
@@ -140,6 +148,8 @@ def test_an_ambiguous_request_is_refused_by_every_form_of_a_rule(field, value, c
 def test_an_override_with_an_allowed_method_is_allowed():
     for action, method in (("ALLOW", "GET"), ("DENY", "PUT")):
         assert is_allowed(translate(action, to(methods=[method])), {"x-http-method": "GET"})
+    assert is_allowed(translate("DENY", to(methods=["PURR"])), {"x-http-method": ""})
+    assert is_allowed(translate("DENY", rule_with("request.headers[:path]", "/a")), {":path": "/a,b"})
 
 
 def test_an_unverified_certificate_has_no_namespace():
@@ -160,7 +170,7 @@ def test_connections_are_denied_without_the_conditions_on_requests():
 
 @pytest.mark.parametrize(
     ("by", "listed", "other"),
-    [("remote.ip", "10.0.0.2", "10.0.0.1"), ("source.ip", "10.0.0.1", "10.0.0.2"), ("source.principal", "*/web", "*/a")],
+    [("remote.ip", "10.0.0.2", "10.0.0.1"), ("source.ip", "10.0.0.1", "10.0.0.2"), ("source.principal", "*/web", "*/a"), ("source.principal", "*", "*/a")],
 )  # fmt: skip
 @pytest.mark.parametrize("allows", [True, False])
 def test_access_lists(by, listed, other, allows):
@@ -182,3 +192,23 @@ def test_connections_do_not_skip_an_unsupported_list(settings):
 @pytest.mark.parametrize(("rule", "allowed"), [(to(ports=["80"]), True), (to(paths=["/a"]), False)])
 def test_a_rule_for_requests_allows_no_connection(rule, allowed):
     assert is_allowed(translate("ALLOW", rule, http=False)) == allowed
+
+
+@pytest.mark.parametrize("value", ["https://a/b/ann", "https://a/b/a*"])
+def test_an_issuer_with_slashes(value):
+    assert not is_allowed(
+        translate("DENY", source(requestPrincipals=[value])), {"payload": {"iss": "https://a/b", "sub": "ann"}}
+    )
+
+
+def test_a_mark_covers_all_spellings():
+    mark = request_mark_filter(
+        "a", "b", AuthorizationRule(operations=(Operation(exact("a.test")),)), ConnectionOrigin()
+    )
+    assert matches(mark["typed_config"]["shadow_rules"]["policies"]["b"]["permissions"][0], {":authority": "a.test:80"})
+
+
+@pytest.mark.parametrize("port", ["http", "65536"])
+def test_an_invalid_port_does_not_reach_envoy(port):
+    rule = AuthorizationRule(conditions=(Condition("destination.port", exact(port)),))
+    assert port not in repr(RuleWriter(ConnectionOrigin(), denies=False).policy(rule))

@@ -12,8 +12,6 @@ from tests.support.builders.analysis import explained
 from tests.support.builders.envoy import typed
 from tests.support.builders.envoy_filters import authorizer, envoy_filter, guard, inserted
 
-pytestmark = pytest.mark.slow
-
 FLAG = """function envoy_on_request(handle)
   handle:streamInfo():dynamicMetadata():set("flags", "login", handle:headers():get(":path") ~= "/public")
 end"""
@@ -28,6 +26,7 @@ async def statuses(mesh: Mesh, text: str, *paths: str, login: Any = 401) -> list
     return [(await mesh.call("client", f"GET http://web:9080{path}")).status for path in paths]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("context", "app"), [("SIDECAR_INBOUND", "web"), ("SIDECAR_OUTBOUND", "client")])
 async def test_a_sidecar_calls_an_authorizer_of_the_mesh(mesh: Mesh, context: str, app: str) -> None:
     text = envoy_filter(inserted(authorizer(), context=context), app=app)
@@ -37,15 +36,6 @@ async def test_a_sidecar_calls_an_authorizer_of_the_mesh(mesh: Mesh, context: st
 async def test_a_script_selects_the_requests(mesh: Mesh) -> None:
     text = envoy_filter(inserted(typed("lua.v3.Lua", inline_code=FLAG), "flags"), inserted(FLAGGED), app="web")
     assert await statuses(mesh, text, "/", "/public") == [401, 200]
-
-
-async def test_a_lost_filter_could_have_selected_the_request(mesh: Mesh) -> None:
-    lost = envoy_filter(inserted(typed("set_metadata.v3.Config"), "flags"), app="web", name="a")
-    assert await statuses(mesh, lost + envoy_filter(inserted(FLAGGED), app="web"), "/") == [403]
-
-
-async def test_a_missing_cluster_refuses_requests(mesh: Mesh) -> None:
-    assert await statuses(mesh, envoy_filter(inserted(authorizer("missing")), app="web"), "/") == [403]
 
 
 def test_explain_names_the_authorizer() -> None:

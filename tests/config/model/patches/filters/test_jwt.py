@@ -9,11 +9,10 @@ from meshd.testing import Mesh, respond
 from tests.support.builders.envoy import OTHER_SIGNER, SIGNER, bearer, patch
 from tests.support.builders.envoy_filters import LOGIN_CLUSTER, envoy_filter, inserted, security, tokens
 
-pytestmark = pytest.mark.slow
-
 
 async def test_keys_come_from_the_cluster_and_expire(mesh: Mesh) -> None:
     remote = {"http_uri": {"uri": "https://login/keys?a=b", "cluster": LOGIN_CLUSTER}, "cache_duration": "30s"}
+    remote["async_fetch"] = {}
     mesh.put(envoy_filter(inserted(tokens({"remote_jwks": remote})), app="web"))
     login = mesh.service("login", [respond(200, SIGNER.jwks), respond(200, OTHER_SIGNER.jwks)])
     mesh.service("web"), mesh.service("client")
@@ -24,6 +23,7 @@ async def test_keys_come_from_the_cluster_and_expire(mesh: Mesh) -> None:
     assert [each.path for each in login.requests] == ["/keys?a=b"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "status"), [("payload", 200), ("other", 403)])
 async def test_policies_read_the_claims_below_istios_key(mesh: Mesh, key: str, status: int) -> None:
     config = tokens({"local_jwks": {"inline_string": SIGNER.jwks}, "payload_in_metadata": key})

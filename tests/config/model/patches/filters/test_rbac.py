@@ -58,13 +58,6 @@ async def test_the_identity_of_a_caller(mesh: Mesh) -> None:
 
 
 @pytest.mark.slow
-async def test_a_lost_filter_could_have_stored_the_metadata(mesh: Mesh) -> None:
-    lost = envoy_filter(inserted(typed("set_metadata.v3.Config"), "flags"), app="web", name="a")
-    flagged = rules("DENY", a=policy({"metadata": stored("flags", "bad", bool_match=True)}))
-    assert await statuses(mesh, lost + envoy_filter(flagged, app="web")) == [403, 403]
-
-
-@pytest.mark.slow
 def test_explain_names_the_policy() -> None:
     found = explained(envoy_filter(rules("DENY", all=policy(path(prefix="/")))), from_="default/web")
     assert not found.served

@@ -1,0 +1,22 @@
+"""A route that cannot be loaded refuses its requests, and no later route gets them."""
+
+import pytest
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.matches import RouteMatch
+from meshd.proxy.isolation import isolate_tables
+from tests.support.builders.snapshots import forward, route, table
+
+
+@pytest.mark.parametrize("part", ["action", "match"])
+def test_an_invalid_route_is_replaced(part):
+    valid, invalid = route(forward("a"), "/a"), route(forward("b"), "/b")
+
+    def compile_host(host):
+        if getattr(host.routes[0], part) == getattr(invalid, part):
+            raise ConfigError("invalid")
+
+    (isolated,), errors = isolate_tables([table(valid, invalid)], compile_host)
+    first, refusal = isolated.virtual_hosts[0].routes
+    assert (first, refusal.action.status, len(errors)) == (valid, 503, 1)
+    assert refusal.match == (invalid.match if part == "action" else RouteMatch())
