@@ -13,7 +13,6 @@ ReportOmission = Callable[[str], None]
 """Called with the name of an unsupported feature that does not affect security: "statistics of single routes"."""
 
 _PLAIN: Final = {MatchKind.EXACT: "exact", MatchKind.PREFIX: "prefix", MatchKind.SUFFIX: "suffix"}
-_PRESENCE_PATTERNS: Final = {MatchKind.PRESENT: ".*", MatchKind.NON_EMPTY: ".+"}
 
 MAX_PORT: Final = 65535
 HEADER_MUTATION: Final = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
@@ -69,7 +68,8 @@ def string_matcher(match: StringMatch) -> Json:
     if match.kind is MatchKind.REGEX:
         # The expression itself contains the case sensitivity, and Envoy rejects an empty one.
         return {"safe_regex": {"regex": match.value or "()"}}
-    return regex_matcher(_pattern(match), ignore_case=match.ignore_case)
+    # Envoy has no field for the other kinds, and rejects an empty prefix or suffix.
+    return regex_matcher(string_match_regex(match), ignore_case=match.ignore_case)
 
 
 def regex_matcher(expression: str, *, ignore_case: bool) -> Json:
@@ -77,11 +77,23 @@ def regex_matcher(expression: str, *, ignore_case: bool) -> Json:
     return {"safe_regex": {"regex": f"(?i){expression}" if ignore_case else expression}}
 
 
-def _pattern(match: StringMatch) -> str:
-    """An RE2 expression for conditions that Envoy does not support, or not for an empty value."""
-    if match.kind is MatchKind.PATH_PREFIX:
-        return f"{re.escape(match.value.rstrip('/'))}(/.*)?"
-    return _PRESENCE_PATTERNS.get(match.kind, ".*")
+def string_match_regex(match: StringMatch) -> str:
+    """An expression for all texts that a match covers."""
+    value = re.escape(match.value)
+    match match.kind:
+        case MatchKind.REGEX:
+            return f"(?:{match.value})"
+        case MatchKind.PREFIX:
+            return f"{value}.*"
+        case MatchKind.SUFFIX:
+            return f".*{value}"
+        case MatchKind.PRESENT:
+            return ".*"
+        case MatchKind.NON_EMPTY:
+            return ".+"
+        case MatchKind.PATH_PREFIX:
+            return f"{re.escape(match.value.rstrip('/'))}(?:/.*)?"
+    return value
 
 
 def header_matcher(match: HeaderMatch) -> Json:

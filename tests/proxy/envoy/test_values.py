@@ -23,7 +23,7 @@ def test_durations(seconds: float, text: str) -> None:
         (StringMatch(MatchKind.REGEX, "a|b", ignore_case=True), {"safe_regex": {"regex": "a|b"}}),
         (StringMatch(MatchKind.NON_EMPTY, ignore_case=True), {"safe_regex": {"regex": "(?i).+"}}),
         (StringMatch(MatchKind.NON_EMPTY), {"safe_regex": {"regex": ".+"}}),
-        (StringMatch(MatchKind.PATH_PREFIX, "/a.b/"), {"safe_regex": {"regex": r"/a\.b(/.*)?"}}),
+        (StringMatch(MatchKind.PATH_PREFIX, "/a.b/"), {"safe_regex": {"regex": r"/a\.b(?:/.*)?"}}),
     ],
 )
 def test_strings(match: StringMatch, made: Json) -> None:

@@ -36,8 +36,8 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters import rbac_matchers
-from meshd.proxy.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS, string_match_regex
-from meshd.proxy.envoy.values import MAX_PORT, Json, extension, string_matcher
+from meshd.proxy.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS
+from meshd.proxy.envoy.values import MAX_PORT, Json, extension, string_match_regex, string_matcher
 
 _HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
 _ADDRESSES: Final = ("source.ip", "remote.ip")

@@ -21,7 +21,7 @@ from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES, compile_any
-from meshd.proxy.envoy.values import Json, regex_matcher, string_matcher
+from meshd.proxy.envoy.values import Json, regex_matcher, string_match_regex, string_matcher
 
 T = TypeVar("T")
 
@@ -134,25 +134,6 @@ def condition(key: str, match: StringMatch) -> Json:
 _MEMBERS_BEFORE: Final = r"(?:.*,[ \t]*)?"
 _MEMBERS_AFTER: Final = r"(?:[ \t]*,.*)?"
 _PORT: Final = "(?::[0-9]*)?"
-
-
-def string_match_regex(match: StringMatch) -> str:
-    """An expression for all texts that a match covers."""
-    value = re.escape(match.value)
-    match match.kind:
-        case MatchKind.REGEX:
-            return f"(?:{match.value})"
-        case MatchKind.PREFIX:
-            return f"{value}.*"
-        case MatchKind.SUFFIX:
-            return f".*{value}"
-        case MatchKind.PRESENT:
-            return ".*"
-        case MatchKind.NON_EMPTY:
-            return ".+"
-        case MatchKind.PATH_PREFIX:
-            return f"{re.escape(match.value.rstrip('/'))}(?:/.*)?"
-    return value
 
 
 def any_member(match: StringMatch) -> Json:
