@@ -212,7 +212,8 @@ class Ways:
         lines = self.load(function)
         ways = {test: tuple(lines.get(test, {}).get(str(changed + each)) for each in NEARBY_LINES) for test in tests}
         if str(changed) in lines.get(ALL_LINES, ()):
-            reaching = [test for test in tests if str(changed) in lines.get(test, ())]
+            # A test that calls the function in another thread has no record.
+            reaching = [test for test in tests if test not in lines or str(changed) in lines[test]]
         else:
             reaching = [test for test in tests if any(ways[test])] or tests
         varied = take_in_turn(take_in_turn(reaching, function_of), ways.get)

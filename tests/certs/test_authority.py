@@ -63,8 +63,9 @@ def test_a_leaf_is_a_svid(ca: CertificateAuthority) -> None:
     assert usage.value.digital_signature
     assert not usage.value.key_cert_sign
     assert not usage.value.crl_sign
-    extended = leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    assert set(extended) == {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH}
+    extended = leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage)
+    assert not extended.critical
+    assert set(extended.value) == {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH}
     assert leaf.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
     assert leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
     assert leaf.not_valid_before_utc.timestamp() == NOW - DAY / 20

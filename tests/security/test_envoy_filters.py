@@ -5,9 +5,11 @@ import base64
 import pytest
 
 from meshd.config.model.patches.translation import translate
+from tests.support.builders.compiled import cluster, compile_for, listener
 from tests.support.builders.configurations import SITE
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import (
+    ADDED,
     AUTHZ_ROUTE,
     HAS_ROLE,
     JWT_ROUTE,
@@ -26,7 +28,7 @@ from tests.support.builders.envoy import (
 )
 from tests.support.builders.envoy_filters import TYPES, authorizer, envoy_filter, inserted, tokens
 from tests.support.fakes.backends import answer
-from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, start_proxy
+from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, SERVICES, SIDECAR, start_proxy
 
 KEYS = {"local_jwks": {"inline_bytes": base64.b64encode(SIGNER.jwks.encode()).decode()}}
 NAMED = tokens(KEYS) | {"requirement_map": {"login": {"provider_name": "p"}}, "rules": []}
@@ -57,8 +59,14 @@ def with_route(config, kind, before=(), **settings):
         (with_route(NAMED, JWT_ROUTE, requirement_name="missing"), [403, 200]),
         (with_route(typed(RBAC, **CLOSED), RBAC_ROUTE), [200, 403]),
         (with_route(typed(RBAC), RBAC_ROUTE, rbac=CLOSED), [403, 200]),
+        (
+            with_route(LOGIN, AUTHZ_ROUTE, disabled=True).replace(
+                ", {route:", ", {match: [{uri: {exact: /c}}], route:"
+            ),
+            [200, 401],
+        ),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 async def test_the_settings_of_a_route(nursery, autojump_clock, text, statuses):
     proxy = await start_proxy(nursery, text, GATEWAY)
@@ -91,7 +99,7 @@ async def test_the_body_for_the_authorizer_of_a_route(nursery, autojump_clock, s
         ({"path": "/a"}, "/a /a?b=c?"),
         ({"prefix": "/A", "case_sensitive": False}, "/a /A /ab /a?b=c? /ab?b=d"),
         ({"safe_regex": {"regex": "/[A-Z]"}}, "/A"),
-        ({"prefix": "/", "headers": [{"name": ":method", "exact_match": "GET"}], "query_parameters": [{"name": "b", "string_match": {"prefix": "c"}}]}, "/a?b=c?"),
+        ({"prefix": "/", "headers": [{"name": ":method", "exact_match": "GET"}], "query_parameters": [{"name": "b", "string_match": {"safe_regex": {"regex": "c.*"}}}]}, "/a?b=c?"),
     ],
 )  # fmt: skip
 async def test_the_requests_that_need_a_token(nursery, autojump_clock, match, checked):
@@ -104,6 +112,9 @@ async def test_the_requests_that_need_a_token(nursery, autojump_clock, match, ch
 async def test_a_requirement_keeps_the_audiences_of_its_provider(nursery, autojump_clock):
     config = tokens(KEYS | {"audiences": ["a"]}, {"provider_and_audiences": {"provider_name": "p"}})
     proxy = await start_proxy(nursery, envoy_filter(inserted(config)))
+    assert [await proxy.status("/", bearer(aud=each)) for each in "ab"] == [200, 403]
+    choice = [{"provider_and_audiences": {"provider_name": "p", "audiences": ["a"]}}, {"allow_missing": {}}]
+    proxy.load(envoy_filter(inserted(tokens(KEYS, {"requires_any": {"requirements": choice}}))))
     assert [await proxy.status("/", bearer(aud=each)) for each in "ab"] == [200, 403]
 
 
@@ -145,3 +156,31 @@ def for_connections(permission):
 def test_unsupported_settings(change, problem):
     (part,) = translate(*documents(envoy_filter(change))).unsupported
     assert problem in part.what
+
+
+def test_the_settings_of_authorizers_and_keys():
+    grpc = typed(
+        "ext_authz.v3.ExtAuthz", grpc_service={"envoy_grpc": {"cluster_name": LOGIN_CLUSTER, "authority": "a"}}
+    )
+    http = LOGIN | {"http_service": LOGIN["http_service"] | {"authorization_request": {"allowed_headers": names("a")}}}
+    keys = tokens(
+        {"remote_jwks": {"http_uri": {"uri": "http://a/", "cluster": "added", "timeout": "7s"}, "cache_duration": "9s"}}
+    )
+    patches = (inserted(each, f"filter{index}") for index, each in enumerate((grpc, http, keys)))
+    snapshot = compile_for(SIDECAR, envoy_filter(patch("CLUSTER", "ADD", ADDED), *patches), SERVICES)
+    filters = next(each.http.filters for each in listener(snapshot, "virtualInbound").chains if each.http)
+    *authorizers, tokens_filter = (each.filters[0] for each in filters)
+    found = [
+        (each.grpc, each.host, bool(each.identity), each.unrouted, len(each.request_headers)) for each in authorizers
+    ]
+    assert found == [(True, "a", True, True, 0), (False, "login.test", False, True, 1)]
+    rule = tokens_filter.providers[0].rule
+    assert (rule.timeout, rule.refresh, bool(cluster(snapshot, rule.keys_cluster))) == (7, 9, True)
+
+
+@pytest.mark.parametrize("rules", ["rules", "shadow_rules"])
+@pytest.mark.parametrize("of_route", ["", "route"])
+def test_the_prefix_of_the_results_that_other_filters_read(rules, of_route):
+    field, settings = f"{rules}_stat_prefix", {rules: CLOSED["rules"]}
+    text = with_route(typed(RBAC, **{field: "filter"}), RBAC_ROUTE, rbac=settings | {field: of_route})
+    assert f"prefix='{of_route or 'filter'}'" in repr(compile_for(GATEWAY, text, SERVICES).listeners)

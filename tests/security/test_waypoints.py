@@ -9,7 +9,7 @@ import pytest
 
 from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
-from meshd.config.compiler.policies.callers import unchecked_services
+from meshd.config.compiler.policies.callers import CallerCheck, unchecked_services, with_checks
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.ambient import (
@@ -21,6 +21,7 @@ from tests.support.builders.ambient import (
     WAYPOINT_CASES,
     WEB,
     namespace,
+    pod,
     policy,
     principal,
     route,
@@ -113,17 +114,21 @@ SERVICE_CASES = {
     "policy of another waypoint": (USUAL + CLOSED + policy("Gateway/other", {}), "!a:reviews:x"),
     "class without a waypoint": (service("reviews", {}) + CLOSED + policy("GatewayClass/istio-waypoint", {}, namespace="istio-system"), "!a:reviews:x"),
     "list without a waypoint": (service("reviews", {}) + BLOCKED, "a:reviews:x !web:reviews:x"),
-    "unknown waypoint": (service("reviews", USES) + policy("reviews", source(namespaces=["default"], notPrincipals=WEB)) + deny("reviews", source(notPrincipals=["*/"])), "!a:reviews:x"),
+    "unknown waypoint": (service("reviews", USES) + TWIN + policy("reviews", source(principals=["*/"])), "!a:reviews:x"),
+    "unknown beside a known waypoint": (USUAL + UNKNOWN + policy("reviews", source(principals=["*/"])), "!a:reviews:reviews"),
     "twin with an unknown waypoint": (USUAL + UNKNOWN + ONLY_WAYPOINT, "!a:twin:twin"),
     "route with an unknown waypoint": (ROUTED.replace(waypoint(), "") + policy("reviews", source(principals=["*/"])), "!a:reviews:front"),
     "gateway as a waypoint": (kubernetes_gateway("waypoint") + service("reviews", USES) + ONLY_WAYPOINT, "!a:reviews:x"),
     "account of the waypoint": (waypoint(annotations={"gateway.istio.io/service-account": "web"}) + service("reviews", USES) + ONLY_WAYPOINT, "!a:reviews:x"),
     "waypoint without a label": (USUAL.replace("istio.io/waypoint-for", "a") + policy("Gateway/waypoint"), "!a:reviews:x"),
     "label of the class": (WORKLOAD.replace("istio.io/waypoint-for", "a") + resource("GatewayClass", "istio-waypoint", {"controllerName": "istio.io/mesh-controller"}, labels={"istio.io/waypoint-for": "workload"}) + ONLY_WAYPOINT, "a:x:x"),
-    "gateway of another class": (USUAL + INGRESS.replace("gatewayClassName: istio", "gatewayClassName: other"), "!in-istio:reviews:x"),
+    "gateway of another class": (USUAL + INGRESS.replace("gatewayClassName: istio", "gatewayClassName: other").replace("in-istio", "in-other") + resource("GatewayClass", "other", {"controllerName": "a.test/b"}), "!in-other:reviews:x"),
     "headless service": (HEADLESS + ONLY_WAYPOINT, "a:reviews:reviews"),
     "twins without a waypoint": (service("reviews", {}) + DIRECT + CLOSED + policy("Service/twin", {}), "!a:twin:twin"),
     "route beside a waypoint": (USUAL + service("front", USES) + route("front", "reviews") + deny("Service/front", FROM_WEB), "!web:reviews:FRONT web:reviews:reviews"),
+    "route after another service": (service("a", {}) + ROUTED + policy("Service/front"), "!a:reviews:front"),
+    "backend with two ports": (FRONT.replace('"ports": [', '"ports": [{"name": "a", "port": 1}, ', 1) + rules(forward("reviews")) + policy("Service/front"), "!a:reviews:front"),
+    "route without ports": (USUAL + resource("Service", "front", {"clusterIP": "None"}, labels=USES) + rules(forward("reviews")), "a:reviews:front"),
     "route to a twin": (USUAL + DIRECT + route("reviews", "twin") + ONLY_WAYPOINT, "a:twin:reviews !a:twin:twin"),
     "route beside a twin": (ROUTED + TWIN + ONLY_WAYPOINT, "a:reviews:front !a:x:x"),
     "address of a routed service": (ROUTED.replace('"selector": {"app": "front"}', '"clusterIP": "10.96.0.1"') + policy("Service/front"), "!a:reviews:10.96.0.1"),
@@ -184,7 +189,11 @@ def test_the_token_rules_of_a_service_without_a_waypoint_apply() -> None:
 
 
 def test_a_connection_has_no_host_that_selects_a_service() -> None:
-    for text in (USUAL + TWIN + deny("Service/twin", {}), ROUTED + ONLY_WAYPOINT):
+    for text in (
+        USUAL + TWIN + deny("Service/twin", {}),
+        USUAL + TWIN + policy("Service/twin"),
+        ROUTED + ONLY_WAYPOINT,
+    ):
         assert allowed_calls(text.replace('"http"', '"tcp"'), "a:reviews:x", "tcp") == "!a:reviews:x"
     assert (
         allowed_calls(ROUTED.replace('"http"', '"tcp"') + policy("Service/front"), "a:reviews:x", "tcp")
@@ -214,10 +223,13 @@ CALLER_CASES = {
     "header policy": (API + resource("HeaderPolicy", "a", targets(AT_WAYPOINT) | {"rules": [REWRITE]}), "web:api.test"),
     "three entries": (UNBOUND.replace("name: api", "name: a") + API + UNBOUND.replace("name: api", "name: z") + policy(AT_WAYPOINT), "!web:api.test"),
     "other name": (API + service("front", {}) + rules(forward("api.test")) + policy(AT_WAYPOINT), "!web:front"),
-    "redirect": (API.replace(waypoint(), FRONT) + rules(REDIRECT) + policy(AT_WAYPOINT), "!web:front envoy:front !envoy:api.test"),
+    "redirect": (API.replace(waypoint(), FRONT).replace("name: api", "name: z") + rules(REDIRECT) + policy(AT_WAYPOINT), "!web:front envoy:front !envoy:api.test"),
     "connection": (TCP_API + policy(AT_WAYPOINT, FROM_WEB), "web: !other:"),
     "connection and a path": (TCP_API + policy(AT_WAYPOINT, to(notPaths=["/a"])), "!web:"),
     "server name": (TCP_API + deny(AT_WAYPOINT, when("connection.sni", values=["a"])), "!web:"),
+    "connection and a token": (TCP_API + deny(AT_WAYPOINT, source(requestPrincipals=["a/b"])), "!web:"),
+    "request and a token": (API + deny(AT_WAYPOINT, source(requestPrincipals=["a/b"])), "web:api.test"),
+    "routed range": (TCP_API.replace("240.0.0.9", "240.0.0.0/24") + service("reviews", {}, "tcp") + workload_entry("a", "10.0.0.3", "app: reviews", "a") + rules(hosts=["api.test"], tcp=[forward("reviews")]) + policy(AT_WAYPOINT, FROM_WEB), "web: !other:"),
     "routed connection": (TCP_ROUTE + policy(AT_WAYPOINT, FROM_WEB), "web: !other:"),
 }  # fmt: skip
 
@@ -231,6 +243,7 @@ def test_the_checks_of_callers(case: str) -> None:
         caller = attrs.evolve(REVIEWS_SIDECAR, service_account=account, envoy=account == "envoy")
         request = Call.of("GET", f"http://{url}" if url else "tcp://240.0.0.9:80")
         decision = decide(compiled(SETTING + text, caller), Direction.OUTBOUND, request)
+        assert isinstance(decision.reason, str)
         assert (decision.verdict in ("allow", "redirect")) == (call[0] != "!"), (call, decision.reason)
 
 
@@ -244,6 +257,7 @@ GUARDED = FRONT + policy("Service/front", PATH_A | when("request.headers[X-Role]
 UNSELECTED = GUARDED.replace('"selector": {"app": "front"}, ', "")
 VERSION = service("v1", {}, app="front")
 WITH_SIDECAR = workload_entry("a", "10.0.0.3", "app: front", "a")
+FOREIGN_POD = "{apiVersion: v1, kind: Endpoints, metadata: {name: front}, subsets: [{ports: [{name: http, port: 8080}], addresses: [{ip: 10.0.0.3, targetRef: {kind: Pod, namespace: b, name: a}}]}]}"
 UNCHECKED_CASES = {
     "own pods": (GUARDED + WITH_SIDECAR + VERSION + rules(forward("front", "v1")), ""),
     "no policy": (FRONT + rules(forward("reviews")), ""),
@@ -251,6 +265,8 @@ UNCHECKED_CASES = {
     "no selector": (UNSELECTED + rules(forward("front")), "lacks_sidecars"),
     "no selector and a route": (UNSELECTED + rules(forward("reviews")), "lacks_sidecars routes"),
     "entry with sidecars": (API.replace('"10.0.0.9"', '"10.0.0.9", "serviceAccount": "a"').replace('"resolution"', '"location": "MESH_INTERNAL", "resolution"') + policy(AT_WAYPOINT), ""),
+    "pod of another namespace": (GUARDED + pod("a", "10.0.0.3").replace("name: a", "name: a, namespace: b", 1) + FOREIGN_POD, "lacks_sidecars"),
+    "no setting": (GUARDED + rules(forward("reviews")), ""),
     "other pods": (GUARDED + rules(forward("reviews")), "routes"),
     "other port": (GUARDED + VERSION.replace("8080", "8081") + rules(forward("v1")), "routes"),
     "other namespace": (GUARDED + VERSION.replace("name: v1", "name: v1, namespace: b") + rules(forward("v1.b.svc.cluster.local")), "routes"),
@@ -274,7 +290,14 @@ UNCHECKED_CASES = {
 def test_callers_check_what_the_sidecars_of_a_service_do_not_see(case: str) -> None:
     text, reasons = UNCHECKED_CASES[case]
     services, fields = (
-        unchecked_services(Mesh.of(documents(SETTING + text))),
+        unchecked_services(Mesh.of(documents(text if case == "no setting" else SETTING + text))),
         ("lacks_sidecars", "routes", "only_responds"),
     )
     assert " ".join(field for each in services for field in fields if getattr(each, field)) == reasons
+
+
+def test_a_check_of_requests_does_not_hide_the_refusal_of_connections() -> None:
+    checks = (CallerCheck("reviews.default.svc.cluster.local", 80, True, (), None, each) for each in ("", "refused"))
+    snapshot = with_checks(compiled(SETTING + TCP_ROUTE), tuple(checks))
+    assert is_refused(snapshot, Direction.OUTBOUND, Call.of("GET", "tcp://240.0.0.9:80"))
+    assert any(each.tcp_refusal for each in snapshot.clusters)

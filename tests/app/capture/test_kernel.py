@@ -20,7 +20,7 @@ from meshd.app.capture.kernel import (
     run_program,
 )
 from meshd.errors import StartError
-from meshd.proxy.capture.iptables import CaptureConfig, Mode
+from meshd.proxy.capture.iptables import SOURCE, CaptureConfig, Mode
 from tests.support.system.commands import invoke
 from tests.support.system.namespaces import Namespace, namespace
 from tests.support.system.programs import run_command
@@ -191,3 +191,11 @@ def test_a_pod_with_a_global_ipv6_address_does_not_start_without_its_rules(tmp_p
     scopes.add("global")
     with pytest.raises(StartError, match="ip6tables-restore"):
         install_in_pod(ALL, pod)
+
+
+def test_the_routes_for_the_addresses_of_callers_follow_the_setting(tmp_path: Path) -> None:
+    for enabled, action in ((True, "replace"), (False, "delete")):
+        kernel = Kernel(f"*nat\n:{SOURCE} - [0:0]\nCOMMIT\n")
+        install_rules(attrs.evolve(ALL, original_source=enabled), machine(kernel, tmp_path))
+        assert {command.split()[2] for command, _ in kernel.commands if command.startswith("ip route")} == {action}
+    assert "ipv4" in next(tmp_path.iterdir()).read_text()

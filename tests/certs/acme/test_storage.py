@@ -10,3 +10,5 @@ def test_the_keys_survive_a_restart(tmp_path):
     before.write_key(key)
     before.write_account(Account(key, "url", "contact"))
     assert after.read_key().pem == after.read_account().key.pem == key.pem
+    assert ".a.test." in after._file_of("a.test"), "earlier releases wrote this name"
+    assert len(after._file_of("a" * 253)) < 255

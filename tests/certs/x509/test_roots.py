@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import pytest
 
 from meshd.certs.x509.crypto import describe
@@ -82,3 +84,15 @@ def test_a_pinned_leaf_is_no_root() -> None:
 def test_what_is_no_pin(pin: str) -> None:
     with pytest.raises(IdentityError, match="is not a valid CA hash: expected sha256: and 64 hexadecimal digits"):
         check_pin_format(pin)
+
+
+def test_a_valid_certificate_in_a_long_or_damaged_text() -> None:
+    pem = make_ca().pem
+    for text in (pem + " " * MAX_PEM_SIZE, pem.replace("\nM", "\n=M", 1)):
+        with pytest.raises(IdentityError):
+            split_pem(text)
+
+
+def test_the_version_of_the_roots_is_that_of_older_proxies() -> None:
+    bundle = TrustBundle.of("a", make_ca().pem)
+    assert bundle.version == hashlib.sha256(f"a\0{bundle.roots[0]}".encode()).hexdigest()

@@ -17,7 +17,7 @@ from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
-from meshd.control.ca.authority import Authority, RevocationLists, open_authority
+from meshd.control.ca.authority import SIGNING_ROOT, Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -37,7 +37,7 @@ def test_made_once_and_found_again(tmp_path: Path) -> None:
     again = open_at(tmp_path / "s")
     assert first.pin == again.pin
     assert first.bundle.version == again.bundle.version
-    assert len(first.bundle.roots) == 1
+    assert (len(first.bundle.roots), first.lists_changed()) == (1, False)
 
 
 def test_private(tmp_path: Path) -> None:
@@ -277,3 +277,8 @@ def test_only_a_new_root_waits_and_can_be_withdrawn(tmp_path: Path) -> None:
         signer = CertificateAuthority(CaMaterial(ca.pem, ca.key_pem, root.pem), "cluster.local", time.time)
         assert (authority.offer(signer), authority.next_signer is signer) == (changed, waits)
         assert waits or authority.next_signer is None
+    assert not signer.cross_sign(other.pem), "only a root vouches for another root"
+    authority.activate()
+    authority.offer(CertificateAuthority(CaMaterial(other.pem, other.key_pem, other.pem), "cluster.local", time.time))
+    authority.activate()
+    assert (tmp_path / "state" / SIGNING_ROOT).read_text() == other.pem

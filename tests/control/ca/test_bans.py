@@ -9,11 +9,14 @@ import time
 from pathlib import Path
 
 import pytest
+import trio
 
 from meshd.certs.spiffe.federation import read_banned
+from meshd.control.api.operator.bans import BanEditor
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name
 from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.messages.operator import BanRequest
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
 from tests.support.mesh.control_client import REGISTRATION, Client, audit_lines, identity_of, request
@@ -190,12 +193,17 @@ def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, mon
 
 
 @pytest.mark.parametrize("kind", [NODE, SERIAL])
-async def test_proxies_get_the_serial_numbers_of_a_ban(control: RunningControl, kind: str) -> None:
+async def test_proxies_get_the_serial_numbers_of_a_ban(control: RunningControl, kind: str, monkeypatch) -> None:
     await Client(control, identity_of(control)).ask(
         "POST", "/v1/certificates", request(), meshd_node="reviews.vm.15006"
     )
     (issued,) = unexpired_certificates(control.state / "audit.log", 0)
-    target = {"node": "reviews.vm"} if kind == NODE else {"what": issued.serial}
+    target = {"node": "reviews.vm.15006"} if kind == NODE else {"what": issued.serial}
+    # The line of another control plane arrives late.
+    late = trio.Path((control.state / "audit.log").rename(control.state / "late"))
+    monkeypatch.setattr(
+        type(control.authority.agreement), "wait_log", lambda _: late.rename(control.state / "audit.log")
+    )
     for path, serials in (("/v1/bans", {int(issued.serial, 16)}), ("/v1/bans/lift", set())):
         await Client(control).ask("POST", path, target, authorization=f"Bearer {LOCAL_SECRET}")
         assert read_banned(control.authority.bans.text()).serials == serials
@@ -210,3 +218,14 @@ async def test_the_authority_refuses_a_banned_identity_and_reports_unsent_bans(c
     control.authority.reload()
     assert "more than proxies can receive" in control.authority.unsent[1]
     assert not control.authority.lists_changed()
+
+
+def test_bans_without_a_line_in_the_audit_log(tmp_path: Path) -> None:
+    editor = BanEditor(tmp_path, "cluster.local", time.time)
+    for ban in (editor.begin("ab12cd34ef"), editor.begin("", "vm7")):
+        editor.finish(ban, ())
+    assert read_banned(Bans(tmp_path / "bans", time.time).text()).serials == {0xAB12CD34EF}
+    assert [editor.resolve(BanRequest(node=f"{each}.a")).node for each in ("vm7", "ab12cd34ef")] == [
+        "vm7",
+        "ab12cd34ef.a",
+    ]

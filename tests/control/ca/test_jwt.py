@@ -7,12 +7,14 @@ import stat
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from meshd.certs.jwt.keys import read_keys
 from meshd.certs.jwt.tokens import read_token
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.errors import IdentityError
 from meshd.units import DAYS
+from tests.support.builders.pki import key_to_pem
 from tests.support.fakes.process import ManualClock
 
 SUBJECT = "spiffe://example.org/ns/shop/sa/payments"
@@ -64,3 +66,15 @@ def test_a_broken_key_signs_nothing(tmp_path: Path) -> None:
     authority = JwtAuthority(tmp_path, "example.org", wall)
     with pytest.raises(IdentityError, match="no usable key for signing tokens"):
         authority.sign(SUBJECT, ("db",))
+
+
+@pytest.mark.parametrize(
+    "key", [ec.generate_private_key(ec.SECP384R1()), ed25519.Ed25519PrivateKey.generate()], ids=type
+)
+def test_a_reload_drops_a_key_of_another_type(tmp_path: Path, key, caplog) -> None:
+    authority = JwtAuthority(tmp_path, "example.org", ManualClock(NOW))
+    assert (len(json.loads(authority.jwks)["keys"]), caplog.text) == (2, "")
+    for name in ("20001.pem", "other.pem"):
+        (tmp_path / name).write_text(key_to_pem(key))
+    authority.reload()
+    assert len(json.loads(authority.jwks)["keys"]) == 1

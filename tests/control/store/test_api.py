@@ -44,6 +44,7 @@ spec:
   - headers: {response: {set: {x-say: hello}}}
     route: [{destination: {host: reviews}}]
 """
+STAMPED = ROUTE.replace("name: reviews", f"name: reviews, resourceVersion: {STAMP_PREFIX}a")
 OTHER = ROUTE.replace("hello", "good morning")
 
 
@@ -177,7 +178,7 @@ async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_s
         await shop.ask("delete", everything)
     assert "changes" not in await shop.ask("delete", attrs.evolve(everything, missing=True))
     with pytest.raises(Refusal, match="deleted in the meantime"):
-        await shop.apply(ROUTE.replace("name: reviews", f"name: reviews, resourceVersion: {STAMP_PREFIX}a"))
+        await shop.apply(STAMPED)
 
 
 @pytest.mark.slow
@@ -311,9 +312,12 @@ async def test_the_audit_log_says_who_did_what(mesh: Mesh, open_shop: Open) -> N
 
 async def test_a_rollback_without_the_earlier_text_deletes_nothing(mesh: Mesh, open_shop: Open, monkeypatch) -> None:
     shop = await open_shop(mesh)
-    await shop.apply(ROUTE)
+    await shop.apply(STAMPED)
     await shop.ask("rollback", RollbackRequest())
     assert list(shop.store.iterdir()) == []
+    (registered, *_) = (await shop.ask("objects", ObjectsRequest("svc", texts=True)))["objects"]
+    assert (await shop.apply(registered["text"]))["changes"][0]["action"] == "unchanged"
+    (shop.store / "other.yaml").write_text("a: b")
     await shop.apply(ROUTE), await shop.apply(OTHER)
     monkeypatch.setattr("meshd.control.store.history.History.text", lambda *_: None)
     with pytest.raises(Refusal, match="not stored any more"):

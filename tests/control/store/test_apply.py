@@ -13,6 +13,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
 from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import inline
 from meshd.control.store.apply import (
     ApplyOptions,
@@ -38,15 +39,17 @@ class FakeKeeper:
     refused: tuple[Finding, ...] = ()
     found: tuple[Finding, ...] = ()
     full: bool = False
+    read: list[Key] = attrs.field(factory=list)
     written: list[ApplyOptions] = attrs.field(factory=list)
 
     def read_text(self, _name: str) -> bytes | None:
         return None
 
-    def keys_of(self, _names: Iterable[str]) -> tuple[Key, ...]:
-        return ()
+    def keys_of(self, names: Iterable[str]) -> tuple[Key, ...]:
+        return tuple(names)
 
-    async def present(self, _keys: Iterable[Key]) -> StoreView:
+    async def present(self, keys: Iterable[Key]) -> StoreView:
+        self.read += keys
         return StoreView(StoreContent(), str, str, lambda _name: None)
 
     async def validate(self, plan: Plan, way: ApplyOptions) -> DryRunResult:
@@ -58,9 +61,7 @@ class FakeKeeper:
         return DryRunResult(plan, write, self.refused, self.found)
 
 
-async def apply(store: FakeKeeper, directory: Path, role: Role = Role.EDITOR, **options: Any) -> list[str]:
-    """Apply the route; returns what the audit log has of it."""
-    audit: list[str] = []
+def changer_for(store: FakeKeeper, directory: Path, audit: list[str]) -> ConfigurationChanger:
     deps = ChangeDependencies(
         writable=None,
         read_only_reason="",
@@ -76,9 +77,15 @@ async def apply(store: FakeKeeper, directory: Path, role: Role = Role.EDITOR, **
     )
     history = VersionHistory(History(directory), inline, lambda: 0.0)
     history.recorded = ConfigurationHistory(changes=(Change("1", 0.0),))
+    return ConfigurationChanger(deps, history)
+
+
+async def apply(store: FakeKeeper, directory: Path, role: Role = Role.EDITOR, **options: Any) -> list[str]:
+    """Apply the route; returns what the audit log has of it."""
+    audit: list[str] = []
     who = ChangeOptions(Operator("anna", role), "apply", **options)
     try:
-        await ConfigurationChanger(deps, history).apply([SentText("sent.yaml", ROUTE)], "default", who)
+        await changer_for(store, directory, audit).apply([SentText("sent.yaml", ROUTE)], "default", who)
     except NotWritable:
         audit.append("refused")
     return audit
@@ -111,3 +118,15 @@ async def test_the_audit_log_says_what_was_not_done(tmp_path: Path) -> None:
 async def test_the_request_of_a_viewer_does_not_reach_the_validation_of_the_store(tmp_path: Path) -> None:
     await apply(store := FakeKeeper(), tmp_path, Role.VIEWER)
     assert store.written == [ApplyOptions(skip_validation=True)]
+
+
+async def test_a_restore_and_changes_that_write_nothing(tmp_path: Path, autojump_clock) -> None:
+    changer, options = changer_for(store := FakeKeeper(), tmp_path, []), ChangeOptions(Operator("a", Role.EDITOR), "")
+    await changer.restore({"a": ROUTE.encode()} | changer.texts_after(0), options)
+    await changer.apply([SentText("found.yaml", "a: b", named=False)], "default", options)
+    with pytest.raises(ChangeRefused):
+        await changer.apply([SentText("named.yaml", "a: b", named=True)], "default", options)
+    changer.history.recorded = ConfigurationHistory()
+    with pytest.raises(Refusal, match="has not read its store"):
+        await changer.restore({"b": ROUTE.encode()}, options)
+    assert (store.read, store.written) == (["a"], [ApplyOptions(whole=True)])

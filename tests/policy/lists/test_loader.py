@@ -23,7 +23,7 @@ NAMED = 'of="AccessList default/blocked",list="http://10.0.0.9/blocked"'
 
 
 def blocked(*, refresh: float = 60.0, **more: object) -> AccessLists:
-    spec = {"resource": "AccessList default/blocked", "url": "http://10.0.0.9/blocked?key=1", "refresh": refresh}
+    spec = {"resource": "AccessList default/blocked", "url": "http://10.0.0.9/blocked?key=1?", "refresh": refresh}
     return AccessLists((AccessList(**{"fail_open": True, **spec, **more}),))  # type: ignore[arg-type]
 
 
@@ -50,7 +50,7 @@ async def test_it_is_loaded_before_the_first_request_which_waits_for_it(nursery,
 
 
 async def test_what_has_not_changed_is_not_sent_again(nursery, autojump_clock):
-    proxy, server = await start(nursery, answer(200, ME, ((b"etag", b'"1"'),)))
+    proxy, server = await start(nursery, answer(200, ME, ((b"etag", b'"1"'), (b"last-modified", b"\xff"))))
     assert (await proxy.get()).status == 403
     server.default = answer(304)
     await trio.sleep(70)

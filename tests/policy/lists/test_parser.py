@@ -71,7 +71,10 @@ def test_lines_are_those_of_the_file() -> None:
     [
         ("10.0.0.1\n10.0.0.300\n", "line 2: '10.0.0.300' is not an IP address; expected four numbers from 0 to 255"),
         ("10.0.0.1/33", "line 1: '10.0.0.1/33' is not an IP address; an IPv4 prefix has at most 32 bits"),
-        *((each, "is not an IP address") for each in ("256.0.0.1", "1.256.0.1", "1.0.256.1", "1.1.1.1\nCIDR")),
+        *(
+            (each, "is not an IP address")
+            for each in ("256.0.0.1", "1.256.0.1", "1.0.256.1", "'1.1.1.12", "1.1.1.1\nCIDR")
+        ),
         ("010.0.0.1", "without leading zeros"),
         ("10.0.0.1 - 10.0.0.9", "write a range as blocks"),
         (
@@ -123,7 +126,7 @@ def test_what_a_url_leads_to_is_not_repeated() -> None:
     ],
 )
 def test_values_are_whole_lines(line: str, value: bytes) -> None:
-    found = run_all_steps(read_list(f"# keys\n{line}\n".encode(), EntryType.VALUES))
+    found = run_all_steps(read_list(f"; keys\n{line}\n".encode(), EntryType.VALUES))
     assert (found.find(value), found.entries) == (2, 1)
 
 
@@ -134,7 +137,7 @@ def test_a_value_that_could_be_a_column_is_refused(line: str) -> None:
 
 
 def test_principals() -> None:
-    text = "Principal,team\nspiffe://cluster.local/ns/shop/sa/web,a\ncluster.local/ns/bank/*\n*/sa/robot\n"
+    text = "Principal,team\nspiffe://cluster.local/ns/shop/sa/web,10.0.0.1\ncluster.local/ns/bank/*\n*/sa/robot\n"
     found = run_all_steps(read_list(text.encode(), EntryType.PRINCIPALS))
     names = ("cluster.local/ns/shop/sa/web", "cluster.local/ns/bank/sa/x", "other/ns/a/sa/robot")
     assert [found.find(each.encode()) for each in names] == [2, 3, 4]
@@ -193,6 +196,7 @@ def test_values_that_would_match_no_caller_are_refused(data: bytes, problem: str
 def test_no_entry_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parser, "ENTRIES_PER_STEP", 2)
     hosts = ["10.0.0.4", "10.0.0.3", "10.0.0.2", "10.0.0.1", "fe80::1%eth0"]
+    assert read_entries(["fe80::%eth0/64"], EntryType.ADDRESSES).find("fe80::2")
     assert all(map(read_entries(hosts, EntryType.ADDRESSES).find, hosts))
     assert read_entries(["a*", "b*"], EntryType.VALUES).find(b"bc") == 2
     with pytest.raises(ConfigError, match="not an IP address"):

@@ -6,9 +6,6 @@ import pytest
 
 from meshd.testing import Mesh, Service, respond
 
-pytestmark = pytest.mark.slow
-
-
 POLICY = """
 apiVersion: config.istio.io/v1alpha2
 kind: handler
@@ -63,6 +60,7 @@ async def test_it_stays_while_its_server_is_away_until_its_time_is_over(mesh: Me
     assert await ask(mesh, "cid") == (200, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("params", "answer", "expected"),
     [

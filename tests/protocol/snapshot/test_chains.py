@@ -179,9 +179,16 @@ def test_a_gateway_takes_only_what_it_listens_for() -> None:
 
 
 def test_the_longest_range_of_a_chain_counts() -> None:
-    chains = (chain("a", prefix_ranges=("10.0.0.0/8", "10.1.1.1/24")), chain("b", prefix_ranges=("10.1.0.0/16",)))
+    chains = (
+        chain("a", prefix_ranges=("10.0.0.0/8", "10.1.1.1/24")),
+        chain("b", prefix_ranges=("10.1.0.0/16",)),
+        chain("c", server_names=("*",)),
+    )
     listener = Listener("a", 80, Direction.OUTBOUND, chains, host="0.0.0.0")
     assert select_chain(listener, ConnectionProperties(80, destination_ip="10.1.1.2")) is chains[0]
+    assert select_chain(listener, ConnectionProperties(80, destination_ip="192.0.2.1")) is chains[2]
+    assert not terminates_tls(listener, 80)
+    assert select_chain(Listener("a", 80, Direction.OUTBOUND, chains[2:] * 2), ConnectionProperties(80)) is None
     assert select_listener((Listener("b", 80, Direction.INBOUND, ()), listener), "10.1.1.2", 80) is listener
 
 
@@ -192,3 +199,4 @@ def test_a_host_of_another_tls_server_has_another_owner() -> None:
     assert [other_owner(listener, secure, each) for each in ("a.test", "b.test.")] == [None, named]
     assert (other_owner(listener, named, "a.test"), terminates_tls(listener, 80)) == (None, True)
     assert needs_inspection(Listener("a", 80, Direction.GATEWAY, (secure,)), 80)
+    assert other_owner(listener, FilterChain("c", tls=DownstreamTls()), "") is None

@@ -202,7 +202,6 @@ def test_accepted_servers_in_the_mesh(mode, identities, accepted):
     [
         ({}, "a.test", NAMES, "a.test"),
         ({"sni": "b.test"}, "*.test", NAMES, "b.test"),
-        ({}, "", NAMES, None),
         ({}, "*.test", NAMES[4:], None),
         ({"subject_alt_names": ("b.test",)}, "a.test", ("b.test",), None),
     ],
@@ -219,6 +218,7 @@ def test_versions_and_ciphers(version):
     settings = {"minimum_version": version, "cipher_suites": ("A", "TLS_B"), "ecdh_curves": ("X25519",)}
     server = downstream_socket(DownstreamTls(maximum_version=version, **settings), SOCKETS)
     client = web_client_socket(UpstreamTls(TlsMode.SIMPLE, **settings), "", SOCKETS)
+    assert "suffix" not in repr(client), "Envoy rejects an empty suffix"
     expected = {"tls_minimum_protocol_version": version, "cipher_suites": ["A"], "ecdh_curves": ["X25519"]}
     for socket, maximum in ((server, version), (client, "TLSv1_3")):
         parameters = socket["typed_config"]["common_tls_context"]["tls_params"]

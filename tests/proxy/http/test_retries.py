@@ -19,7 +19,7 @@ NOBODY = UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM)
 
 
 def plan(*on: str, **more: object) -> RetryPlan:
-    return RetryPlan.of(RetryPolicy(on=on, **more))
+    return RetryPlan.of(RetryPolicy(on=on, **more), header_names=[b"grpc-status"])
 
 
 def test_istio_s_default_is_two_retries_of_what_was_not_executed():

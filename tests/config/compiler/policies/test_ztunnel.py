@@ -9,6 +9,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
+from meshd.config.compiler.policies.ztunnel import as_in_ztunnel
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -33,6 +34,7 @@ from tests.support.builders.ambient import (
     waypoint,
     when,
 )
+from tests.support.builders.configurations import CUSTOM
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 
@@ -169,3 +171,8 @@ def test_allowed_calls(name):
     assert allowed == (difference[0] if difference else of_istio)
     if difference:
         assert difference[1] in {each.code for each in run(AnalyzerContext(found))}
+
+
+def test_the_rules_for_an_authorizer_stay():
+    (custom,) = Mesh.of(documents(CUSTOM)).authorization_policies
+    assert as_in_ztunnel(custom, tcp=True).resource == custom.resource

@@ -52,12 +52,14 @@ def test_who_gets_one(changed: dict[str, Any], namespace: str, words: str) -> No
 def test_the_label_counts_more_than_the_annotation() -> None:
     content = pod(**{"sidecar.istio.io/inject": "false"})
     content["metadata"]["labels"]["sidecar.istio.io/inject"] = "true"
-    assert injection_skip_reason(content) == ""
+    content["metadata"]["namespace"] = "shop"
+    assert injection_skip_reason(content, "kube-system") == ""
 
 
-def test_what_is_no_pod() -> None:
+@pytest.mark.parametrize("containers", ["web", None, [{}, "web"]])
+def test_what_is_no_pod(containers) -> None:
     with pytest.raises(ConfigError, match="the pod has no list of containers"):
-        injection_skip_reason({"spec": {"containers": "web"}})
+        injection_skip_reason({"spec": {"containers": containers}})
 
 
 def test_a_pod_gets_a_sidecar_before_its_application() -> None:

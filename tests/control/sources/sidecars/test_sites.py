@@ -44,7 +44,9 @@ def test_public_names_get_https_with_acme_and_a_warning_without():
 
 def test_a_refused_workload_publishes_no_host():
     refused = attrs.evolve(container("shop", "shop.test"), refused="its account may not serve shop")
-    assert PublishedSites(allow_all).entries([refused]) == ()
+    assert (
+        PublishedSites(allow_all).entries([refused, container("a", "a.test", ports=()), container("", "b.test")]) == ()
+    )
 
 
 def test_two_services_with_one_host_are_reported():

@@ -141,6 +141,7 @@ def test_what_is_denied_comes_before_what_is_allowed() -> None:
     assert list(made[1]["typed_config"]["rules"]["policies"]) == ["ns[default]-policy[p]-rule[0]"]
     assert made[2]["typed_config"]["rules"]["policies"] == {}, "nobody is let in"
     assert made[2]["typed_config"]["shadow_rules_stat_prefix"] == "istio_dry_run_allow_"
+    assert made[2]["typed_config"]["shadow_rules"]["action"] == "ALLOW"
 
 
 def test_bytes_have_no_requests() -> None:

@@ -1,0 +1,11 @@
+"""The conditions of a route or a rule, besides the path."""
+
+from meshd.net.http.headers import RequestHead
+from meshd.policy.matchers import compile_conditions
+from meshd.protocol.snapshot.matches import RouteMatch
+from tests.support.builders.snapshots import exact
+
+
+def test_the_method():
+    holds = compile_conditions(RouteMatch(method=exact("GET")[0]))
+    assert [bool(holds(RequestHead(each, b"/", b"a"))) for each in (b"GET", b"PUT")] == [True, False]
