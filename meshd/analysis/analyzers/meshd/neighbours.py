@@ -17,8 +17,6 @@ from meshd.config.model.patches.neighbours import may_overlap, neighbour_of
 from meshd.config.model.patches.patch import ISTIO_NAMES
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.unsupported.parts import POLICY_DIRECTIONS, Workloads
-from meshd.policy.metadata import TOKENS_NAME
-from meshd.protocol.snapshot.rbac import RBAC_NAME
 from meshd.text import printable
 
 if TYPE_CHECKING:
@@ -33,10 +31,12 @@ NO_NEIGHBOUR: Final = Code(
     "Insert the filter before envoy.filters.http.router, or create the resource that adds the missing filter.",
 )
 
+_JWT: Final = "envoy.filters.http.jwt_authn"
+_RBAC: Final = "envoy.filters.http.rbac"
 _EXT_AUTHZ: Final = "envoy.filters.http.ext_authz"
 _CREATORS: Final = {
-    TOKENS_NAME: "a RequestAuthentication",
-    RBAC_NAME: "an AuthorizationPolicy",
+    _JWT: "a RequestAuthentication",
+    _RBAC: "an AuthorizationPolicy",
     _EXT_AUTHZ: "a CUSTOM AuthorizationPolicy",
 }
 
@@ -80,9 +80,9 @@ def _missing_neighbour_message(patch: Patch) -> str:
 def _policy_filters(mesh: Mesh) -> Iterator[tuple[str, Workloads]]:
     """The filters that policies create. A policy with ``targetRefs`` counts for its whole namespace."""
     filters: list[tuple[str, NamedResource[Any]]] = [
-        (TOKENS_NAME, each) for each in mesh.request_authentications if each.resource.jwtRules
+        (_JWT, each) for each in mesh.request_authentications if each.resource.jwtRules
     ]
-    names = {"ALLOW": (RBAC_NAME,), "DENY": (RBAC_NAME,), "CUSTOM": (RBAC_NAME, _EXT_AUTHZ)}
+    names = {"ALLOW": (_RBAC,), "DENY": (_RBAC,), "CUSTOM": (_RBAC, _EXT_AUTHZ)}
     enforced = (each for each in mesh.authorization_policies if not each.dry_run)
     filters += ((name, each) for each in enforced for name in names.get(each.resource.action.name, ()))
     for name, policy in filters:

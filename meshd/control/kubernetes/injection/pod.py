@@ -18,8 +18,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.model.discovery.localities import NODE
-from meshd.config.model.discovery.workloads import TLS_MODE
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.ambient import dns_settings, is_ambient_pod, without_sidecar_settings
 from meshd.control.kubernetes.injection.annotations import (
@@ -74,6 +72,8 @@ from meshd.protocol.messages.proxy import MAX_LABELS, WORKLOAD_NAME
 INBOUND_PORT, OUTBOUND_PORT, DNS_PORT = 15006, 15001, 15053
 DRAIN_GRACE: Final = 5.0
 """How long a proxy accepts requests after the signal to stop. Source: Istio's ``terminationDrainDuration``."""
+NODE: Final = "kubernetes.io/hostname"
+TLS_MODE: Final = "security.istio.io/tlsMode"
 PROXY_KIND: Final = "meshd.dev/proxy"
 """The label of pods with a gateway of meshd, by which every control plane recognizes them."""
 CAPTURE: Final = "meshd.dev/capture"
