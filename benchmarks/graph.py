@@ -83,7 +83,7 @@ async def main(proxies: int) -> None:
     nodes = Nodes(clock)
     publisher: Publisher[Any, Any] = Publisher(lambda *_: None, lambda *_: None)  # type: ignore[arg-type, return-value]
     polling = ProxyApi(publisher, nodes, epoch="", bundle_version=str, secrets=lambda *_: None, limits=PollLimits())
-    desk = ServiceGraphApi(CallReports(), nodes, polling, clock)
+    api = ServiceGraphApi(CallReports(), nodes, polling, clock)
     for number in range(proxies):
         said = Registration(service=f"workload-{number}", labels=(("version", "v1"),))
         await polling.register(asked(number, b"PUT", "/v1/registration", write(said)))
@@ -93,7 +93,7 @@ async def main(proxies: int) -> None:
     for _ in range(MINUTE):
         clock.now += MINUTE
         for request in every:
-            await desk.receive(request)
+            await api.receive(request)
     pause = report_interval(proxies)
     every = reports(proxies, pause)
     rounds = []
@@ -101,14 +101,14 @@ async def main(proxies: int) -> None:
         began = time.process_time()
         for number, request in enumerate(every):
             clock.now += pause / proxies
-            assert (await desk.receive(request)).status == 204, number
+            assert (await api.receive(request)).status == 204, number
         rounds.append(time.process_time() - began)
-    print(f"{proxies} proxies, {len(desk._reports)} ends of edges, a report every {pause} s")
+    print(f"{proxies} proxies, {len(api._reports)} ends of edges, a report every {pause} s")
     print(f"  reports take {100 * min(rounds) / pause:.1f} % of a processor, {1e6 * min(rounds) / proxies:.0f} µs each")
     print(f"  {(resident() - before) / 2**20:.0f} MiB are kept after an hour")
     for question in ("seconds=60", "seconds=3600", "seconds=60&history=1"):
         began = time.process_time()
-        body = (await desk.show(question)).body
+        body = (await api.show(question)).body
         took = time.process_time() - began
         print(f"  {question}: {1000 * took:.0f} ms, {len(json.loads(body)['edges'])} edges, {len(body) / 1e6:.1f} MB")
 

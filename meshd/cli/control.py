@@ -143,7 +143,7 @@ class VaultFlags(NamedTuple):
             )
         return attrs.evolve(
             self.vault,
-            login=self.vault_login or Login(given=token),
+            login=self.vault_login or Login(token=token),
             roots=self.vault_ca,
             namespace=self.vault_namespace,
             ttl=self.vault_ttl,

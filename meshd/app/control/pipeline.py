@@ -205,7 +205,7 @@ class ConfigPipeline:
         reading = self.store.files is not None and self.store.files.refreshing
         return not self._merger.pending and not reading
 
-    def not_ready(self) -> str:
+    def unready_reason(self) -> str:
         """Why there is no configuration yet; "" when there is one."""
         if self._components.publisher.mesh is not None:
             return ""
@@ -230,7 +230,7 @@ class ConfigPipeline:
         """
         if self._analysis.cross_findings is None:
             problem = self._source_problem()
-            reason = self.not_ready() if problem else "the configuration has not been analyzed yet"
+            reason = self.unready_reason() if problem else "the configuration has not been analyzed yet"
             raise Refusal(503, "not_ready", reason, retry_after=0 if problem else 1)
         return (*self.findings, *self._analysis.notes(is_urgent=False))
 

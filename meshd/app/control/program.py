@@ -293,7 +293,7 @@ class ControlPlane:
         return OperatorApi(
             components.api_context,
             components.api,
-            ready=lambda: self.pipeline.not_ready() or (mesh.exchange.not_ready() if mesh else ""),
+            ready=lambda: self.pipeline.unready_reason() or (mesh.exchange.unready_reason() if mesh else ""),
             metrics=components.registry.render,
             sources=self.pipeline.supervisor.status.values,
             authority=lambda: components.rotation.report,
@@ -353,7 +353,7 @@ class ControlPlane:
     def _get_explainer(self) -> Explainer:
         """The explainer for requests and services. Its modules are loaded for the first request."""
         pipeline = self.pipeline
-        if reason := pipeline.not_ready():
+        if reason := pipeline.unready_reason():
             raise Refusal(503, "not_ready", reason, retry_after=1)
         if self._explainer is None:
             from meshd.app.control.explain import create_explainer

@@ -42,7 +42,7 @@ class GatewayRole:
     """The specific part of a gateway (a ``Role``)."""
 
     settings: GatewaySettings
-    empty: tuple[Path, ...] = ()
+    empty_directories: tuple[Path, ...] = ()
     """The directories of ``--config``, if there is no file in them."""
     kind: str = "gateway"
     limits: Limits = GATEWAY
@@ -80,9 +80,9 @@ class GatewayRole:
         return feed
 
     def _no_mesh_error(self) -> StartError:
-        if not self.empty:
+        if not self.empty_directories:
             return StartError(NO_SOURCE_MESSAGE)
-        names = ", ".join(map(str, self.empty))
+        names = ", ".join(map(str, self.empty_directories))
         return StartError(f"no configuration in {names}, and this machine belongs to no mesh", exit_code=UNUSABLE)
 
     def _find_control_feed(self, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed | None:
@@ -134,8 +134,8 @@ class GatewayRole:
         """The name of this proxy in `meshd proxy-status`, without the namespace."""
         settings = self.settings
         admin = settings.admin.address
-        first = settings.ports[0].address.port if settings.ports else admin.port if admin else 0
-        return node_name(deps.hostname, settings.workload.service, "", first)
+        port = settings.ports[0].address.port if settings.ports else admin.port if admin else 0
+        return node_name(deps.hostname, settings.workload.service, "", port)
 
     def _state(self, deps: ProcessDependencies) -> Path:
         """The directory for the configuration of the control plane."""

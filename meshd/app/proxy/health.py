@@ -57,7 +57,7 @@ class Application:
             commands: Whether the mesh's configuration may run commands on this machine.
         """
         self.upstream = upstream
-        self.expected = False
+        self.is_starting = False
         """The application is about to start. It is normal that it does not respond yet."""
         self._allows_commands = commands
         self._on_change: OnChange = lambda _healthy, _problem: None
@@ -81,7 +81,7 @@ class Application:
         return self._probe_problem or self._port_problem
 
     @property
-    def not_ready(self) -> str:
+    def unready_reason(self) -> str:
         """Why the application cannot handle requests, "" if it can. Unlike ``problem``, this needs a finished check."""
         return self.problem or (
             "" if self._port_checked and self._probe_known else "the application has not been checked yet"
@@ -141,7 +141,7 @@ class Application:
                 await trio.sleep(CONNECT_INTERVAL)
 
     def _note_port_result(self, reason: str) -> None:
-        if reason and not self._port_problem and not self.expected:
+        if reason and not self._port_problem and not self.is_starting:
             logger.warning(
                 "no application listens at %s, the address of --upstream: callers get status 503 until one does",
                 self.upstream,

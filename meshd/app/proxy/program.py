@@ -115,7 +115,7 @@ class Proxy:
     """The role's pages of the health port."""
     istio_agent: ListenAddress = ListenAddress(None)
     """The address for the pages that scripts request from Istio's agent."""
-    application_not_ready: Callable[[], str] = lambda: ""
+    application_unready_reason: Callable[[], str] = lambda: ""
     """Why the application beside the proxy cannot handle requests."""
     on_ejection: Callable[[str, str, Ejection | None], None] = attrs.field(default=ignore_ejection, init=False)
     """Gets ejected endpoints. A proxy with a control plane replaces it."""
@@ -475,7 +475,7 @@ class Proxy:
     def _bind_servers(self, deps: ProcessDependencies, engine: Engine, feed: Feed) -> list[tuple[PageServer, Listener]]:
         data_plane, started = self._data_plane, trio.current_time()
 
-        def not_ready() -> str:
+        def unready_reason() -> str:
             # Clients that still use this process mean the proxy, which is now another process.
             return "" if self._handed_over else feed.waiting_for() or (data_plane or engine).ready.reason
 
@@ -484,11 +484,11 @@ class Proxy:
             if data_plane is not None:
                 data_plane.set_level(level)
 
-        admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, not_ready)
+        admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, unready_reason)
         overrides = {}
         if data_plane is not None:
             overrides = {**data_plane.pages(), "/drain": Action(partial(_drain_page, data_plane), changes=True)}
-        with_application = Action(lambda _query: ready_page(not_ready() or self.application_not_ready()))
+        with_application = Action(lambda _query: ready_page(unready_reason() or self.application_unready_reason()))
         health_pages = {**self.health_pages(deps), "/healthz/application": with_application}
         timers = deps.timers
         servers: list[tuple[str, ListenAddress, PageServer]] = [
@@ -501,13 +501,15 @@ class Proxy:
                     overrides={**overrides, **self.pages, "/status": Action(lambda _query: self._status(started))},
                 ),
             ),
-            ("health", self.settings.health, health_server(not_ready, timers, more=health_pages)),
+            ("health", self.settings.health, health_server(unready_reason, timers, more=health_pages)),
             ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, overrides=overrides)),
         ]
         if self.istio_agent.address is not None:
             pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}
             names = allowed_hosts(self.istio_agent.address, deps.hostname)
-            servers.append(("istio-agent", self.istio_agent, health_server(not_ready, timers, more=pages, names=names)))
+            servers.append(
+                ("istio-agent", self.istio_agent, health_server(unready_reason, timers, more=pages, names=names))
+            )
         bound: list[tuple[PageServer, Listener]] = []
         for flag, listening, server in servers:
             listener = listen(deps, listening, flag)

@@ -144,7 +144,7 @@ class ApplicationRunner:
         if application is None:
             return
         await trio.sleep(LISTEN_TIMEOUT)
-        application.expected = False
+        application.is_starting = False
         if application.problem:
             logger.warning("the application runs, but %s: check the port of --upstream", application.problem)
 
@@ -182,7 +182,7 @@ def run(settings: SidecarSettings, command: Sequence[str]) -> int:
         raise StartError(f"{command[0]}: there is no such program{hint}", exit_code=NOT_FOUND)
     sidecar = create_sidecar(settings)
     if sidecar.role.application is not None:
-        sidecar.role.application.expected = True
+        sidecar.role.application.is_starting = True
     with stdout_for_application() as stdout:
         stop_timeout = DRAIN_TIMEOUT if settings.drain_timeout is None else settings.drain_timeout
         runner = ApplicationRunner(sidecar, command, stop_timeout, os.environ, stdout=stdout)

@@ -471,7 +471,7 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
     if settings.captured:
         role.apply = proxy.apply
     if (application := role.application) is not None:
-        proxy.application_not_ready = lambda: application.not_ready
+        proxy.application_unready_reason = lambda: application.unready_reason
     version = dict(settings.workload.labels).get("version", "")
     program = RestartableProgram(
         proxy,

@@ -47,6 +47,7 @@ from meshd.errors import WRONG_USAGE, ConfigError, ConnectionLost, IdentityError
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.clients.dialer import Dialer
 from meshd.net.tls.connection import wrap_client
+from meshd.protocol.snapshot.names import HTTP1_OFFER
 
 T = TypeVar("T")
 
@@ -166,8 +167,6 @@ def _with_sidecar_alpn(options: TlsClientOptions) -> TlsClientOptions:
     """The protocols that a sidecar offers. A sidecar that also accepts plain text forwards other TLS to its application."""
     if options.alpn:
         return options
-    from meshd.protocol.snapshot.names import HTTP1_OFFER
-
     return attrs.evolve(options, alpn=HTTP1_OFFER)
 
 

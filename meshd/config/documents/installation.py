@@ -28,22 +28,22 @@ MAX_LISTED_OPERATORS: Final = 3
 
 
 def choose_settings(
-    has_map: bool,  # noqa: FBT001 - ListMapper passes no keywords
+    has_config_map: bool,  # noqa: FBT001 - ListMapper passes no keywords
     config_map: Document | None,
     *operators: Document,
 ) -> tuple[Document | None, tuple[Finding, ...]]:
     """The ConfigMap from an IstioOperator, if one counts, and the findings for the others.
 
     Args:
-        has_map: Whether the sources have a ConfigMap ``istio``, even an invalid one.
+        has_config_map: Whether the sources have a ConfigMap ``istio``, even an invalid one.
         config_map: The ConfigMap ``istio`` in force.
         operators: All IstioOperators, also those with equal names.
     """
     with_settings = [each for each in operators if written_settings(each)]
     for_mesh = [each for each in with_settings if is_for_mesh(each)]
-    foreign = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
-    findings = [_unused_finding(each, foreign) for each in with_settings if not is_for_mesh(each)]
-    if has_map and not _is_networks_file(config_map):
+    wrong_namespace = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
+    findings = [_unused_finding(each, wrong_namespace) for each in with_settings if not is_for_mesh(each)]
+    if has_config_map and not _is_networks_file(config_map):
         return None, (*findings, *(_overridden_finding(each, config_map) for each in for_mesh))
     different = list(
         {json.dumps(written_settings(each), sort_keys=True, default=str): each for each in for_mesh}.values()

@@ -35,7 +35,7 @@ from meshd.net.grpc.wire import Code
 from meshd.policy.headers.filter import immutable_header_reason
 from meshd.policy.mixer.language.parser import Call, Node, parse
 
-FIELDS: Final = {
+MATCH_FIELDS: Final = {
     "request.url_path": "uri",
     "request.method": "method",
     "request.host": "authority",
@@ -53,8 +53,8 @@ OPERATORS: Final = {
     "origin.ip": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "connection.requested_server_name": "%REQUESTED_SERVER_NAME%",
 }
-PATH: Final = (":path",)
-HOST: Final = (":authority", "host")
+PATH_HEADERS: Final = (":path",)
+HOST_HEADERS: Final = (":authority", "host")
 _HEADER: Final = re.compile(r"request\.headers\[(.+)\]")
 
 
@@ -77,9 +77,9 @@ def _match(clause: Clause) -> dict[str, Any]:
             field = match.setdefault("headers" if condition.holds else "withoutHeaders", {})
             key = header[1]
         else:
-            if name not in FIELDS or not condition.holds:
+            if name not in MATCH_FIELDS or not condition.holds:
                 raise NotConvertible(f"a HeaderPolicy does not support this condition on {name}")
-            field, key = match, FIELDS[name]
+            field, key = match, MATCH_FIELDS[name]
         if key in field:
             raise NotConvertible(f"it requires two values of {name}")
         field[key] = _string_match(condition)
@@ -103,12 +103,12 @@ def rewrite_of(operations: tuple[HeaderOperation, ...]) -> dict[str, Any]:
     """
     rewrite: dict[str, Any] = {}
     for operation in operations:
-        if operation.name.lower() not in {*PATH, *HOST}:
+        if operation.name.lower() not in {*PATH_HEADERS, *HOST_HEADERS}:
             continue
         if operation.operation is not Operation.REPLACE or len(operation.values) != 1:
             raise NotConvertible(f"a request has only one {operation.name}")
         text = text_of(parse(operation.values[0]))
-        if operation.name.lower() in HOST:
+        if operation.name.lower() in HOST_HEADERS:
             rewrite["authority"] = text
         elif "%" in text:
             raise NotConvertible("it computes a path from several values")
@@ -126,7 +126,7 @@ def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[
     edits: dict[str, Any] = {}
     for operation in operations:
         name = operation.name.lower()
-        if request and name in {*PATH, *HOST}:
+        if request and name in {*PATH_HEADERS, *HOST_HEADERS}:
             continue
         reason = immutable_header_reason(name, request=request)
         if reason:
@@ -178,10 +178,10 @@ def text_of(node: Node) -> str:
 # Converts a rule of Istio 1.4's Mixer to current kinds.
 
 MESHD: Final = "meshd.dev/v1"
-NOT_HTTP: Final = (
+TCP_PORTS_NOTE: Final = (
     "on ports without HTTP, every connection is refused: add these ports to notPorts, or also pass the Services"
 )
-OTHER_TEXT: Final = "refused callers get the text `RBAC: access denied` instead of {}"
+DENIAL_TEXT_NOTE: Final = "refused callers get the text `RBAC: access denied` instead of {}"
 
 
 class RuleConverter:
@@ -248,7 +248,7 @@ class RuleConverter:
     def _denials(self, rule: NamedResource[api.Rule], clauses: Clauses, old_text: str) -> ConvertedResources:
         """Refuses every matching request."""
         rules: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
-        notes = [(ConversionEffect.NOTE, OTHER_TEXT.format(old_text))]
+        notes = [(ConversionEffect.NOTE, DENIAL_TEXT_NOTE.format(old_text))]
         for clause in sorted(clauses, key=lambda each: sorted(map(str, each))):
             selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             selection, conditions = convert_caller_labels(conditions, selection, self._workloads)
@@ -260,7 +260,7 @@ class RuleConverter:
             if needs_http(conditions) and not _is_gateway(selection):
                 ports = self._workloads.opaque_ports(selection)
                 if ports is None:
-                    notes.append((ConversionEffect.DIFFERS, NOT_HTTP))
+                    notes.append((ConversionEffect.DIFFERS, TCP_PORTS_NOTE))
                 denial = exclude_tcp_ports(denial, ports or ())
             if selection.reason:
                 notes.append((ConversionEffect.DIFFERS, selection.reason))

@@ -84,7 +84,7 @@ class ServiceGraphApi:
 
     _reports: CallReports
     _nodes: Nodes
-    _polling: ProxyApi
+    _proxy_api: ProxyApi
     _wall_clock: Callable[[], float]
     _relay: Callable[[GraphReport], None] | None = None
     """Sends the report of a proxy to the other control planes."""
@@ -97,7 +97,7 @@ class ServiceGraphApi:
 
     async def receive(self, request: Request) -> Response:
         """``POST /v1/signals``."""
-        node = self._polling.node_of(request, left=True)
+        node = self._proxy_api.node_of(request, left=True)
         reporter, signals, now = workload_of(node), read(Signals, request.body), self._wall_clock()
         self._reports.add(node.key, reporter, signals, now)
         if self._relay is not None:
@@ -117,36 +117,36 @@ class ServiceGraphApi:
         graph_query, now = GraphQuery.read(query), self._wall_clock()
         keys = [node.key for node in self._nodes.local_and_remote]
         delay = REPORT_DELAY + (RELAY_DELAY if self._nodes.remote else 0.0)
-        present = complete_window(now, graph_query.seconds, report_interval(len(keys)) + delay, self._started)
+        window = complete_window(now, graph_query.seconds, report_interval(len(keys)) + delay, self._started)
         nodes = self._registered()
         connected = self._connected()
         absent = sorted(set(nodes) - connected)
         pieces = []
-        for each, edge in await self._edges(nodes, present, graph_query):
+        for each, edge in await self._edges(nodes, window, graph_query):
             nodes |= {each.source.id: each.source, each.target.id: each.target}
             # Write each edge separately, so that a large graph does not block the event loop.
             pieces.append(write(edge))
             await _checkpoint(len(pieces), edge)
         reporting = self._reports.count_reporting(keys, now - max(graph_query.seconds, MINUTE))
-        whole = GraphResponse(
+        graph = GraphResponse(
             now,
-            present.seconds,
+            window.seconds,
             tuple(sorted(nodes.values(), key=lambda node: node.id)),
             silent=len(keys) - reporting,
             left_out=self._reports.left_out(now),
             connected=len(connected),
             absent=tuple(absent),
         )
-        body = write(whole)[:-1] + b',"edges":[%b]}' % b",".join(pieces)
+        body = write(graph)[:-1] + b',"edges":[%b]}' % b",".join(pieces)
         return uncached_response(body)
 
     async def _edges(
-        self, nodes: Mapping[str, GraphNode], present: Window, graph_query: GraphQuery
+        self, nodes: Mapping[str, GraphNode], window: Window, graph_query: GraphQuery
     ) -> Sequence[tuple[ReportedGraphEdge, GraphEdge]]:
         """Return the edges with traffic in the window, or within the last hour if the history is requested."""
         edges = []
         for number, each in enumerate(build_graph_edges(self._reports.accounts, {**self._reports.nodes, **nodes})):
-            edge = edge_traffic(each, present)
+            edge = edge_traffic(each, window)
             if edge.rate or edge.bytes_rate or graph_query.history:
                 edges.append((each, edge))
             await _checkpoint(number, edge)

@@ -102,7 +102,7 @@ class PeerExchange:
         running = set(map(_identity, self.peers.running))
         return tuple(link for link in self._links if _identity(link.peer) in running)
 
-    def not_ready(self) -> str:
+    def unready_reason(self) -> str:
         """Return why this control plane should get no proxies yet; "" if it may."""
         links = self.links
         is_complete = (

@@ -107,11 +107,11 @@ class PeerLabels:
         else:
             source, destination, secure = self._node, exchange.upstream_peer or _UNKNOWN_PEER, exchange.upstream_mtls
             source_principal, destination_principal = self._node.principal, destination.principal
-        services, unnamed = (self._served, destination.canonical_service) if inbound else (self._called, "")
+        services, default_name = (self._served, destination.canonical_service) if inbound else (self._called, "")
         name = exchange.cluster or intended_cluster(exchange)
         if not (inbound or name in services) and self._packed is not None and (cluster := self._packed.cluster(name)):
             services[name] = _service_labels(cluster)
-        service, service_name, service_namespace = services.get(name, ("", unnamed, ""))
+        service, service_name, service_namespace = services.get(name, ("", default_name, ""))
         return (
             "destination" if inbound else "source",
             source.workload or UNKNOWN,

@@ -487,7 +487,7 @@ class VaultIntermediate(Copy):
     async def start(self) -> None:
         sources = self.sources
         await sources.serve(FakeVault(sources.clock).behave)
-        self.vault = upstream.Vault(VaultSettings(URL, login=Login(given="hvs.given")), sources.context)
+        self.vault = upstream.Vault(VaultSettings(URL, login=Login(token="hvs.given")), sources.context)
         self.file, self.seen = upstream.UpstreamCa(sources.directory, "vault", URL), set()
         renewal = upstream.Renewal(
             self.vault, sources.directory, "cluster.local", sources.clock, rng=sources.context.rng, ttl=DAY

@@ -210,7 +210,7 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
     In a Kubernetes cluster every Service gets its own address, so files with pods or namespaces are not checked. Files
     with only Services may be for a cluster, too.
     """
-    if context.namespaces or context.by(_is_cluster_workload).has():
+    if context.namespaces or context.by(_by_cluster_workload).has():
         return
     certain = not context.complete or context.by(one_group, WorkloadEntry).has()
     # A registered Service is often called by `--bind`, which does not need an address.
@@ -236,7 +236,7 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
         )
 
 
-def _is_cluster_workload(document: Document) -> Iterable[Hashable]:
+def _by_cluster_workload(document: Document) -> Iterable[Hashable]:
     return () if document.kind in VM_KINDS or known_workload(document) is None else (None,)
 
 

@@ -29,7 +29,7 @@ AUDIENCE = "meshd"
 With a token for the API server itself, its receiver could act in the cluster.
 """
 LIMITS = Limits(answer=5 * SECONDS, total=10 * SECONDS, body=1024 * 1024)
-"""Seconds. A node agent waits for 15 s."""
+"""A review must end before the node agent gives up after 15 s."""
 TOKEN_REVIEWS_PATH = "apis/authentication.k8s.io/v1/tokenreviews"  # noqa: S105 - not a secret
 SERVICE_ACCOUNT_PREFIX = "system:serviceaccount:"
 POD, NODE = "authentication.kubernetes.io/pod-name", "authentication.kubernetes.io/node-name"

@@ -425,7 +425,7 @@ class Vault:
 
     async def _token(self, client: ServiceClient) -> str:
         login = self._settings.login
-        secret = _read_credential(login.secret).strip() if login.secret is not None else login.given
+        secret = _read_credential(login.secret).strip() if login.secret is not None else login.token
         match login.method:
             case "approle":
                 proof = {"role_id": login.role, "secret_id": secret}

@@ -8,7 +8,7 @@ import attrs
 
 from meshd.errors import ConfigError
 
-SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
+SERVICE_ACCOUNT_TOKEN_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
 """The token file that Kubernetes creates."""
 LOGIN_FORMS = (
     "token:FILE, approle:ROLE_ID:SECRET_ID_FILE, kubernetes:ROLE[:TOKEN_FILE] or cert:CERTIFICATE_FILE:KEY_FILE[:ROLE]"
@@ -27,7 +27,7 @@ class Login:
     """The role ID for AppRole, otherwise the role's name; "" lets Vault choose (``cert``)."""
     secret: Path | None = None
     """The file with the token, the secret ID of AppRole, or the service account token."""
-    given: str = attrs.field(default="", repr=False)
+    token: str = attrs.field(default="", repr=False)
     """The token itself, if it is not in a file."""
     certificate: Path | None = None
     key: Path | None = None
@@ -47,7 +47,7 @@ class Login:
             case "approle", [role, file] if role and file:
                 return cls(method, mount, role, Path(file))
             case "kubernetes", [role] if role:
-                return cls(method, mount, role, SERVICE_ACCOUNT)
+                return cls(method, mount, role, SERVICE_ACCOUNT_TOKEN_FILE)
             case "kubernetes", [role, file] if role and file:
                 return cls(method, mount, role, Path(file))
             case "cert", [certificate, key, *role] if certificate and key and len(role) < 2:

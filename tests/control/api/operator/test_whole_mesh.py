@@ -89,9 +89,9 @@ async def pair(tmp_path, nursery, autojump_clock):
     one, other = Replica(tmp_path / "state", "a", clock), Replica(tmp_path / "state", "b", clock)
     await one.start(nursery, other)
     await other.start(nursery, one)
-    assert other.exchange.not_ready()
+    assert other.exchange.unready_reason()
     await trio.sleep(RENEW_INTERVAL + 1)
-    assert not other.exchange.not_ready()
+    assert not other.exchange.unready_reason()
     one.proxy, other.proxy = (
         await registered_client(one.control, "reviews", "left"),
         await registered_client(other.control, "ratings", "right"),

@@ -38,7 +38,7 @@ class StateAndVault:
     context: ClientContext
     clock: Callable[[], float]
 
-    def renewal(self, login: Login = Login(given="hvs.given")) -> tuple[Renewal, Vault]:
+    def renewal(self, login: Login = Login(token="hvs.given")) -> tuple[Renewal, Vault]:
         vault = Vault(VaultSettings("http://vault:8200", login=login), self.context)
         rng = random.Random(1)
         return Renewal(vault, self.state, "cluster.local", self.clock, rng=rng, ttl=DAY), vault
@@ -118,7 +118,7 @@ async def test_a_lifetime_that_vault_shortens_is_reported(
 
 async def test_it_refuses_us(setup: StateAndVault) -> None:
     with pytest.raises(ConfigError, match="Vault at http://vault:8200 responded with status 403: permission denied"):
-        await setup.renewal(Login(given="hvs.old"))[0].begin()
+        await setup.renewal(Login(token="hvs.old"))[0].begin()
 
 
 @pytest.mark.slow

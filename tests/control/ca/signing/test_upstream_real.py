@@ -111,7 +111,7 @@ async def test_it_signs_the_authority_of_the_mesh(
         return Renewal(vault, tmp_path, "cluster.local", time.time, rng=random.Random(1), ttl=DAY)
 
     with pytest.raises(ConfigError, match=r"responded with status 403: .*permission denied"):
-        await renewal(Login(given="hvs.unknown")).begin()
+        await renewal(Login(token="hvs.unknown")).begin()
     await renewal(login).begin()
     source = UpstreamCa(tmp_path, "vault", f"{server.url}/pki")
     authority = open_authority(tmp_path, "cluster.local", time.time, plugin=source)
@@ -152,7 +152,7 @@ async def test_an_issuer_that_was_created_a_second_ago(server: Server, context: 
     root = {"common_name": "young", "ttl": "700h", "not_before_duration": "2s"}
     assert server.ask("POST", "young/root/generate/internal", root)[0] == 200
     for mount in ("young", "young/issuer/default"):
-        vault = Vault(VaultSettings(server.url, mount, Login(given=ROOT)), context)
+        vault = Vault(VaultSettings(server.url, mount, Login(token=ROOT)), context)
         assert await vault.probe() is None
         assert "BEGIN" in (await vault.sign(make_key_and_request().csr_pem, "cluster.local", 7 * DAY))[0]
 

@@ -33,9 +33,9 @@ MAX_SUGGESTION_CANDIDATES: Final = 2000
 MIN_SIMILARITY: Final = 0.7
 """The minimum similarity of candidates, before their differences are counted."""
 MAX_SHORT_NAME_LENGTH: Final = 6
-"""Letters. Names with more letters may have two typos, others only one."""
+"""Longer names may have two typos, others only one."""
 MIN_NAME_LENGTH: Final = 4
-"""Letters. Shorter names are too often similar by chance."""
+"""Shorter names are too often similar by chance."""
 
 
 @analyzer("meshd.MisspeltHosts", "hosts of VirtualServices are not misspelt", MISSPELT)
