@@ -212,10 +212,11 @@ class Ways:
         lines = self.load(function)
         ways = {test: tuple(lines.get(test, {}).get(str(changed + each)) for each in NEARBY_LINES) for test in tests}
         if str(changed) in lines.get(ALL_LINES, ()):
-            # A test that calls the function in another thread has no record.
-            reaching = [test for test in tests if test not in lines or str(changed) in lines[test]]
+            reaching = [test for test in tests if str(changed) in lines.get(test, ())]
         else:
             reaching = [test for test in tests if any(ways[test])] or tests
+        # A test that calls the function in another thread has no record.
+        reaching += [test for test in tests if test not in lines and test not in reaching]
         varied = take_in_turn(take_in_turn(reaching, function_of), ways.get)
         # Every second test keeps the given order. Otherwise the rows of a near table would wait for all far tests.
         return list(dict.fromkeys(itertools.chain(*zip(varied, reaching, strict=True))))

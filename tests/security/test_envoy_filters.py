@@ -74,12 +74,13 @@ async def test_the_settings_of_a_route(nursery, autojump_clock, text, statuses):
     assert [await proxy.status(each) for each in ("/a", "/b")] == statuses
 
 
-async def test_a_changed_request_gets_the_settings_of_its_new_route(nursery, autojump_clock):
+@pytest.mark.parametrize(("reroute", "status"), [(True, 403), (False, 200)])
+async def test_a_changed_request_gets_the_settings_of_its_route(nursery, autojump_clock, reroute, status):
     code = "function envoy_on_request(h) h:headers():replace(':path', '/a') end"
-    script = inserted(typed("lua.v3.Lua", inline_code=code), "first", "GATEWAY")
+    script = inserted(typed("lua.v3.Lua", inline_code=code, clear_route_cache=reroute), "first", "GATEWAY")
     disabled = route_patch("a", per_filter("first", "lua.v3.LuaPerRoute", disabled=True))
     proxy = await start_proxy(nursery, with_route(typed(RBAC), RBAC_ROUTE, (script, disabled), rbac=CLOSED), GATEWAY)
-    assert await proxy.status("/b") == 403
+    assert await proxy.status("/b") == status
 
 
 @pytest.mark.parametrize(

@@ -223,7 +223,7 @@ CALLER_CASES = {
     "header policy": (API + resource("HeaderPolicy", "a", targets(AT_WAYPOINT) | {"rules": [REWRITE]}), "web:api.test"),
     "three entries": (UNBOUND.replace("name: api", "name: a") + API + UNBOUND.replace("name: api", "name: z") + policy(AT_WAYPOINT), "!web:api.test"),
     "other name": (API + service("front", {}) + rules(forward("api.test")) + policy(AT_WAYPOINT), "!web:front"),
-    "redirect": (API.replace(waypoint(), FRONT).replace("name: api", "name: z") + rules(REDIRECT) + policy(AT_WAYPOINT), "!web:front envoy:front !envoy:api.test"),
+    "redirect": (API.replace(waypoint(), FRONT).replace("api.test", "z.test") + rules(REDIRECT) + policy(AT_WAYPOINT), "!web:front envoy:front !envoy:z.test"),
     "connection": (TCP_API + policy(AT_WAYPOINT, FROM_WEB), "web: !other:"),
     "connection and a path": (TCP_API + policy(AT_WAYPOINT, to(notPaths=["/a"])), "!web:"),
     "server name": (TCP_API + deny(AT_WAYPOINT, when("connection.sni", values=["a"])), "!web:"),

@@ -199,4 +199,5 @@ def test_a_host_of_another_tls_server_has_another_owner() -> None:
     assert [other_owner(listener, secure, each) for each in ("a.test", "b.test.")] == [None, named]
     assert (other_owner(listener, named, "a.test"), terminates_tls(listener, 80)) == (None, True)
     assert needs_inspection(Listener("a", 80, Direction.GATEWAY, (secure,)), 80)
+    assert terminates_tls(Listener("a", 80, Direction.GATEWAY, (), default_chain=secure), 80)
     assert other_owner(listener, FilterChain("c", tls=DownstreamTls()), "") is None
