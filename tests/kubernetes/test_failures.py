@@ -182,6 +182,8 @@ def test_the_old_release_serves_the_application(node):
     node.run("kubectl create namespace shop; kubectl label namespace shop istio-injection=enabled")
     node.run(f"kubectl -n shop create configmap application --from-file={APPLICATION}")
     node.run(f"{SYSTEM} rollout status deployment/meshd-control")
+    # The old gateway gets its image from the webhook, which Helm creates last. An earlier pod never starts.
+    node.run(f"{SYSTEM} delete pods -l app=meshd-gateway --field-selector status.phase=Pending")
     node.apply(f"{SHOP}---\n{reviews()}")
     wait_mesh(node)
     node.until(f"curl -sf {gateway_url(node)}", "sa/meshd-gateway")
@@ -260,5 +262,7 @@ def test_the_mesh_recovers_from_the_loss_of_a_node(node):
         node.apply(SHOP.replace("http: [{route:", "http: [{headers: {response: {set: {after: kill}}}, route:"))
         for pod in ready_pods(node, "meshd-gateway"):
             node.until(f"curl -sfi -m 5 http://{pod['status']['podIP']}/", "after: kill")
+    # The kernel remembers unanswered connections for 2 minutes, and sends one with the same port to the lost node again.
+    node.attempt("conntrack --delete --proto tcp --orig-port-dst 80")
     with load(node):
         node.run("sleep 10")
