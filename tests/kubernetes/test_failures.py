@@ -182,7 +182,7 @@ def test_the_old_release_serves_the_application(node):
     node.run("kubectl create namespace shop; kubectl label namespace shop istio-injection=enabled")
     node.run(f"kubectl -n shop create configmap application --from-file={APPLICATION}")
     node.run(f"{SYSTEM} rollout status deployment/meshd-control")
-    # The old gateway gets its image from the webhook, which Helm creates last. An earlier pod never starts.
+    # The old release does not replace a gateway that has missed the new webhook by a moment. Such a pod never starts.
     node.run(f"{SYSTEM} delete pods -l app=meshd-gateway --field-selector status.phase=Pending")
     node.apply(f"{SHOP}---\n{reviews()}")
     wait_mesh(node)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import logging
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from typing import Any, Final
 
 import attrs
@@ -27,6 +28,8 @@ INJECTED_SELECTOR: Final = f"labelSelector={INJECT}%3Dtrue"
 
 CHECK_INTERVAL: Final = 10 * SECONDS
 """Time between two checks. Applying the manifests again removes the bundle."""
+MAX_WEBHOOK_DELAY: Final = 5 * SECONDS
+"""API servers learn of a new webhook through a watch, so they admit pods without it for a moment."""
 GROUP: Final = "apis/admissionregistration.k8s.io/v1"
 KINDS: Final = ("mutatingwebhookconfigurations", "validatingwebhookconfigurations")
 
@@ -47,8 +50,9 @@ def lacks_proxy(pod: Mapping[str, Any], since: str) -> bool:
     has_auto_image = any(
         (each.get("name"), each.get("image")) == (PROXY, "auto") for each in object_at(pod, "spec", "containers")
     )
+    delay = datetime.fromisoformat(metadata.get("creationTimestamp") or since) - datetime.fromisoformat(since)
     # A younger pod has passed the webhook, which did not add a proxy. A new pod would not change that.
-    return has_auto_image and str(metadata.get("creationTimestamp", "")) <= since
+    return has_auto_image and delay.total_seconds() <= MAX_WEBHOOK_DELAY
 
 
 @attrs.define(eq=False)

@@ -33,13 +33,14 @@ def bundles(cluster: FakeCluster) -> WebhookCaBundleUpdater:
 
 async def test_pods_older_than_the_webhook_are_made_anew(cluster: FakeCluster) -> None:
     add_gateway(cluster, "waits")
-    add_gateway(cluster, "younger", creationTimestamp="2026-01-01T12:00:01Z")
+    add_gateway(cluster, "missed", creationTimestamp="2026-01-01T12:00:05Z")
+    add_gateway(cluster, "younger", creationTimestamp="2026-01-01T12:00:06Z")
     add_gateway(cluster, "filled", image="meshd:1")
     add_gateway(cluster, "goes", deletionTimestamp="2026-01-01T12:00:00Z")
     add_gateway(cluster, "alone", ownerReferences=[])
     await bundles(cluster).refresh()
     assert cluster.objects[WEBHOOKS]["webhooks"][0]["clientConfig"]["caBundle"] == base64.b64encode(b"root").decode()
-    assert [each for each in cluster.served if "DELETE" in each] == [f"DELETE {PODS}/waits"]
+    assert {each for each in cluster.served if "DELETE" in each} == {f"DELETE {PODS}/waits", f"DELETE {PODS}/missed"}
 
 
 async def test_control_planes_with_the_same_roots_do_not_overwrite_each_other(cluster: FakeCluster) -> None:
