@@ -67,20 +67,20 @@ def omitted_rules(
         int(suffix) if suffix.isdecimal() else port, proxy_gateway_names(config, scope), scope.namespace, scope.labels
     )
     rules: list[OmittedRule] = []
-    unused: list[DecisionStep] = []
+    unused: list[NamedResource[VirtualService]] = []
     winner = ""
-    for rule in config.mesh.virtual_services:
-        origins = origins_of(rule)
+    for virtual_service in config.mesh.virtual_services:
+        origins = origins_of(virtual_service)
         if present.intersection(origins):
-            winner = winner or str(rule)
-            rules += _omitted_rules_of(rule, origins, present, context)
-        elif _has_host(rule, host) and len(unused) < MAX_UNUSED_RESOURCES:
-            unused.append(
-                DecisionStep("virtual_service", -1, matched=False, because="", name=str(rule), resource=str(rule))
-            )
-    by_name = {str(rule): rule for rule in config.mesh.virtual_services}
-    explained = (attrs.evolve(each, because=_unused_reason(by_name[each.resource], context, winner)) for each in unused)
-    return tuple(rules), tuple(explained)
+            winner = winner or str(virtual_service)
+            rules += _omitted_rules_of(virtual_service, origins, present, context)
+        elif _has_host(virtual_service, host) and len(unused) < MAX_UNUSED_RESOURCES:
+            unused.append(virtual_service)
+    steps = []
+    for each in unused:
+        name, reason = str(each), _unused_reason(each, context, winner)
+        steps.append(DecisionStep("virtual_service", -1, matched=False, because=reason, name=name, resource=name))
+    return tuple(rules), tuple(steps)
 
 
 def proxy_gateway_names(config: MeshConfiguration, scope: ProxyAttributes) -> tuple[str, ...]:

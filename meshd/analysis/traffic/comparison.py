@@ -21,7 +21,7 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
-from meshd.protocol.messages.graph import TIMES
+from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.request.exchange import namespace_of
 
 TIMEOUT_STATUS: Final = 504
@@ -270,8 +270,8 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
 
 def _bucket_lower_bound(bucket_bound: float) -> float:
     """The shortest duration in the bucket with this upper bound."""
-    index = bisect_left(TIMES, bucket_bound)
-    return TIMES[index - 1] if index else 0.0
+    index = bisect_left(DURATION_BUCKETS, bucket_bound)
+    return DURATION_BUCKETS[index - 1] if index else 0.0
 
 
 def _responsible_rule(outcomes: Iterable[CallOutcome], changed: ChangedResources) -> Rule | None:

@@ -20,7 +20,7 @@ from meshd.app.envoy.admin import EnvoyAdmin
 from meshd.errors import MeshdError, ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
-from meshd.protocol.messages.graph import TIMES
+from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
@@ -35,7 +35,7 @@ from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, Registry
 
 DEFAULT_BUCKETS: Final = tuple(map(float, MILLISECOND_BUCKETS))
 BOUNDS: Final = {
-    stats.REQUEST_DURATION: tuple(sorted({*DEFAULT_BUCKETS, *TIMES})),
+    stats.REQUEST_DURATION: tuple(sorted({*DEFAULT_BUCKETS, *DURATION_BUCKETS})),
     stats.REQUEST_BYTES: DEFAULT_BUCKETS,
     stats.RESPONSE_BYTES: DEFAULT_BUCKETS,
 }

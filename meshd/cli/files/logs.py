@@ -94,13 +94,13 @@ def _reject_archive(content: _Source, name: str) -> _Source:
     return content
 
 
-def _skip_line(text: io.TextIOBase, place: str) -> None:
+def _skip_line(text: io.TextIOBase, origin: str) -> None:
     for _ in range(MAX_SKIPPED_LENGTH // MAX_LINE_LENGTH):
         rest = text.readline(MAX_LINE_LENGTH)
         if not rest or rest.endswith("\n"):
             return
     raise ConfigError(
-        f"this is not a log: the line is longer than {MAX_SKIPPED_LENGTH // MAX_LINE_LENGTH} MiB", origin=place
+        f"this is not a log: the line is longer than {MAX_SKIPPED_LENGTH // MAX_LINE_LENGTH} MiB", origin=origin
     )
 
 

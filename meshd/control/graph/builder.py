@@ -28,7 +28,7 @@ from typing import Final
 import attrs
 
 from meshd.config.kinds.fields import grouped
-from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Signals, TrafficRow
+from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH
 
@@ -41,7 +41,7 @@ ARRIVED: Final = 3
 BYTES: Final = 4
 REFUSED: Final = 5
 FIRST_BUCKET: Final = 6
-"""The first bucket of durations. The others follow in the order of ``TIMES``, and one for longer durations."""
+"""The first bucket of durations. The others follow in the order of ``DURATION_BUCKETS``, and one for longer durations."""
 
 Counters = dict[int, int]
 
@@ -80,7 +80,7 @@ def counters_of(row: TrafficRow) -> Counters:
         REFUSED: min(row.refused, row.requests),
     }
     for bucket_bound, count in zip(row.times, row.counts, strict=True):
-        bucket = FIRST_BUCKET + bisect_left(TIMES, bucket_bound)
+        bucket = FIRST_BUCKET + bisect_left(DURATION_BUCKETS, bucket_bound)
         counters[bucket] = counters.get(bucket, 0) + count
     return {counter: count for counter, count in counters.items() if count}
 
@@ -121,7 +121,7 @@ def unpack_counters(packed: bytes) -> Counters:
 def mean_duration(counters: Mapping[int, int]) -> float:
     """Return the mean duration of requests in milliseconds, 0 if there was no request."""
     counts = {counter - FIRST_BUCKET: count for counter, count in counters.items() if counter >= FIRST_BUCKET}
-    bounds = (0.0, *TIMES, TIMES[-1])
+    bounds = (0.0, *DURATION_BUCKETS, DURATION_BUCKETS[-1])
     total_ms = sum(count * (bounds[at] + bounds[at + 1]) / 2 for at, count in counts.items())
     return total_ms / sum(counts.values()) if counts else 0.0
 
@@ -134,11 +134,11 @@ def duration_quantile(counters: Mapping[int, int], share: float) -> float:
         count = counters[bucket]
         if count >= wanted:
             index = bucket - FIRST_BUCKET
-            if index == len(TIMES):
-                return TIMES[-1]
-            low = TIMES[index - 1] if index else 0.0
+            if index == len(DURATION_BUCKETS):
+                return DURATION_BUCKETS[-1]
+            low = DURATION_BUCKETS[index - 1] if index else 0.0
             # Assume an even distribution within the bucket.
-            return low + (TIMES[index] - low) * wanted / count
+            return low + (DURATION_BUCKETS[index] - low) * wanted / count
         wanted -= count
     return 0.0
 

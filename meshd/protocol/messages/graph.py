@@ -26,7 +26,7 @@ CALLS_HEADER = b"meshd-calls"
 """The names that reports about kinds of calls must contain (``calls.py``), on every response to a registration.
 Without the header, the control plane accepts no such reports. Proxies that can send them have it on their registrations."""
 
-TIMES: Final = (
+DURATION_BUCKETS: Final = (
     0.5,
     1.0, 1.25, 1.6, 2.0, 2.5, 3.15, 4.0, 5.0, 6.3, 8.0,
     10.0, 12.5, 16.0, 20.0, 25.0, 31.5, 40.0, 50.0, 63.0, 80.0,
@@ -36,7 +36,7 @@ TIMES: Final = (
 )  # fmt: skip
 """The upper bounds in milliseconds for the durations: those of Istio's metrics, with more values between them. From 1 ms
 to 10 s, the error of a quantile is at most a quarter. Source: ISO 3, series R 10."""
-BOUNDS: Final = (*TIMES, 2 * TIMES[-1])
+BOUNDS: Final = (*DURATION_BUCKETS, 2 * DURATION_BUCKETS[-1])
 """The same, with a last value that stands for all longer durations."""
 
 SERVER = "server"
@@ -62,7 +62,7 @@ MAX_NAME_LENGTH = 253
 
 def upper_bound(milliseconds: float) -> float:
     """The value of ``BOUNDS`` for a duration."""
-    return BOUNDS[bisect_left(TIMES, milliseconds)]
+    return BOUNDS[bisect_left(DURATION_BUCKETS, milliseconds)]
 
 
 def printable(max_length: int) -> Check:

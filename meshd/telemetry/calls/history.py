@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
-from meshd.protocol.messages.graph import BOUNDS, TIMES
+from meshd.protocol.messages.graph import BOUNDS, DURATION_BUCKETS
 
 HOUR: Final = 3600
 HOURS_PER_DAY: Final = 24
@@ -46,7 +46,7 @@ class _Entry:
         if calls.last >= self.last:
             self.last, self.example = calls.last, calls.example or self.example
         for bucket_bound, count in zip(calls.times, calls.counts, strict=True):
-            self.times[bisect_left(TIMES, bucket_bound)] += count
+            self.times[bisect_left(DURATION_BUCKETS, bucket_bound)] += count
         hour, hours = int(calls.last // HOUR), self.hours
         if hours and hour <= hours[-2]:
             # A late report counts for the hour of the previous ones.

@@ -17,13 +17,13 @@ import attrs
 from meshd.protocol.messages.graph import (
     BOUNDS,
     CLIENT,
+    DURATION_BUCKETS,
     HELD,
     LOST,
     MAX_NAME_LENGTH,
     NOT_SENT,
     REFUSALS,
     SERVER,
-    TIMES,
     TrafficRow,
 )
 from meshd.request.exchange import namespace_of
@@ -69,7 +69,7 @@ class _Sum:
     errors: int = 0
     refused: int = 0
     bytes: int = 0
-    times: list[int] = attrs.field(factory=lambda: [0] * (len(TIMES) + 1))
+    times: list[int] = attrs.field(factory=lambda: [0] * (len(DURATION_BUCKETS) + 1))
     values: Reported = attrs.field(factory=dict)
 
     def add(self, field: str, increase: Sequence[int], outcome: str) -> None:

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.caches import put_or_reset
-from meshd.protocol.messages.graph import TIMES
+from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Telemetry
@@ -89,23 +89,23 @@ _read_length: Final[Callable[[bytes, int], tuple[int]]] = Struct(">xI").unpack_f
 class MessageCounter:
     """Counts the messages of one direction by their prefixes."""
 
-    __slots__ = ("_left", "_partial_prefix", "_series", "count")
+    __slots__ = ("_partial_prefix", "_series", "_unread_size", "count")
 
     def __init__(self) -> None:
         self.count = 0
         self._series: Counter | None = None
-        self._left = 0
+        self._unread_size = 0
         self._partial_prefix = b""
 
     def pass_on(self, data: bytes) -> bytes:
         """Count the messages in a piece of the body. Returns the piece unchanged."""
         buffer = self._partial_prefix + data if self._partial_prefix else data
-        offset, end, count = self._left, len(buffer), 0
+        offset, end, count = self._unread_size, len(buffer), 0
         while offset + _MESSAGE_PREFIX_SIZE <= end:
             offset += _MESSAGE_PREFIX_SIZE + _read_length(buffer, offset)[0]
             count += 1
         self._partial_prefix = buffer[offset:] if offset < end else b""
-        self._left = max(0, offset - end)
+        self._unread_size = max(0, offset - end)
         self.count += count
         if count and self._series is not None:
             self._series.value += count
@@ -188,7 +188,7 @@ class RequestMetrics:
             "istio_request_duration_milliseconds",
             "Milliseconds from the request head to the last byte of the response.",
             REQUEST_LABELS,
-            finer=TIMES,
+            finer=DURATION_BUCKETS,
         )
         self._request_bytes = registry.histogram("istio_request_bytes", "Bytes of request bodies.", REQUEST_LABELS)
         self._response_bytes = registry.histogram("istio_response_bytes", "Bytes of response bodies.", REQUEST_LABELS)
@@ -330,7 +330,7 @@ class _LiveCounters:
             for inbound, measures in ((False, telemetry.measures.client), (True, telemetry.measures.server)):
                 self._sides[inbound] = Side(measures, defaults, telemetry.node)
 
-    def children(self, exchange: Exchange, protocol: str) -> tuple[Counter, ...]:
+    def series(self, exchange: Exchange, protocol: str) -> tuple[Counter, ...]:
         labels = (*self._peer_labels.labels(exchange), protocol, _flags(exchange), self._peer_labels.security(exchange))
         side = self._sides.get(exchange.connection.direction is Direction.INBOUND)
         if side is None:
@@ -358,7 +358,7 @@ class TcpMetrics:
         connection = exchange.connection
         if connection.direction is Direction.INBOUND and exchange.downstream_peer is None:
             exchange.downstream_peer = self._callers.find(connection.principal, connection.peer.host)
-        return TcpSeries(*self._counters.children(exchange, "tcp"))
+        return TcpSeries(*self._counters.series(exchange, "tcp"))
 
     def count_failed(self, exchange: Exchange) -> None:
         """Count a connection that reached no server, with its response flags.
@@ -389,7 +389,7 @@ class MessageMetrics:
     def series(self, exchange: Exchange) -> tuple[Counter, ...]:
         """The metrics for a call whose server is known: for request and response messages."""
         if not self._has_default_labels:
-            return self._counters.children(exchange, "grpc")
+            return self._counters.series(exchange, "grpc")
         connection = exchange.connection
         key: tuple[object, ...] = (
             exchange.cluster, tuple(exchange.flags), exchange.upstream_host, exchange.upstream_mtls,
@@ -400,7 +400,7 @@ class MessageMetrics:
         if key != self._last_key or not self._last:
             series = self._series.get(key)
             if series is None:
-                series = put_or_reset(self._series, key, self._counters.children(exchange, "grpc"), MAX_CACHED_SERIES)
+                series = put_or_reset(self._series, key, self._counters.series(exchange, "grpc"), MAX_CACHED_SERIES)
             self._last_key = key
             self._last.clear()
             self._last.append(series)

@@ -33,7 +33,7 @@ from meshd.control.graph.builder import (
     slice_counters,
     unpack_counters,
 )
-from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Signals, TrafficRow
+from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode
 
 NOW = 1_700_000_010.0
@@ -165,7 +165,7 @@ def test_what_a_proxy_tells_is_counted() -> None:
     reported = TrafficRow(
         SERVER, "http", secure=True, requests=3, errors=5, bytes=10, times=(10.0, 9.0, 1e9), counts=(1, 1, 1)
     )
-    at = TIMES.index(10.0)
+    at = DURATION_BUCKETS.index(10.0)
     expected = {
         REQUESTS: 3,
         ERRORS: 3,
@@ -173,7 +173,7 @@ def test_what_a_proxy_tells_is_counted() -> None:
         ARRIVED: 3,
         BYTES: 10,
         FIRST_BUCKET + at: 2,
-        FIRST_BUCKET + len(TIMES): 1,
+        FIRST_BUCKET + len(DURATION_BUCKETS): 1,
     }
     assert counters_of(reported) == expected
 
@@ -201,18 +201,18 @@ def test_nothing_is_lost_among_pieces_of_time(
 
 
 def test_means_are_those_of_the_middle() -> None:
-    at = FIRST_BUCKET + TIMES.index(10.0)
+    at = FIRST_BUCKET + DURATION_BUCKETS.index(10.0)
     assert mean_duration({REQUESTS: 5}) == 0
     assert mean_duration({at: 3, FIRST_BUCKET: 1}) == (3 * 9 + 0.25) / 4
-    assert mean_duration({FIRST_BUCKET + len(TIMES): 1}) == TIMES[-1]
+    assert mean_duration({FIRST_BUCKET + len(DURATION_BUCKETS): 1}) == DURATION_BUCKETS[-1]
 
 
 def test_quantiles_are_read_between_two_bounds() -> None:
-    at = FIRST_BUCKET + TIMES.index(10.0)
+    at = FIRST_BUCKET + DURATION_BUCKETS.index(10.0)
     assert duration_quantile({}, 0.5) == 0
     assert duration_quantile({at: 100}, 0.5) == 9.0
-    assert duration_quantile({at: 98, FIRST_BUCKET + TIMES.index(1000.0): 2}, 0.99) == 900.0
-    assert duration_quantile({FIRST_BUCKET + len(TIMES): 1}, 0.99) == TIMES[-1]
+    assert duration_quantile({at: 98, FIRST_BUCKET + DURATION_BUCKETS.index(1000.0): 2}, 0.99) == 900.0
+    assert duration_quantile({FIRST_BUCKET + len(DURATION_BUCKETS): 1}, 0.99) == DURATION_BUCKETS[-1]
     assert duration_quantile({FIRST_BUCKET: 1}, 0.5) == 0.25
 
 

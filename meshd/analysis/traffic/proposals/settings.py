@@ -18,7 +18,7 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import covers, resolve
 from meshd.protocol.messages.calls import RecordedCalls
-from meshd.protocol.messages.graph import TIMES
+from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.request.exchange import namespace_of
 
 MIN_REQUESTS: Final = 1000
@@ -78,7 +78,7 @@ def propose_timeouts(config: MeshConfiguration, calls: Iterable[RecordedCalls], 
         if total < MIN_REQUESTS or any(covers(host, service.host) for host in routed):
             continue
         slowest = quantile(requests, QUANTILE)
-        if slowest > TIMES[-1]:
+        if slowest > DURATION_BUCKETS[-1]:
             # The record does not show how long such requests take.
             continue
         ports = [each.number for each in service.ports if each.protocol.may_be_http]
