@@ -34,7 +34,7 @@ def files_hash(root: Path) -> str:
         *imported_files(),
         "tests/kubernetes",
         "tests/support/servers/node.sh",
-        f":!{PASSED}",
+        f":!{PASSED.relative_to(ROOT)}",
         ":!tests/kubernetes/test_release.py",
     )
     command = ["git", "-C", str(root), "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths]
