@@ -40,7 +40,8 @@ async def test_pods_older_than_the_webhook_are_made_anew(cluster: FakeCluster) -
     add_gateway(cluster, "alone", ownerReferences=[])
     await bundles(cluster).refresh()
     assert cluster.objects[WEBHOOKS]["webhooks"][0]["clientConfig"]["caBundle"] == base64.b64encode(b"root").decode()
-    assert {each for each in cluster.served if "DELETE" in each} == {f"DELETE {PODS}/waits", f"DELETE {PODS}/missed"}
+    deletions = sorted(each for each in cluster.served if "DELETE" in each)
+    assert deletions == [f"DELETE {PODS}/missed", f"DELETE {PODS}/waits"]
 
 
 async def test_control_planes_with_the_same_roots_do_not_overwrite_each_other(cluster: FakeCluster) -> None:
