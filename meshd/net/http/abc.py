@@ -16,10 +16,14 @@ reset and the connection stays open.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Literal, Protocol
 
 from meshd.net.abc import Connection
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+
+Expectation = Literal["open", "forwarded", "answered"]
+"""The state of ``Expect: 100-continue``. While it is ``open``, reading the body sends the response 100. A proxy changes
+it to ``forwarded`` if another server decides. It is ``answered`` after the first 100."""
 
 
 class Body(Protocol):
@@ -75,9 +79,7 @@ class ServerStream(PieceSink, Protocol):
     on_abort: Callable[[Exception], None] | None
     """Called once when the client disconnects or resets the stream while no task waits for this stream, so that the
     handler can stop. The handler sets it. If the client has already disconnected, it is called immediately."""
-    expectation_forwarded: bool
-    """A proxy sets this when another server decides about ``Expect: 100-continue``. Then reading the body sends no 100
-    response."""
+    expectation: Expectation
 
     @property
     def response_started(self) -> bool:
@@ -105,7 +107,10 @@ class ServerStream(PieceSink, Protocol):
         ...
 
     async def send_informational(self, head: ResponseHead) -> None:
-        """Send a 1xx response (100, 103). Dropped for HTTP/1.0 clients."""
+        """Send a 1xx response (100, 103). Dropped for HTTP/1.0 clients.
+
+        A second 100 is dropped too, because Java's client would wait for ever.
+        """
         ...
 
     async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:

@@ -329,7 +329,8 @@ def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: Poo
     head = head.copy()
     if head.expect_continue and not exchange.stream.bytes_received:
         head.headers.add(b"expect", b"100-continue")
-        exchange.stream.expectation_forwarded = True
+        if exchange.stream.expectation == "open":
+            exchange.stream.expectation = "forwarded"
     metadata = exchange.config.node_metadata
     if pooled.mtls and pooled.sent_metadata is not metadata:
         pooled.sent_metadata = metadata

@@ -255,8 +255,6 @@ class ProxyExchange(Exchange):
         ``client_gone`` reports a client that has disconnected.
         """
         self.touch()
-        if head.status == 100:
-            self.stream.expectation_forwarded = False
         if self.entry is not None:
             self.entry.edit_informational(self, head)
         with contextlib.suppress(MeshdError, trio.ClosedResourceError, trio.BrokenResourceError):

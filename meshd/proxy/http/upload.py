@@ -101,7 +101,7 @@ class UploadMonitor:
         new_bytes, new_wait = received - self._received, waited - self._waited
         # A client is too slow if the proxy mostly waited for it, and it sent less than the minimum in this time.
         # A client that waits for the server's 100 response is not slow.
-        expects_continue = exchange.stream.expectation_forwarded and not received
+        expects_continue = exchange.stream.expectation == "forwarded" and not received
         if new_wait > self.timeout / 2 and new_bytes < self.min_rate * new_wait and not expects_continue:
             self._timer = None
             exchange.config.slow_bodies(exchange.connection.listener)

@@ -17,7 +17,7 @@ import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError
 from meshd.net.abc import Connection
-from meshd.net.http.abc import ClientStream
+from meshd.net.http.abc import ClientStream, Expectation
 from meshd.net.http.body import (
     EMPTY_BODY,
     ChunkedDecoder,
@@ -38,7 +38,6 @@ from meshd.net.http.validation import head_too_large
 from meshd.net.linger import call_when_delivered
 
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
-_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _CHUNKED: Final = b"transfer-encoding: chunked\r\n"
 
 
@@ -67,7 +66,7 @@ class H1ServerStream:
         "body",
         "bytes_sent",
         "connection",
-        "expectation_forwarded",
+        "expectation",
         "request",
     )
 
@@ -79,7 +78,7 @@ class H1ServerStream:
         self.request = request
         self.body: H1Body | LengthBody | NoBody = EMPTY_BODY
         self.bytes_sent = 0
-        self.expectation_forwarded = False
+        self.expectation: Expectation = "open"
 
     @property
     def response_started(self) -> bool:
@@ -139,13 +138,17 @@ class H1ServerStream:
         assert 100 <= head.status < 200
         assert head.status != 101
         assert self._transport.state.answerable, "an informational response was sent after the final one"
+        if head.status == 100:
+            if self.expectation == "answered":
+                return
+            self.expectation = "answered"
         if self.request.version != "HTTP/1.0":
             await self._inform(head.headers.message(status_line(head), b"", b""))
 
     async def send_continue(self) -> None:
         """Send 100 Continue to a client that waits with its body. Called when the body is first read."""
-        if self._transport.state.answerable and not self.expectation_forwarded:
-            await self._inform(_CONTINUE)
+        if self._transport.state.answerable and self.expectation == "open":
+            await self.send_informational(ResponseHead(100))
 
     async def _inform(self, wire: bytes) -> None:
         """Send an informational response. Sends nothing while another task sends, for a client that does not read."""

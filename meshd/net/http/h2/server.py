@@ -20,7 +20,7 @@ import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, StreamReset
 from meshd.net.abc import Connection
-from meshd.net.http.abc import ClientStream
+from meshd.net.http.abc import ClientStream, Expectation
 from meshd.net.http.body import EMPTY_BODY, Encoder, LengthEncoder, NoBody, NoBodyEncoder, PlainEncoder
 from meshd.net.http.h2.connection import H2Engine, Side, TaskPool
 from meshd.net.http.h2.frames import (
@@ -70,7 +70,7 @@ class H2ServerStream(H2StreamBase):
         "body",
         "connection",
         "ended",
-        "expectation_forwarded",
+        "expectation",
         "forwarded_to",
         "head_size",
         "request",
@@ -97,7 +97,7 @@ class H2ServerStream(H2StreamBase):
             elif request.upgrade or request.method == b"CONNECT":
                 self.body.hold()
         self.response_started = False
-        self.expectation_forwarded = False
+        self.expectation: Expectation = "open"
         self.forwarded_to: H2Engine | None = None
         self.ended = False
         self._on_abort: Callable[[Exception], None] | None = None
@@ -118,7 +118,7 @@ class H2ServerStream(H2StreamBase):
         return self.body.received
 
     async def _send_continue(self) -> None:
-        if not self.response_started and not self.expectation_forwarded:
+        if not self.response_started and self.expectation == "open":
             await self.send_informational(ResponseHead(100))
 
     async def send_informational(self, head: ResponseHead) -> None:
@@ -126,6 +126,10 @@ class H2ServerStream(H2StreamBase):
         assert head.status != 101
         assert not self.response_started
         self.check()
+        if head.status == 100:
+            if self.expectation == "answered":
+                return
+            self.expectation = "answered"
         self.engine.codec.send_head(self.stream_id, write_response(head), end=False)
         self.engine.flush()
 
