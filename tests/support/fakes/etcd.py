@@ -80,6 +80,14 @@ class FakeClient:
         if self.cut or self.etcd.away:
             raise ServiceError("etcd", "does not answer", temporary=True)
 
+    async def list_members(self) -> tuple[tuple[str, ...], ...]:
+        await self._ask()
+        return ()
+
+    async def probe_members(self) -> dict[str, str]:
+        await trio.lowlevel.checkpoint()
+        return {}
+
     async def get(self, key: str) -> tuple[Item | None, int]:
         await self._ask()
         return self.etcd.items.get(key), self.etcd.revision
