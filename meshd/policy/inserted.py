@@ -30,10 +30,9 @@ class _Choice:
             exchange.set_state(chosen := _ChosenVariants())
         key = chosen.get(self)
         if key is None:
-            if exchange.reroute and (find_route := getattr(exchange, "find_route", None)) is not None:
+            if exchange.reroute:
                 # An earlier filter has changed the request, and the settings of the new route apply.
-                exchange.reroute = False
-                find_route()
+                exchange.update_route()
             variants = () if exchange.route is None else exchange.route.variants
             key = chosen[self] = next((key for name, key in variants if name == self._name), "")
         return key

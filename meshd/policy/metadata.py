@@ -16,7 +16,7 @@ CLAIMS_KEY: Final = "payload"
 
 def metadata_value(exchange: Exchange, path: Iterable[str]) -> Any:
     """The value at a path that begins with the name of a filter; None if there is none."""
-    value: Any = getattr(exchange, "metadata", {})
+    value: Any = exchange.metadata
     if (claims := getattr(exchange.request, "claims", None)) is not None:
         value = {**value, TOKENS_NAME: {**value.get(TOKENS_NAME, {}), CLAIMS_KEY: claims}}
     for key in path:

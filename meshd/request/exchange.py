@@ -20,16 +20,20 @@ from meshd.errors import ResponseFlag
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.abc import Body
+from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Route
 
 State = TypeVar("State")
+Result = TypeVar("Result")
 
 _MAX_RECORDED_TRIES: Final = 16
 """Maximum number of attempts in the record, beginning with the latest. A route may allow any number."""
 _MAX_OUTCOME_LENGTH: Final = 300
+_NO_LINK: Final = ("", None)
+_NO_PROXY: Final = "no proxy handles this request"
 
 REASON_HEADER: Final = b"x-meshd-reason"
 """Marks a response that a proxy sent itself, and says why: the flag, and inside the mesh an explanation."""
@@ -176,10 +180,14 @@ class SubrequestResult:
 
 
 class Exchange:
-    """One request and its response, from the head to the last byte. Created by the downstream side of the proxy.
+    """One request and its response, as filters and observers see it.
 
     Filters read and change ``request``. The other fields are the record for the access log, the metrics and
     explanations. Byte counts are those of bodies. A filter adds no field: it keeps its state with ``set_state``.
+
+    This class itself is a request without a proxy, as in ``meshd explain`` or in the test of a filter: its body is
+    complete, it has no timeouts, and it reaches no service. A proxy creates a subclass, which keeps the state of the
+    forwarder to itself (``proxy/http/request.py``).
 
     This is a plain class with slots and not an attrs class, because one is created for every request, and its fields
     are used a hundred times.
@@ -190,9 +198,9 @@ class Exchange:
         "allowed_by",
         "answered_by",
         "attempts",
+        "body",
         "bytes_received",
         "bytes_sent",
-        "client_id",
         "cluster",
         "connection",
         "counts_attempts",
@@ -204,7 +212,6 @@ class Exchange:
         "grpc_status",
         "metadata",
         "original_path",
-        "overrides",
         "reason",
         "remote_host",
         "request",
@@ -229,27 +236,6 @@ class Exchange:
         "virtual_host",
     )
 
-    _states: dict[type, object]
-    """The state of filters by its class. Most requests have none, so it is not set before ``set_state``."""
-
-    ended: float
-    """When the record was complete (trio's clock); not set before."""
-
-    metadata: Mapping[str, Mapping[str, Any]]
-    """Data of filters for the access log, by their names in Envoy. Most requests have none."""
-
-    responded: float
-    """When the server's response head arrived (trio's clock); not set before."""
-
-    uploaded: float | None
-    """When the request body was complete; None while it arrives. Not set if it arrived with the head."""
-
-    upstream_link: tuple[str, TlsInfo | None]
-    """The HTTP version and the TLS handshake of the last connection to a server; not set without one."""
-
-    response_trailers: Headers
-    """The trailers of the response, for the access log. Only set when there are some."""
-
     def __init__(self, connection: ConnectionInfo, request: RequestHead, started: float, **fields: object) -> None:
         """``fields``: values for any other fields."""
         self._begin(connection, request, started)
@@ -262,6 +248,14 @@ class Exchange:
         self.request = request
         self.started = started
         """When the request head was complete (trio's clock)."""
+        self.uploaded: float | None = started
+        """When the request body was complete; None while it arrives."""
+        self.responded: float | None = None
+        """When the server's response head arrived; None before."""
+        self.ended = started
+        """When the record was complete. It is set before the observers run."""
+        self.body = b""
+        """The part of the request body that has arrived and was not yet sent. Filters use ``hold_body``."""
         self.request_id = b""
         self.route: Route | None = None
         self.virtual_host = ""
@@ -270,6 +264,8 @@ class Exchange:
         self.upstream_peer: Peer | None = None
         self.upstream_mtls = False
         self.upstream_local = ""
+        self.upstream_link: tuple[str, TlsInfo | None] = _NO_LINK
+        """The HTTP version and the TLS handshake of the last connection to a server."""
         self.upstream_service_time_ms = -1
         self.downstream_peer: Peer | None = None
         self.attempts = 0
@@ -294,35 +290,33 @@ class Exchange:
         self.grpc_status = -1
         self.response_headers: Headers | None = None
         """The sent response headers, for the access log."""
+        self.response_trailers: Headers | None = None
+        self.metadata: Mapping[str, Mapping[str, Any]] = {}
+        """Data of filters for the access log, by their names in Envoy."""
         self.remote_host = ""
         """The client's address from trusted proxies (x-forwarded-for, PROXY protocol); "" means the peer of the
         connection."""
-        self.client_id: bytes | None = None
-        """Separates the clients of one connection (``proxy/http/logins.py``): b"" if the peer is the client itself, the
-        value that another proxy has sent, or None if the client is unknown."""
-        self.overrides = False
-        """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
         self.trace: Trace | None = None
         """The trace. Only requests that are sent to a collector have one."""
         self.reroute = False
         """Set by a filter that changed values on which the route depends. The route is then selected again."""
+        self._states: dict[type, Any] | None = None
+        """The state of filters by its class. Most requests have none."""
 
     def get_state(self, kind: type[State]) -> State | None:
         """The object of this class that a filter has stored with ``set_state``; None if there is none."""
-        states: dict[type, State] | None = getattr(self, "_states", None)
-        return None if states is None else states.get(kind)
+        return None if self._states is None else self._states.get(kind)
 
     def set_state(self, state: object) -> None:
         """Store a filter's own state until the request ends. It replaces an earlier object of the same class."""
-        states: dict[type, object] | None = getattr(self, "_states", None)
-        if states is None:
+        if self._states is None:
             self._states = {type(state): state}
         else:
-            states[type(state)] = state
+            self._states[type(state)] = state
 
     def note(self, metadata: Mapping[str, Mapping[str, Any]]) -> None:
         """Add to ``metadata``."""
-        known: Mapping[str, Mapping[str, Any]] = getattr(self, "metadata", {})
+        known = self.metadata
         self.metadata = {**known, **{name: {**known.get(name, {}), **more} for name, more in metadata.items()}}
 
     def note_try(self, outcome: ResponseHead | Exception, seconds: float) -> None:
@@ -345,7 +339,7 @@ class Exchange:
         Raises:
             MeshdError: the client did not send the whole body. The filter should not catch this.
         """
-        raise NotImplementedError("only an exchange of a proxy has a body")
+        return _ready(self.body if part or len(self.body) <= most else None)
 
     def measure_body(self, space: SpoolSpace) -> Awaitable[None]:
         """Read a request body of unknown length, and set ``request.length`` if ``space`` has room for all of it.
@@ -353,11 +347,22 @@ class Exchange:
         Raises:
             MeshdError: as ``hold_body``.
         """
-        raise NotImplementedError("only an exchange of a proxy has a body")
+        del space
+        self.request.length = len(self.body)
+        return _ready(None)
+
+    def update_route(self) -> None:
+        """Select the route now, because a filter has set ``reroute``. Without a proxy, the caller of the filters does it."""
 
     def enter_new_route(self) -> Awaitable[Response]:
         """Select the route again, and run its filters and its action. A filter of a route calls this instead of ``next``."""
-        raise NotImplementedError("only an exchange of a proxy has routes")
+        self.flags.append(ResponseFlag.NO_ROUTE)
+        self.detail, self.reason = "route_not_found", _NO_PROXY
+        return _ready(Response(ResponseHead(404, length=0), EMPTY_BODY, local=True))
+
+    def rewrite_reply(self, reply: Reply) -> Reply:
+        """A response of the proxy with the changes of the listener (``local_reply_config``)."""
+        return reply
 
     def discard_response(self) -> bool:
         """End the upstream stream and drop the request body, for ``enter_new_route``. False during an upload."""
@@ -389,11 +394,13 @@ class Exchange:
 
         A failure raises no exception; the result contains the reason. The request ends with this exchange.
         """
-        raise NotImplementedError("only an exchange of a proxy can send requests to services")
+        return _ready(SubrequestResult(failure=f"{subrequest.cluster} is not reachable: {_NO_PROXY}"))
 
     def start_task(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run a function that may last longer than this request. It must handle its own errors."""
-        raise NotImplementedError("only an exchange of a proxy can run functions in the background")
+        """Run a function that may last longer than this request. It must handle its own errors.
+
+        Without a proxy it does not run, so that an explanation has no effects.
+        """
 
     def ask(self, question: Subrequest) -> Awaitable[SubrequestResult]:
         """The name of ``send_subrequest`` in earlier releases."""
@@ -405,18 +412,20 @@ class Exchange:
 
     def replace_body(self, data: bytes) -> None:
         """Send this body instead of the one that ``hold_body`` returned."""
-        raise NotImplementedError("only an exchange of a proxy has a body")
+        self.body = data
 
     def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
         """Call a function with each piece of the request body, first with the data that has already arrived.
 
         The function returns its argument, or raises ``ProtocolError`` to end the request.
         """
-        raise NotImplementedError("only an exchange of a proxy has a body")
+        pass_on(self.body)
 
     def wrap_body(self, wrap: Callable[[bytes, Body], Body]) -> None:
-        """Send another body instead of one that is still arriving. ``wrap`` gets the data so far, and the rest."""
-        raise NotImplementedError("only an exchange of a proxy has a body")
+        """Send another body instead of one that is still arriving. ``wrap`` gets the data so far, and the rest.
+
+        Call it only if ``has_whole_body`` is false.
+        """
 
     def has_whole_body(self) -> bool:
         """Whether the request body has arrived completely."""
@@ -424,11 +433,14 @@ class Exchange:
 
     def limit_idle(self, seconds: float, what: str) -> None:
         """Replace the stream idle timeout of this request. ``what`` names the setting in the reason."""
-        raise NotImplementedError("only an exchange of a proxy has timeouts")
 
     def is_running(self) -> bool:
         """Whether the proxy still handles the request or its response."""
         return False
+
+
+async def _ready(result: Result) -> Result:
+    return result
 
 
 def client_address(exchange: Exchange) -> Address:

@@ -138,7 +138,7 @@ _OTHERS: Final[Mapping[str, Read]] = {
     "upstream.local_address": _optional_text(lambda exchange: exchange.upstream_local),
     "upstream.transport_failure_reason": _optional_text(lambda exchange: exchange.upstream_failure),
     "upstream.request_attempt_count": lambda exchange: exchange.attempts,
-    "metadata.filter_metadata": lambda exchange: getattr(exchange, "metadata", {}),
+    "metadata.filter_metadata": lambda exchange: exchange.metadata,
     "downstream_peer": lambda exchange: _peer(exchange.downstream_peer),
     "upstream_peer": lambda exchange: _peer(exchange.upstream_peer),
     "filter_state": lambda exchange: {

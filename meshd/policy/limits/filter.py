@@ -84,7 +84,7 @@ class RateLimiter:
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         """Add the headers ``x-ratelimit-*``, if configured. They replace those of another proxy or the application."""
         if self._adds_headers:
-            values = getattr(exchange, "metadata", {}).get(ENVOY_NAME, {})
+            values = exchange.metadata.get(ENVOY_NAME, {})
             for name in ("limit", "remaining", "reset"):
                 if name in values:
                     response.headers.set(b"x-ratelimit-%b" % name.encode(), b"%d" % values[name])

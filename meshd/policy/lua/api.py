@@ -95,7 +95,7 @@ def _remote_address(run: Run, *_: object) -> str:
 
 
 def _dynamic_metadata(run: Run) -> Mapping[str, Mapping[str, Any]]:
-    found: Mapping[str, Mapping[str, Any]] = getattr(run.exchange, "metadata", {})
+    found: Mapping[str, Mapping[str, Any]] = run.exchange.metadata
     claims = getattr(run.exchange.request, "claims", None)
     return found if claims is None else {**found, TOKENS_NAME: {CLAIMS_KEY: claims, **found.get(TOKENS_NAME, {})}}
 

@@ -62,7 +62,7 @@ class RequestAttributes(Mapping[str, Any]):
 
     def _output(self, name: str) -> Any:
         """An output of an adapter."""
-        outputs: Mapping[str, Any] = getattr(self.exchange, "metadata", {}).get(OUTPUTS, {})
+        outputs: Mapping[str, Any] = self.exchange.metadata.get(OUTPUTS, {})
         return outputs.get(name)
 
     def __iter__(self) -> Iterator[str]:

@@ -236,7 +236,8 @@ class HttpConnection:
                 content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
             )
         received = headers.copy() if manager.http.records_headers else None
-        if metadata := self._forwarding.apply(exchange):
+        metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)
+        if metadata:
             self._update_peer(metadata)
         if received is not None:
             _record_removed_headers(exchange, received)
@@ -471,8 +472,7 @@ def enter_route(exchange: Exchange) -> Awaitable[Response]:
     if TYPE_CHECKING:
         assert isinstance(exchange, ProxyExchange)
     if exchange.reroute:
-        exchange.reroute = False
-        exchange.find_route()
+        exchange.update_route()
     entry = exchange.entry
     if entry is None:
         return _no_route(exchange)
@@ -480,8 +480,8 @@ def enter_route(exchange: Exchange) -> Awaitable[Response]:
 
 
 async def _no_route(exchange: ProxyExchange) -> Response:
-    if exchange.request.method == b"CONNECT" and exchange.no_route is None:
-        return await open_tunnel(exchange)
+    if exchange.enter is not None and exchange.no_route is None:
+        return await open_tunnel(exchange, exchange.enter)
     reply = exchange.no_route or not_found("no route matches this host and path")
     if reply.status == 404 and not reply.has_hint:
         reply = attrs.evolve(reply, reason=f"{reply.reason}: correct the URL, or add a route to a VirtualService")
@@ -527,7 +527,7 @@ class ProxyTunnelEnd:
         self._connection.close()
 
 
-async def open_tunnel(exchange: ProxyExchange) -> Response:
+async def open_tunnel(exchange: ProxyExchange, enter: Callable[[Address], Connection | None]) -> Response:
     """Accept a CONNECT. It opens a new connection inside the tunnel.
 
     Raises:
@@ -548,7 +548,7 @@ async def open_tunnel(exchange: ProxyExchange) -> Response:
     if reason := exchange.config.virtual_address_reason(destination, final=False):
         # Before the response 200, the client can still receive the reason.
         raise no_healthy_upstream_error(reason)
-    inner = exchange.enter(destination)
+    inner = enter(destination)
     if inner is None:
         cause = "this proxy has as many connections as it may (--limit connections): raise this limit"
         raise UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW, cause=cause)

@@ -42,7 +42,12 @@ class TcpExchange(Exchange):
     """An exchange without a request. Observers may send requests in its name when it is over."""
 
     __slots__ = ("config",)
-    config: CompiledSnapshot
+
+    def __init__(
+        self, connection: ConnectionInfo, request: RequestHead, started: float, config: CompiledSnapshot
+    ) -> None:
+        self._begin(connection, request, started)
+        self.config = config
 
     def send_subrequest(self, subrequest: Subrequest) -> Awaitable[SubrequestResult]:
         return self.config.send_subrequest(self.config, self.connection, subrequest)

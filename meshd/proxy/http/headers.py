@@ -88,7 +88,7 @@ def has_login(headers: Headers, name: bytes) -> bool:
 
 
 def _client_id(values: dict[int, bytes]) -> bytes | None:
-    """The value for ``Exchange.client_id``. A proxy adds at least one of the headers in ``_ORIGIN``."""
+    """The value for ``ProxyExchange.client_id``. A proxy adds at least one of the headers in ``_ORIGIN``."""
     if _LOGIN in values:
         return values[_LOGIN] or None
     return None if _ATTEMPTS in values or _XFF in values or _REAL_IP_OR_FORWARDED in values else b""
@@ -178,22 +178,23 @@ class ForwardingHeaders:
             self._removed = _UNTRUSTED_BUT_CERTIFICATE if keeps_certificate else _UNTRUSTED
         self._proto_line = b"%b: %b" % (FORWARDED_PROTO, self._proto)
 
-    def apply(self, exchange: Exchange) -> bytes:
+    def apply(self, exchange: Exchange) -> tuple[bytes, bytes | None, bool]:
         """Edit the head of a request. Record its id and, with trusted proxies, the address of the client.
 
-        Returns the metadata of a peer in the mesh (``telemetry/peers.py``), or b"".
+        Returns:
+            The metadata of a peer in the mesh (``telemetry/peers.py``) or b"", and the values for ``client_id`` and
+            ``overrides`` of ``ProxyExchange``.
         """
         if self._untrusted:
-            self._apply_untrusted(exchange)
-            return b""
+            return b"", self._apply_untrusted(exchange), False
         return self._apply_in_mesh(exchange)
 
-    def _apply_in_mesh(self, exchange: Exchange) -> bytes:
+    def _apply_in_mesh(self, exchange: Exchange) -> tuple[bytes, bytes | None, bool]:
         """Inside the mesh, most headers are kept."""
         head = exchange.request
         headers = head.headers
         values = headers.sort(_INSPECTED)
-        exchange.client_id = _client_id(values) if values else b""
+        client_id = _client_id(values) if values else b""
         if _LOGIN in values:
             headers.remove(LOGIN_HEADER)
         if _ATTEMPTS in values:
@@ -218,13 +219,11 @@ class ForwardingHeaders:
             request_id = self._new_request_id()
             headers.put(REQUEST_ID, b"x-request-id: " + request_id)
         exchange.request_id = request_id
-        if _OVERRIDES in values and exchange.connection.direction is Direction.OUTBOUND:
-            exchange.overrides = True
+        overrides = _OVERRIDES in values and exchange.connection.direction is Direction.OUTBOUND
         metadata = values.get(_METADATA)
-        if metadata is None:
-            return b""
-        headers.remove(_PEER_METADATA)
-        return metadata
+        if metadata is not None:
+            headers.remove(_PEER_METADATA)
+        return metadata or b"", client_id, overrides
 
     def _add_certificate(self, headers: Headers, received: bytes | None) -> None:
         if received and self._appends_certificate:
@@ -232,8 +231,8 @@ class ForwardingHeaders:
         elif self._cert_line:
             headers.put(CLIENT_CERT, self._cert_line)
 
-    def _apply_untrusted(self, exchange: Exchange) -> None:
-        """At a gateway, the headers that the client must not set are replaced."""
+    def _apply_untrusted(self, exchange: Exchange) -> bytes | None:
+        """At a gateway, the headers that the client must not set are replaced. Returns the id of the client."""
         head = exchange.request
         headers = head.headers
         scheme = b""
@@ -246,8 +245,6 @@ class ForwardingHeaders:
         received_id = headers.get(REQUEST_ID) if self._keeps_id else None
         values = headers.take(self._removed)
         received, client_id = values.get(_XFF, b""), _client_id(values)
-        # With trusted proxies, the peer is one of them.
-        exchange.client_id = (client_id or None) if self._trusted_hops else client_id
         certificates = None
         if self._appends_certificate:
             certificates = headers.get(CLIENT_CERT)
@@ -259,6 +256,8 @@ class ForwardingHeaders:
             headers.put(FORWARDED_PROTO, self._proto_line)
         exchange.request_id = request_id = received_id or self._new_request_id()
         headers.put(REQUEST_ID, b"x-request-id: " + request_id)
+        # With trusted proxies, the peer is one of them.
+        return (client_id or None) if self._trusted_hops else client_id
 
 
 def forwarded_host(headers: Headers, hops: int) -> str:

@@ -318,10 +318,7 @@ def local_response(exchange: Exchange, reply: Reply) -> Response:
     exchange.reason = reply.reason
     if reply.reset >= 0:
         raise StreamReset(reply.reset)
-    # Only the exchange of a client's request has a connection manager.
-    rewriter = getattr(getattr(exchange, "manager", None), "reply_rewriter", None)
-    if rewriter is not None:
-        reply = rewriter.rewrite(exchange, reply)
+    reply = exchange.rewrite_reply(reply)
     head, body = render(reply, grpc=exchange.grpc, untrusted=exchange.connection.direction is Direction.GATEWAY)
     if exchange.grpc and exchange.request.version != "HTTP/2":
         # Over HTTP/1.1, a response without a length would be chunked.

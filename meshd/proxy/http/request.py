@@ -22,7 +22,7 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.relay import TunnelEndpoint
 from meshd.net.timers import Timer
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
-from meshd.proxy.http.replies import ClientGone
+from meshd.proxy.http.replies import ClientGone, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, SpoolSpace, Subrequest, SubrequestResult
@@ -74,16 +74,16 @@ class WrappedBody:
 
 def arriving_body(exchange: ProxyExchange) -> Body:
     """The rest of the request body, as the filters pass it on."""
-    return getattr(exchange, "observed_body", exchange.stream.body)
+    return exchange.stream.body if exchange.observed_body is None else exchange.observed_body
 
 
 class ProxyExchange(Exchange):
-    """One request and its response in this proxy."""
+    """One request and its response in this proxy. Its own fields are the state of the forwarder, and not for filters."""
 
     __slots__ = (
         "_idle_timeout_override",
         "_timeout_error",
-        "body",
+        "client_id",
         "config",
         "current",
         "deadline",
@@ -96,20 +96,11 @@ class ProxyExchange(Exchange):
         "no_route",
         "nursery",
         "observed_body",
+        "overrides",
         "scope",
         "stream",
         "tunnel",
     )
-
-    enter: Callable[[Address], Connection | None]
-    """Set for a CONNECT without a route. It opens a connection that is treated like a captured connection to an address.
-    Returns None when there are too many connections."""
-
-    _timeout_error: Callable[[], DeadlineExceeded]
-    """Creates the error for ``deadline``."""
-
-    observed_body: Body
-    """Set for an upload that a filter or a mirror reads. It replaces the body of the stream."""
 
     def __init__(
         self,
@@ -126,8 +117,16 @@ class ProxyExchange(Exchange):
         self.entry: RouteEntry | None = None
         self.no_route: Reply | None = None
         """The response when there is no ``entry``. It is sent after the filters of the chain have run."""
-        self.body = b""
-        """The whole request body, if it has already arrived."""
+        self.enter: Callable[[Address], Connection | None] | None = None
+        """For a CONNECT without a route. It opens a connection that is treated like a captured connection to an address.
+        Returns None when there are too many connections."""
+        self.client_id: bytes | None = None
+        """Separates the clients of one connection (``proxy/http/logins.py``): b"" if the peer is the client itself, the
+        value that another proxy has sent, or None if the client is unknown."""
+        self.overrides = False
+        """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
+        self.observed_body: Body | None = None
+        """Replaces the body of the stream, for an upload that a filter or a mirror reads."""
         self.nursery: trio.Nursery | None = None
         """Runs the upload of a body that is still arriving. None when ``body`` is complete."""
         self.lease: StreamHandle | None = None
@@ -138,6 +137,8 @@ class ProxyExchange(Exchange):
         self.failure: Exception | None = None
         """The error with which another task ended the exchange."""
         self.deadline: Timer | None = None
+        self._timeout_error: Callable[[], DeadlineExceeded] = RouteTimeout
+        """Creates the error for ``deadline``."""
         self.idle: Timer | None = None
         """Ends the exchange when no data was transferred for the manager's ``stream_idle_timeout``."""
         self._idle_timeout_override = 0.0
@@ -161,6 +162,14 @@ class ProxyExchange(Exchange):
 
     def measure_body(self, space: SpoolSpace) -> Awaitable[None]:
         return self.config.measure_body(self, space)
+
+    def update_route(self) -> None:
+        self.reroute = False
+        self.find_route()
+
+    def rewrite_reply(self, reply: Reply) -> Reply:
+        rewriter = self.manager.reply_rewriter
+        return reply if rewriter is None else rewriter.rewrite(self, reply)
 
     def enter_new_route(self) -> Awaitable[Response]:
         self.reroute = True
@@ -193,9 +202,6 @@ class ProxyExchange(Exchange):
 
     def start_task(self, work: Callable[[], Awaitable[None]]) -> None:
         self.config.start_task(work)
-
-    def replace_body(self, data: bytes) -> None:
-        self.body = data
 
     def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
         pass_on(self.body)

@@ -118,7 +118,7 @@ def _common_properties(exchange: Exchange, now: float, wall: float, local_identi
 
 def _filter_data(exchange: Exchange, states: Iterable[tuple[str, Callable[[Exchange], Peer | None]]]) -> bytes:
     """The part of ``AccessLogCommon`` with the data of filters and the workloads at both ends."""
-    metadata = getattr(exchange, "metadata", None)
+    metadata = exchange.metadata
     parts = [field(17, _map(1, ((name, struct(each)) for name, each in metadata.items())))] if metadata else []
     for name, read in states:
         peer = read(exchange)
@@ -157,7 +157,7 @@ def _request(exchange: Exchange, names: Iterable[str]) -> bytes:
 
 def _response(exchange: Exchange, collector: LogCollector) -> bytes:
     """``HTTPResponseProperties``."""
-    headers, trailers = exchange.response_headers, getattr(exchange, "response_trailers", None)
+    headers, trailers = exchange.response_headers, exchange.response_trailers
     parts = [
         field(1, integer_field(1, exchange.status)) if exchange.status else b"",
         integer_field(2, len(headers.render()) if headers is not None else 0),

@@ -50,11 +50,11 @@ def _choice_operator(values: Mapping[str, Value]) -> Factory:
 
 def _request_end(exchange: Exchange, _now: float) -> float | None:
     """The end of the request. Only a body that arrives after its head has a time of its own."""
-    return getattr(exchange, "uploaded", exchange.started) if exchange.request.method else None
+    return exchange.uploaded if exchange.request.method else None
 
 
 def _response_start(exchange: Exchange, _now: float) -> float | None:
-    return getattr(exchange, "responded", None)
+    return exchange.responded
 
 
 def _upstream_send_start(exchange: Exchange, now: float) -> float | None:
@@ -194,12 +194,8 @@ def _downstream(read: Callable[[TlsInfo], Scalar]) -> Factory:
 
 
 def _upstream(read: Callable[[TlsInfo], Scalar]) -> Factory:
-    return _plain_operator(
-        lambda exchange: None if (tls := getattr(exchange, "upstream_link", _NO_LINK)[1]) is None else read(tls)
-    )
+    return _plain_operator(lambda exchange: None if (tls := exchange.upstream_link[1]) is None else read(tls))
 
-
-_NO_LINK: Final = ("", None)
 
 OPERATORS: Final[Mapping[str, Factory]] = {
     "COMMON_DURATION": _common_duration,
@@ -209,9 +205,7 @@ OPERATORS: Final[Mapping[str, Factory]] = {
     "RESPONSE_TX_DURATION": _duration("US_RX_BEG:DS_TX_END"),
     "REQUEST_HEADERS_BYTES": _plain_operator(lambda exchange: request_head_size(exchange.request)),
     "RESPONSE_HEADERS_BYTES": _plain_operator(_response_size),
-    "RESPONSE_TRAILERS_BYTES": _plain_operator(
-        lambda exchange: header_size(getattr(exchange, "response_trailers", None))
-    ),
+    "RESPONSE_TRAILERS_BYTES": _plain_operator(lambda exchange: header_size(exchange.response_trailers)),
     "QUERY_PARAM": _query_parameter,
     "RESPONSE_FLAGS_LONG": _plain_operator(_long_flags),
     "UNIQUE_ID": _plain_operator(lambda _exchange: str(uuid.uuid4())),
@@ -226,7 +220,7 @@ OPERATORS: Final[Mapping[str, Factory]] = {
     "UPSTREAM_REMOTE_PORT": _plain_operator(lambda exchange: split_address(exchange.upstream_host)[1]),
     "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT": _plain_operator(lambda exchange: split_address(exchange.upstream_local)[0]),
     "UPSTREAM_LOCAL_PORT": _plain_operator(lambda exchange: split_address(exchange.upstream_local)[1]),
-    "UPSTREAM_PROTOCOL": _plain_operator(lambda exchange: getattr(exchange, "upstream_link", _NO_LINK)[0]),
+    "UPSTREAM_PROTOCOL": _plain_operator(lambda exchange: exchange.upstream_link[0]),
     **{f"DOWNSTREAM_{name}": _downstream(read) for name, read in _TLS.items() if name != "PEER_URI_SAN"},
     **{
         f"UPSTREAM_{name}": _upstream(read)

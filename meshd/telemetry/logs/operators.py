@@ -215,7 +215,7 @@ def _response_header(name: str) -> Bytes:
 
 def _response_trailer(name: str) -> Bytes:
     encoded = name.encode()
-    return lambda exchange: found.get(encoded) if (found := getattr(exchange, "response_trailers", None)) else None
+    return lambda exchange: found.get(encoded) if (found := exchange.response_trailers) else None
 
 
 def _service_time(exchange: Exchange) -> bytes | None:
@@ -327,7 +327,7 @@ def _metadata(argument: str) -> Value:
     namespace, *keys = argument.split(":")
 
     def read(exchange: Exchange, _now: float, _wall: float) -> Scalar:
-        value: Any = getattr(exchange, "metadata", {}).get(namespace)
+        value: Any = exchange.metadata.get(namespace)
         for key in keys:
             value = value.get(key) if isinstance(value, Mapping) else None
         return value if value is None or isinstance(value, str) else json.dumps(value, separators=(",", ":"))

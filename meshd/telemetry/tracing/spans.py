@@ -90,9 +90,8 @@ class Tags:
             tags["guid:x-client-trace-id"] = _text(by_client)
         if exchange.grpc:
             tags |= _grpc_tags(exchange, path)
-        metadata = getattr(exchange, "metadata", None)
-        if metadata is not None and self._specification.istio_tags:
-            tags |= _dry_run(metadata.get(_RBAC, {}))
+        if exchange.metadata and self._specification.istio_tags:
+            tags |= _dry_run(exchange.metadata.get(_RBAC, {}))
         for name, read in self._custom:
             if value := read(exchange, now, wall):
                 tags[name] = value[:MAX_TAG_LENGTH]

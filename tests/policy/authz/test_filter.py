@@ -351,7 +351,7 @@ def test_an_audit_marks_what_it_matches(audited: AuthorizationPolicy, hit: bool)
 def test_without_policies_that_are_watched_nothing_is_noted() -> None:
     asked = exchange()
     RequestAuthorization(Authorization(allow=(GETS,))).request(asked)
-    assert not hasattr(asked, "metadata")
+    assert asked.metadata == {}
 
 
 # The naive evaluator: Istio's sentences, one by one.

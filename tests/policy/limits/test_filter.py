@@ -163,7 +163,7 @@ def test_a_dry_run_refuses_nobody_and_tells() -> None:
     )
     asked = [exchange_at(0.0) for _ in range(6)]
     assert [item.request(each) is None for each in asked] == [True] * 5 + [False]
-    found = [getattr(each, "metadata", {}).get("envoy.filters.http.local_ratelimit") for each in asked]
+    found = [each.metadata.get("envoy.filters.http.local_ratelimit") for each in asked]
     allowed, denied = {"dry_run_result": "allowed"}, {"dry_run_result": "denied", "dry_run_policy": "default/new"}
     assert found == [allowed, allowed, denied, *[{**denied, "dry_run_policy": "default/new,default/newer"}] * 2, None]
     assert item._dry_run is not None

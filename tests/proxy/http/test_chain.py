@@ -36,10 +36,14 @@ class FakeLive:
     now = staticmethod(trio.current_time)
 
 
+class FakeManager:
+    reply_rewriter = None
+
+
 def exchange() -> ProxyExchange:
     address = Address("10.0.0.9", 1)
     info = ConnectionInfo(Direction.OUTBOUND, address, address, 80)
-    return ProxyExchange(info, FakeStream(), FakeLive(), None)
+    return ProxyExchange(info, FakeStream(), FakeLive(), FakeManager())
 
 
 @attrs.frozen

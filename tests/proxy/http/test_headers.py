@@ -37,6 +37,12 @@ def introduced(http: HttpManager, headers=(), tls: TlsInfo | None = None) -> Exc
     return exchange
 
 
+def find_client_id(http: HttpManager, headers) -> bytes | None:
+    head = RequestHead(b"GET", b"/", b"x", Headers.of(headers))
+    exchange = Exchange(ConnectionInfo(Direction.GATEWAY, PEER, PEER, 80), head, 0.0)
+    return ForwardingHeaders(http, PEER, None, request_id=lambda: b"new-id").apply(exchange)[1]
+
+
 def introduce(http: HttpManager, headers=(), tls: TlsInfo | None = None) -> RequestHead:
     return introduced(http, headers, tls).request
 
@@ -130,7 +136,7 @@ def test_metadata_is_taken_out():
     introduction = ForwardingHeaders(HttpManager(), PEER, None, request_id=lambda: b"new-id")
     for headers, sent in ([(b"X-Meshd-Peer-Metadata", b"w=a")], b"w=a"), ([(b"x-other", b"")], b""):
         exchange = Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0)
-        assert introduction.apply(exchange) == sent
+        assert introduction.apply(exchange)[0] == sent
         assert b"x-meshd-peer-metadata" not in exchange.request.headers
 
 
@@ -262,9 +268,8 @@ def test_the_same_randomness_gives_the_same_ids():
     ],
 )
 def test_behind_another_proxy_the_peer_is_not_the_client(http, name, value, client_id):
-    exchange = introduced(http, [(name, value)])
-    assert exchange.client_id == client_id
-    assert b"x-meshd-login" not in exchange.request.headers
+    assert find_client_id(http, [(name, value)]) == client_id
+    assert b"x-meshd-login" not in introduce(http, [(name, value)]).headers
 
 
 def test_a_login_is_found_in_any_line():
@@ -277,8 +282,8 @@ def test_a_login_is_found_in_any_line():
 def test_only_the_own_application_may_override_retries(direction, name):
     head = RequestHead(b"GET", b"/", b"x", Headers.of([(name, b"9")]))
     exchange = Exchange(ConnectionInfo(direction, PEER, PEER, 80), head, 0.0)
-    ForwardingHeaders(INBOUND, PEER, None, request_id=lambda: b"id").apply(exchange)
-    assert exchange.overrides == (direction is Direction.OUTBOUND and name != b"x-other")
+    _, _, overrides = ForwardingHeaders(INBOUND, PEER, None, request_id=lambda: b"id").apply(exchange)
+    assert overrides == (direction is Direction.OUTBOUND and name != b"x-other")
 
 
 @pytest.mark.parametrize("hops", [0, 1])
@@ -290,7 +295,7 @@ def test_a_gateway_appends_to_the_certificates_of_a_client_with_one(hops):
 
 def test_a_trusted_proxy_is_not_the_client_and_may_name_the_request():
     http = attrs.evolve(GATEWAY, trusted_hops=1, keeps_request_id=True)
-    assert [introduced(http, each).client_id for each in ([], [(b"x-meshd-login", b"7")])] == [None, b"7"]
+    assert [find_client_id(http, each) for each in ([], [(b"x-meshd-login", b"7")])] == [None, b"7"]
     assert introduced(http, [(b"x-request-id", b"mine")]).request_id == b"mine"
 
 
