@@ -21,7 +21,7 @@ import trio
 from meshd.control.api.served_certs import ServerCertificates, server_certificates
 from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.encoder import Joined, SnapshotHalf
+from meshd.protocol.snapshot.encoder import Joined, OwnPlace, SnapshotHalf
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.packer import Packed, PackedHalf
 
@@ -76,8 +76,8 @@ class PublishedConfig:
         """Create a configuration from two joined halves."""
         halves = (proxy_half,) if shared is None else (proxy_half, shared)
         # Most sidecars use no secrets, and may have thousands of listeners.
-        has_secrets = any(half.secrets for half in halves)
-        servers = server_certificates(*(half.snapshot for half in halves)) if has_secrets else ()
+        may_serve = isinstance(proxy_half.place, OwnPlace) or any(half.secrets for half in halves)
+        servers = server_certificates(*(half.snapshot for half in halves)) if may_serve else ()
         if shared is None:
             return cls(joined, proxy_half.secrets, proxy_half.allowances, servers)
         packed = shared.packed if isinstance(shared, PackedHalf) else None

@@ -23,16 +23,16 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.certs.acme import create_certificates
 from meshd.certs import files
 from meshd.certs.acme.renewer import AutomaticCertificates
-from meshd.certs.acme.snapshot import hosts_without_certificate, with_additions
+from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import ACME
+from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.control.autosave import load_json, save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import SecretResponse
 from meshd.protocol.snapshot.codec import read_json
-from meshd.protocol.snapshot.encoder import SnapshotHalf
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -133,41 +133,48 @@ class GatewayCertificates:
     certificates: AutomaticCertificates
     components: Components
     shared: SharedHosts
+    on_change: Callable[[OrderedCertificates], None]
     _hosts: dict[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, init=False)
-    """The hosts without a certificate, for each kind of gateway."""
+    """The hosts with an automatic certificate, for each kind of gateway."""
+    _secrets: dict[str, SecretMaterial] = attrs.field(factory=dict, init=False)
+    """The certificates of all hosts, also without a gateway. The first snapshot of a gateway must have them."""
 
-    def add(self, half: SnapshotHalf, scope: ProxyAttributes) -> SnapshotHalf:
-        if scope.kind != GATEWAY:
-            return half
-        hosts = self._hosts[scope] = hosts_without_certificate(half.snapshot)
-        if not hosts:
-            return half
-        # The control plane does not know whether another program uses port 80 of the gateway's machine.
-        additions = attrs.evolve(self.certificates.additions, opens_port=False)
-        return SnapshotHalf(with_additions(half.snapshot, additions), half.place)
+    def load(self) -> None:
+        """Put the stored certificates into force. This must happen before the first snapshot."""
+        self._secrets = {secret.name: secret for secret in self.certificates.stored()}
+        self._report()
 
-    def secret(self, name: str) -> SecretResponse | None:
-        secret = self.certificates.secret(name)
-        return None if secret is None else SecretResponse(name, secret.version, secret.certificate_pem, secret.key_pem)
+    def _report(self) -> None:
+        certificates = self.certificates
+        issued = {name: secret for name, secret in self._secrets.items() if not name.startswith(ACME_CHALLENGE)}
+        self._secrets = issued | {name: each for name in certificates.names() if (each := certificates.secret(name))}
+        self.on_change(OrderedCertificates(self._secrets, certificates.additions.http_challenges))
 
     async def run(self) -> None:
         """Order the certificates of connected gateways until cancelled."""
         # Both run as long as the control plane.
         async with trio.open_nursery() as certificate_nursery:
             certificate_nursery.start_soon(self.certificates.run)
+            hosts: tuple[str, ...] = ()
             while True:
-                serving = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
-                self._hosts = {scope: hosts for scope, hosts in self._hosts.items() if scope in serving}
-                local_hosts = tuple(sorted({host for hosts in self._hosts.values() for host in hosts}))
-                self.certificates.set_hosts(self.shared.exchange(local_hosts))
+                scopes = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
+                self._hosts = {scope: self._hosts_of(scope) for scope in scopes}
+                local_hosts = tuple(sorted({host for each in self._hosts.values() for host in each}))
+                before, hosts = hosts, self.shared.exchange(local_hosts)
+                if hosts != before:
+                    # The record of a new host may have a challenge, or a certificate of another control plane.
+                    self.certificates.set_hosts(hosts)
+                    self._report()
                 await trio.sleep(POLL_INTERVAL)
+
+    def _hosts_of(self, scope: ProxyAttributes) -> tuple[str, ...]:
+        published = self.components.publisher.usable(scope)
+        names = (name for server in (published.servers if published else ()) for name in server.names)
+        return tuple(name.removeprefix(ACME_CERTIFICATE) for name in names if name.startswith(ACME_CERTIFICATE))
 
     async def publish(self) -> None:
         """Put the changed certificates and challenges into force, and wait until the gateways have them."""
-        publisher = self.components.publisher
-        if publisher.mesh is None:
-            return
-        publisher.publish(publisher.mesh)
+        self._report()
         with trio.move_on_after(DELIVERY_TIMEOUT):
             while any(self._is_outdated(node) for node in self._serving()):  # noqa: ASYNC110 - polls of proxies set no event
                 await trio.sleep(0.1)
@@ -177,24 +184,25 @@ class GatewayCertificates:
 
     def _is_outdated(self, node: Node) -> bool:
         """Whether a gateway does not run its newest configuration yet."""
-        try:
-            published = self.components.publisher.current(node.scope)
-        except ConfigError:
-            return False
+        published = self.components.publisher.usable(node.scope)
         applied = node.status.applied if node.status is not None else ""
         return published is not None and applied != published.version
 
 
 def open_gateway_certificates(
-    settings: ControlSettings, components: Components, deps: ProcessDependencies
+    settings: ControlSettings,
+    components: Components,
+    deps: ProcessDependencies,
+    on_change: Callable[[OrderedCertificates], None],
 ) -> GatewayCertificates:
     """Create the certificates of a control plane, and connect them with its other parts."""
     assert settings.acme is not None
     name, delay = settings.instance_name(deps.hostname), PROPAGATION_DELAY if settings.shares_state else 0.0
     lease = StoredLease(components.state, name, components.authority.agreement, deps.wall_clock, delay)
     certificates = create_certificates(settings.acme, components.state, deps, lambda: components.registry, lease)
-    gateways = GatewayCertificates(certificates, components, SharedHosts(components.state, name, deps.wall_clock))
+    shared = SharedHosts(components.state, name, deps.wall_clock)
+    gateways = GatewayCertificates(certificates, components, shared, on_change)
     certificates.publish = gateways.publish
-    ordered = components.api_context.ordered
-    ordered.add, ordered.secret, ordered.rows = gateways.add, gateways.secret, certificates.rows
+    components.api_context.ordered.rows = certificates.rows
+    gateways.load()
     return gateways

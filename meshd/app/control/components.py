@@ -27,8 +27,7 @@ from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.roots import split_pem
-from meshd.config.compiler.dataflow import MeshDataflow
-from meshd.config.compiler.snapshot import compile_halves
+from meshd.config.compiler.incremental import IncrementalCompiler
 from meshd.config.extensions import quota
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
@@ -36,7 +35,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import find_secret
 from meshd.control import discovery
-from meshd.control.api.context import ApiContext, HealthChecks, OrderedCertificates
+from meshd.control.api.context import ApiContext, HealthChecks
 from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, OperatorAuthenticator, OperatorStore
 from meshd.control.api.operator.whole_mesh import WholeMesh
 from meshd.control.api.proxy.docker import DockerApi
@@ -73,11 +72,7 @@ from meshd.net.clients.service import Limits, Service, Trust
 from meshd.protocol.messages.calls import MAX_VALUES, ComparedNames, RecordedCalls
 from meshd.protocol.messages.health import HealthResponse
 from meshd.protocol.messages.proxy import CONTROL_PATH, SecretResponse
-from meshd.protocol.snapshot.encoder import Joined, SnapshotHalf, join
 from meshd.protocol.snapshot.filters import Quota
-from meshd.protocol.snapshot.formats import FORMAT
-from meshd.protocol.snapshot.packer import Packer
-from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.recorder.json import is_secret
 
@@ -220,8 +215,8 @@ def open_components(
         ConfigError: the directory, the CA or a setting is not valid.
     """
     ca = _open_ca(settings, state, deps, agreement)
-    ordered = OrderedCertificates()
-    publisher = _publisher(ordered)
+    compiler = IncrementalCompiler()
+    publisher = Publisher(compiler.compile, compiler.write)
     nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
     node_agents = _open_node_agents(settings, deps, ca, publisher, nodes)
     services = ServiceMemory(state / "services.json", callbacks.on_forgotten)
@@ -232,7 +227,6 @@ def open_components(
         ca,
         callbacks,
         publisher=publisher,
-        ordered=ordered,
         nodes=nodes,
         node_agents=node_agents,
         services=services,
@@ -316,7 +310,6 @@ def _api_context(
     callbacks: Callbacks,
     *,
     publisher: Publisher[Any, ProxyAttributes],
-    ordered: OrderedCertificates,
     nodes: Nodes,
     node_agents: NodeAgentService,
     services: ServiceMemory,
@@ -338,8 +331,7 @@ def _api_context(
         publisher=publisher,
         wall_clock=clock,
         epoch=token_hex(8),
-        secrets=partial(_find_secret, publisher, ordered),
-        ordered=ordered,
+        secrets=partial(_find_secret, publisher),
         explain=callbacks.explain,
         findings=callbacks.findings,
         current_findings=callbacks.current_findings,
@@ -364,31 +356,15 @@ def _api_context(
     )
 
 
-def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
-    """All proxies share one dataflow: common parts are compiled, encoded and stored only once."""
-    flow = MeshDataflow()
-    packer = Packer(flow.encoded)
-
-    def write(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, scope: ProxyAttributes) -> Joined:
-        return join(proxy_half, shared, flow.encoded, scope.reads)
-
-    def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[SnapshotHalf, SnapshotHalf | None]:
-        proxy_half, shared = compile_halves(mesh, scope, flow)
-        # Packs are written only in the present format.
-        if shared is not None and scope.packs and scope.reads == FORMAT:
-            shared = packer.pack(shared)
-        return ordered.add(proxy_half, scope), shared
-
-    return Publisher(compile_both, write)
-
-
 def _find_secret(
-    publisher: Publisher[Any, ProxyAttributes], ordered: OrderedCertificates, scope: ProxyAttributes, name: str
+    publisher: Publisher[Any, ProxyAttributes], scope: ProxyAttributes, name: str
 ) -> SecretResponse | None:
-    if name.startswith(ACME_CERTIFICATE):
-        return ordered.secret(name)
-    mesh = publisher.mesh
-    return None if mesh is None else find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
+    mesh: Mesh | None = publisher.mesh
+    if mesh is None:
+        return None
+    if mesh.ordered_certificates is not None and (secret := mesh.ordered_certificates.secrets.get(name)):
+        return SecretResponse(name, secret.version, secret.certificate_pem, secret.key_pem)
+    return find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
 
 
 def _open_quotas(state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:

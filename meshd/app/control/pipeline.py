@@ -31,6 +31,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog, error_lines
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
 from meshd.config.documents.version import Change, changes_only_endpoints
@@ -86,6 +87,7 @@ class ConfigPipeline:
     _source_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _unsuppressed: tuple[Finding, ...] = attrs.field(default=(), init=False)
     """The findings of the sources, without those that annotations suppress."""
+    _ordered_certificates: OrderedCertificates | None = attrs.field(default=None, init=False)
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
     _components: Components = attrs.field(init=False)
@@ -126,6 +128,13 @@ class ConfigPipeline:
         """Publish again, because an operator has removed a remembered service."""
         self._update(self._merged, Change.CONTENT)
 
+    def on_certificates(self, certificates: OrderedCertificates) -> None:
+        """Publish these automatic certificates from now on. The resources and their findings stay the same."""
+        publisher, before = self._components.publisher, self._ordered_certificates
+        self._ordered_certificates = certificates
+        if publisher.mesh is not None and certificates != before:
+            publisher.publish(attrs.evolve(publisher.mesh, ordered_certificates=certificates))
+
     def _update(self, merged: MergeResult, change: Change) -> None:
         self._merged, documents = merged, self._declared.documents
         if change:
@@ -141,6 +150,7 @@ class ConfigPipeline:
             documents = self.flags(services.complete(self._declared.documents, remotes.listed()))
         if change is Change.CONTENT:
             mesh = self.mesh_builder.build(documents, jwks=components.node_agents.tokens.jwks, home=remotes.home)
+            mesh = attrs.evolve(mesh, ordered_certificates=self._ordered_certificates)
             # Trusted roots come first, because the published configuration may need them.
             components.domains.adopt(mesh.config.caCertificates)
             components.nodes.follow_pods(documents, remotes.home, remotes.listed)

@@ -260,7 +260,9 @@ class ControlPlane:
             # Few control planes need the library for its messages.
             from meshd.app.control.acme import open_gateway_certificates
 
-            yield open_gateway_certificates(self.settings, self.components, self._deps).run
+            yield open_gateway_certificates(
+                self.settings, self.components, self._deps, self.pipeline.on_certificates
+            ).run
         if self._shared is not None:
             yield partial(self._shared.run, self.components)
         if (mesh := self.components.api.mesh) is not None:

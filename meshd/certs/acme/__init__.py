@@ -1,6 +1,6 @@
 """Gets certificates from a public or private authority with the ACME protocol (RFC 8555).
 
-Only processes with ``--acme`` load this package, because the library for signatures needs 9 MB.
+Only processes with ``--acme`` load the modules for orders, because the library for signatures needs 9 MB.
 
 - ``jws.py``, ``messages.py`` and ``problems.py`` are the protocol: signatures, responses and errors.
 - ``orders.py`` sends the requests for one certificate.

@@ -199,15 +199,14 @@ class AutomaticCertificates:
         if record is None:
             return None
         if name.startswith(ACME_CHALLENGE):
-            credential = None if record.proof is None else self._credential(host, record.proof)
-        else:
-            issued = record.certificate
-            credential = None if issued is None else Credential(issued.chain_pem, issued.key_pem)
-        return (
-            None
-            if credential is None
-            else SecretMaterial(name, _version(credential.chain_pem), credential.chain_pem, credential.key_pem)
-        )
+            return None if record.proof is None else _material(name, self._credential(host, record.proof))
+        return None if record.certificate is None else _material(name, record.certificate)
+
+    def stored(self) -> Iterator[SecretMaterial]:
+        """The certificates in the state directory, also those of hosts that ``set_hosts`` has not named."""
+        for record in self._files.read_all():
+            if record.certificate is not None:
+                yield _material(f"{ACME_CERTIFICATE}{record.host}", record.certificate)
 
     def names(self) -> Iterator[str]:
         """The names of all certificates that exist now."""
@@ -479,6 +478,10 @@ class AutomaticCertificates:
     def _export_expiry(self, record: CertificateRecord) -> None:
         issued = record.certificate
         self._metrics.set_expiry(record.host, issued.not_after if issued is not None else 0)
+
+
+def _material(name: str, certificate: Credential | IssuedCertificate) -> SecretMaterial:
+    return SecretMaterial(name, _version(certificate.chain_pem), certificate.chain_pem, certificate.key_pem)
 
 
 def _version(chain_pem: str) -> str:

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 import attrs
 
+from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.protocol.snapshot.filters import ChallengeResponses
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -58,6 +59,27 @@ class SnapshotAdditions:
     opens_port: bool = True
 
 
+@attrs.frozen
+class OrderedCertificates:
+    """The certificates and challenges that a control plane gives to its gateways."""
+
+    secrets: Mapping[str, SecretMaterial] = attrs.field(factory=dict, repr=False)
+    """The certificates of hosts and of TLS challenges, by their names in a snapshot."""
+    http_challenges: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def additions(self) -> SnapshotAdditions:
+        """What the snapshot of a gateway gets."""
+        certificates, challenges = {}, {}
+        for name, secret in self.secrets.items():
+            if name.startswith(ACME_CHALLENGE):
+                challenges[name.removeprefix(ACME_CHALLENGE)] = secret.version
+            else:
+                certificates[name.removeprefix(ACME_CERTIFICATE)] = secret.version
+        # The control plane does not know whether another program uses port 80 of the gateway's machine.
+        return SnapshotAdditions(certificates, challenges, self.http_challenges, opens_port=False)
+
+
 def hosts_without_certificate(snapshot: Snapshot) -> tuple[str, ...]:
     """The hosts of all servers whose ``tls`` names no certificate; ``*`` for a server that has all hosts."""
     chains = (chain for listener in snapshot.listeners for chain in listener.chains if _lacks_certificate(chain))
@@ -83,7 +105,7 @@ def with_additions(snapshot: Snapshot, additions: SnapshotAdditions) -> Snapshot
         snapshot: The compiled snapshot of a gateway.
         additions: The state of the certificates.
     """
-    hosts = hosts_without_certificate(snapshot)
+    hosts = frozenset(hosts_without_certificate(snapshot))
     if not hosts:
         return snapshot
     if additions.redirect:

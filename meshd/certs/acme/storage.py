@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -110,6 +112,12 @@ class StateFiles:
             return records.decode(data)
         except ConfigError as error:
             raise ConfigError(error.message, origin=str(self._directory / self._file_of(host))) from error
+
+    def read_all(self) -> Iterator[CertificateRecord]:
+        """Return the readable records of all hosts. ``read`` reports a damaged one when its host needs it."""
+        for path in self._directory.glob(self._file_of("*")):
+            with suppress(ConfigError):
+                yield records.decode(self._read(path.name) or b"")
 
     def write(self, record: CertificateRecord) -> None:
         """Store the record of a host."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 
+from meshd.certs.acme.snapshot import with_additions
 from meshd.config.compiler.ambient import knows_pod_addresses, pod_addresses, with_pod_addresses
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
@@ -122,7 +123,8 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tu
     flow.advance_to(mesh)
     proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     if proxy_part.shared_view is None:
-        return proxy_part.half, flow.call(_gateway_destinations, proxy_part.mesh, scope, flow)
+        own = flow.call(_with_ordered_certificates, flow.mesh, scope, flow)
+        return own, flow.call(_gateway_destinations, proxy_part.mesh, scope, flow)
     tracing, changes = proxy_part.sending, proxy_part.changes
     shared = flow.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, tracing, changes, flow)
     half = proxy_part.half if proxy_part.pod_cluster is None else flow.call(_with_pods, flow.mesh, scope, flow)
@@ -140,6 +142,15 @@ def _with_pods(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> Snapsh
     assert proxy_part.pod_cluster is not None
     group = flow.call(pod_addresses, mesh, proxy_part.pod_cluster, scope.trust_domain)
     return with_pod_addresses(proxy_part.half, group, (scope.trust_domain, *mesh.config.trustDomainAliases))
+
+
+def _with_ordered_certificates(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:
+    """This is separate from ``_compile_own_part``, so that a renewal does not compile the routes again."""
+    half: SnapshotHalf = flow.call(_compile_own_part, flow.mesh, scope, flow).half
+    if mesh.ordered_certificates is None:
+        return half
+    snapshot = with_additions(half.snapshot, mesh.ordered_certificates.additions)
+    return half if snapshot is half.snapshot else SnapshotHalf(snapshot, half.place)
 
 
 def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:

@@ -51,6 +51,7 @@ from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import Chunks, SortedMap, difference
 
 if TYPE_CHECKING:
+    from meshd.certs.acme.snapshot import OrderedCertificates
     from meshd.config.model.nginx.groups import NginxConverter
     from meshd.config.model.patches.raw import RawResource
     from meshd.config.model.patches.translation import EnvoyFilter
@@ -170,6 +171,8 @@ class Mesh:
     telemetries: tuple[NamedResource[Telemetry], ...] = ()
     jwks: str = attrs.field(default="", repr=False)
     """The public keys for the tokens of the mesh's own workloads; "" if there is no signer."""
+    ordered_certificates: OrderedCertificates | None = None
+    """None if the control plane orders no certificates."""
     config: MeshConfig = MeshConfig()
     networks: Networks = Networks()
     home: str = ""

@@ -26,8 +26,7 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.health import HealthResponse, Line
-from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodeStatus, SecretResponse
-from meshd.protocol.snapshot.encoder import SnapshotHalf
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodeStatus
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
 
@@ -66,13 +65,9 @@ class HealthChecks:
 
 
 @attrs.define(eq=False)
-class OrderedCertificates:
-    """The certificates of gateways that the control plane orders itself. With ``--acme``, it sets these functions."""
+class CertificateOrders:
+    """The state of the certificates that the control plane orders itself. With ``--acme``, it sets the function."""
 
-    add: Callable[[SnapshotHalf, ProxyAttributes], SnapshotHalf] = lambda half, _scope: half
-    """Adds them to a proxy's own part of its configuration."""
-    secret: Callable[[str], SecretResponse | None] = lambda _name: None
-    """Returns a certificate by its name in the configuration."""
     rows: Callable[[], Sequence[Mapping[str, str]]] = tuple
     """Returns one row for each host, for operators."""
 
@@ -121,7 +116,7 @@ class ApiContext:
     """Finds the owner of a service account token. None: no such tokens are accepted."""
     counters: SharedQuotas = attrs.field(factory=lambda: SharedQuotas(None, lambda: 0.0))
     """The shared counters of all proxies."""
-    ordered: OrderedCertificates = attrs.field(factory=OrderedCertificates)
+    ordered: CertificateOrders = attrs.field(factory=CertificateOrders)
     """The certificates that the control plane orders itself."""
     graph: CallReports = attrs.field(factory=CallReports)
     """The service graph."""

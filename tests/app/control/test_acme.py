@@ -1,23 +1,76 @@
-"""Which one of several control planes orders certificates, and what the others do."""
+"""Gateways keep the stored certificates, and one of several control planes orders new ones."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from types import SimpleNamespace
 
+import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
 from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredLease, open_gateway_certificates
+from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
 from meshd.app.settings import AcmeSettings
+from meshd.certs.acme.records import CertificateRecord, IssuedCertificate
+from meshd.certs.acme.storage import StateFiles
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.agreement import SingleControlPlane
+from meshd.testing import Mesh
+from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import gateway, resource
 from tests.support.fakes.acme import NAME, AcmeSetup, setup, until
 from tests.support.fakes.process import memory_dependencies
 
 __all__ = ["setup"]
+
+
+SITE = gateway("{port: {number: 443, name: https, protocol: HTTPS}, hosts: [shop.test], tls: {mode: SIMPLE}}")
+ROUTE = resource(
+    "VirtualService", "shop", "{hosts: [shop.test], gateways: [gw], http: [{directResponse: {status: 200}}]}"
+)
+
+
+async def restart_with_certificate(mesh: Mesh, ca) -> None:
+    """The control plane gets ``--acme`` with an authority that is down, and a stored certificate for the site."""
+    acme, now = AcmeSettings("a@example.com", "https://ca.test/directory"), mesh.wall_clock()
+    leaf = ca.issue(dns=["shop.test"], not_before=now - 60)
+    issued = IssuedCertificate(leaf.chain_pem, leaf.key_pem, now, now + 9e6, renew_at=now + 6e6)
+    files = StateFiles(mesh.control.state, acme.directory)
+    files.prepare()
+    files.write(CertificateRecord("shop.test", issued))
+    settings = attrs.evolve(mesh.control.program.settings, acme=acme)
+    mesh.store._loader.without_certificate = settings.without_certificate
+    mesh.control._make = lambda: ControlPlane(settings, mesh.store)
+    await mesh.control.restart()
+
+
+async def test_the_first_snapshot_has_the_stored_certificate(mesh: Mesh) -> None:
+    ca = make_ca(not_before=mesh.wall_clock() - 60)
+
+    async def keeps_serving() -> None:
+        version = edge.proxy.version
+        for _ in range(8):
+            assert (await edge.call("GET https://shop.test/", trust=ca.pem)).status == 200
+            assert edge.proxy.version == version
+            await mesh.sleep(0.7)
+
+    await restart_with_certificate(mesh, ca)
+    await mesh.apply(SITE, ROUTE)
+    edge = await mesh.gateway()
+    await keeps_serving()
+    await mesh.control.restart()
+    await keeps_serving()
+    assert [row["host"] for row in mesh.control.components.api_context.ordered.rows()] == ["shop.test"]
+
+    # Without a gateway, the control plane stops the renewal of the host, but keeps its certificate.
+    await edge.proxy.stop()
+    await mesh.sleep(5)
+    assert not mesh.control.components.api_context.ordered.rows()
+    edge = await mesh.gateway()
+    await keeps_serving()
 
 
 def lease(state: Path, name: str) -> StoredLease:
@@ -66,7 +119,7 @@ async def test_a_challenge_gets_time_to_reach_other_control_planes(tmp_path, sha
     settings = ControlSettings(store=tmp_path, acme=AcmeSettings("a@example.com", "https://127.0.0.1/"), **shared)
     authority, context = SimpleNamespace(agreement=SingleControlPlane()), SimpleNamespace(ordered=SimpleNamespace())
     components = SimpleNamespace(state=tmp_path, authority=authority, api_context=context)
-    gateways = open_gateway_certificates(settings, components, memory_dependencies())
+    gateways = open_gateway_certificates(settings, components, memory_dependencies(), lambda _: None)
     assert bool(gateways.certificates.lease.propagation_delay) == bool(shared)
 
 
