@@ -65,4 +65,5 @@ def _make_keys(deps: ProcessDependencies, identity: IdentitySource, secrets: Map
     from meshd.proxy.tls.handshakes import TlsKeys
 
     contexts = TlsContexts(identity, wall_clock=deps.wall_clock)
-    return TlsKeys(contexts, identity, FileSecrets(secrets, partial(certificate_problem, contexts)), read_pem)
+    with_files = FileSecrets(secrets, partial(certificate_problem, contexts))
+    return TlsKeys(contexts, identity, with_files, read_pem, with_files.pending)

@@ -31,6 +31,8 @@ class TlsKeys:
     """The secrets by name, as in ``DownstreamTls`` and ``UpstreamTls``."""
     read_file: Callable[[str], str]
     """Reads files that a DestinationRule names; raises OSError."""
+    pending: Callable[[str], str] = lambda _name: ""
+    """See ``TlsProvider.pending``."""
 
     @property
     def local_uri(self) -> str:

@@ -40,6 +40,10 @@ class TlsProvider(Protocol):
         """The certificate chain with this name (``DownstreamTls.certificate``) as PEM text, or ""."""
         ...
 
+    def pending(self, certificate: str) -> str:
+        """Why the present files of a certificate are not in use, although earlier ones are; "" if they are."""
+        ...
+
     def examine(self, tls: DownstreamTls | UpstreamTls) -> str:
         """Why no handshake can succeed with the certificates in these settings. "" when no problem is known."""
         ...
@@ -119,6 +123,9 @@ class MeshTls:
     def chain(self, certificate: str) -> str:
         secret = self._keys.secrets.get(certificate)
         return secret.certificate_pem if secret is not None else ""
+
+    def pending(self, certificate: str) -> str:
+        return self._keys.pending(certificate)
 
     def examine(self, tls: DownstreamTls | UpstreamTls) -> str:
         from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings

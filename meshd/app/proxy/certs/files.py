@@ -26,13 +26,16 @@ logger = logging.getLogger(__name__)
 
 Check = Callable[[SecretMaterial], str]
 """Returns why certificates cannot be used, "" if they can."""
+_Stamp = tuple[tuple[int, int, int], ...]
+"""The modification time, size and inode of each file."""
 
 
 @attrs.frozen
 class _CachedFiles:
-    stamp: tuple[tuple[int, int, int], ...]
-    """The modification time, size and inode of each file."""
+    stamp: _Stamp
     material: SecretMaterial
+    problem: str = ""
+    """Why ``material`` is the content of earlier files."""
 
 
 @attrs.frozen(eq=False)
@@ -63,27 +66,37 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         except OSError as error:
             if cached is None:
                 raise KeyError(name) from error
-            self._warn_once(name, paths, f"{error.filename}: {describe_os_error(error)}")
-            return cached.material
+            return self._keep(name, cached.material, (), f"{error.filename}: {describe_os_error(error)}")
         problem = self.check(material) if cached is not None else ""
         if cached is not None and problem and not self.check(cached.material):
-            self._warn_once(name, paths, problem)
-            material = cached.material
-        elif name in self._waiting:
+            return self._keep(name, cached.material, stamp, problem)
+        if name in self._waiting:
             self._waiting.discard(name)
             logger.info("the new certificate files are in use", extra={"files": ",".join(paths)})
         self._cache[name] = _CachedFiles(stamp, material)
         return material
 
-    def _warn_once(self, name: str, paths: list[str], problem: str) -> None:
-        """Log once that the last valid files continue."""
+    def pending(self, name: str) -> str:
+        """Try the present files of a secret again. Returns why earlier ones are in use, "" if they are not.
+
+        A new certificate may have become valid since the last attempt.
+        """
+        cached = self._cache.get(name)
+        if cached is not None and cached.problem:
+            self._cache[name] = _CachedFiles((), cached.material)
+        return "" if self.get(name) is None else self._cache[name].problem
+
+    def _keep(self, name: str, material: SecretMaterial, stamp: _Stamp, problem: str) -> SecretMaterial:
+        """Continue with the last valid files, and log this once."""
+        self._cache[name] = _CachedFiles(stamp, material, problem)
         if name not in self._waiting:
             self._waiting.add(name)
             logger.warning(
                 "the new certificate files cannot be used, so the proxy continues with the previous ones until all files fit: %s",
                 problem,
-                extra={"files": ",".join(paths)},
+                extra={"files": name.partition(":")[2].replace("~", ",")},
             )
+        return material
 
     def __iter__(self) -> Iterator[str]:
         return iter((*self.others, *self._cache))

@@ -135,3 +135,27 @@ def test_files_that_are_not_there(tmp_path: Path) -> None:
         keys.credential("kubernetes://web")
     assert "other" in secrets
     assert secrets["other"].key_pem == ""
+
+
+def test_files_that_are_not_in_use_have_a_reason_and_are_tried_again(tmp_path: Path) -> None:
+    now, ca = [time.time()], make_ca()
+    old, new = ca.issue(dns=("shop",)), ca.issue(dns=("shop",), not_before=now[0] + 30)
+    certificate, key = tmp_path / "c.pem", tmp_path / "k.pem"
+    certificate.write_text(old.chain_pem)
+    key.write_text(old.key_pem)
+    name = certificate_files(str(certificate), str(key))
+    secrets = FileSecrets(
+        {}, partial(certificate_problem, TlsContexts(IdentityHolder(None), wall_clock=lambda: now[0]))
+    )
+    assert secrets.pending(name) == ""
+    key.rename(tmp_path / "moved")
+    assert "k.pem" in secrets.pending(name)
+    (tmp_path / "moved").rename(key)
+    assert secrets.pending(name) == ""
+    for path, text in ((certificate, new.chain_pem), (key, new.key_pem)):
+        path.write_text(text)
+        os.utime(path, ns=(1, 1))
+    assert "is not valid before" in secrets.pending(name)
+    assert secrets[name].certificate_pem == old.chain_pem
+    now[0] += 60
+    assert (secrets.pending(name), secrets[name].certificate_pem) == ("", new.chain_pem)
