@@ -128,26 +128,36 @@ ATTRIBUTE = struct.Struct("=HH")
 def is_listening(address: Address) -> bool:
     """Whether a program certainly listens at an IP address and TCP port. False may mean that it is unknown."""
     try:
-        server_address = ipaddress.ip_address(address.host)
-        if sys.platform != "linux":
-            return False
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG) as kernel:
-            # The kernel answers immediately.
-            kernel.setblocking(False)  # noqa: FBT003
-            if server_address.version == 4:
-                kernel.send(_diag_request(socket.AF_INET, address.port))
-                if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
-                    return True
-                # An IPv6 socket may also accept IPv4.
-                server_address = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + server_address.packed)
-            kernel.send(_diag_request(socket.AF_INET6, address.port))
-            mapped = server_address.ipv4_mapped is not None
-            return any(
-                bound == server_address.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
-                for bound, only_ipv6 in _bound_addresses(kernel)
-            )
+        return find_listener(address)
     except (OSError, ValueError, struct.error):
         return False
+
+
+def find_listener(address: Address) -> bool:
+    """Whether a program listens at an IP address and TCP port.
+
+    Raises:
+        OSError: the kernel does not tell it.
+        ValueError: the host is not an IP address.
+    """
+    server_address = ipaddress.ip_address(address.host)
+    if sys.platform != "linux":
+        raise OSError("only Linux lists its sockets")
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG) as kernel:
+        # The kernel answers immediately.
+        kernel.setblocking(False)  # noqa: FBT003
+        if server_address.version == 4:
+            kernel.send(_diag_request(socket.AF_INET, address.port))
+            if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
+                return True
+            # An IPv6 socket may also accept IPv4.
+            server_address = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + server_address.packed)
+        kernel.send(_diag_request(socket.AF_INET6, address.port))
+        mapped = server_address.ipv4_mapped is not None
+        return any(
+            bound == server_address.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
+            for bound, only_ipv6 in _bound_addresses(kernel)
+        )
 
 
 def is_port_open(kernel: socket.socket, port: int) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 
 import attrs
@@ -30,7 +30,21 @@ class Leaf:
 
     def covers(self, name: str) -> bool:
         """Return whether it is valid for a host."""
-        return any(each == name or (each[:2] == "*." and each[2:] == name.partition(".")[2]) for each in self.hosts)
+        return _has_name(self.hosts, name)
+
+
+def covers(names: Iterable[str], host: str) -> bool:
+    """Return whether a certificate with these names is valid for a host of a Gateway.
+
+    For a wildcard host, a name for one of its hosts is enough, because clients may use only that one.
+    """
+    if host.startswith("*."):
+        return any(name.endswith(host[1:]) for name in names)
+    return host == "*" or _has_name(names, host)
+
+
+def _has_name(names: Iterable[str], host: str) -> bool:
+    return any(each == host or (each[:2] == "*." and each[2:] == host.partition(".")[2]) for each in names)
 
 
 @lru_cache(maxsize=256)
