@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
 
 from meshd.net.abc import Network, Resolver
-from meshd.net.http.limits import HttpLimits
+from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.log_limit import LogLimit
 from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
@@ -18,6 +19,7 @@ from meshd.policy.outages import Outages
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.downstream.speakers import FirstSpeakers
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
+from meshd.proxy.overload import spare_memory
 from meshd.proxy.tasks import BackgroundTasks
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.telemetry.logs.writer import LogWriter
@@ -60,6 +62,15 @@ class ProxyDependencies:
     http_limits: HttpLimits = HttpLimits(stream_idle_timeout=1 * HOURS)
     memory: Memory = Memory(used=lambda: 0, shrink=lambda: None)
     """The memory use for ``ProxyLimits.memory``; unknown by default."""
+    window_budget: WindowBudget = attrs.field(
+        init=False,
+        default=attrs.Factory(
+            lambda self: WindowBudget(
+                self.limits.h2_window_budget, partial(spare_memory, self.limits.memory, self.memory)
+            ),
+            takes_self=True,
+        ),
+    )
     pipes: Pipes = attrs.field(default=attrs.Factory(lambda self: Pipes(self.limits.relay_pipes), takes_self=True))
     """Pipes for TCP connections without TLS on both sides."""
     log_writer: LogWriter | None = None

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import math
+import sys
 from collections.abc import Callable
 
 import trio
@@ -42,6 +43,11 @@ MIN_PAUSE = 2.0
 """Seconds without progress after which an exchange may be ended."""
 EXCHANGE_SIZE = 256 * KIB
 """Bytes that the end of a paused exchange frees (measured: 200 to 550 KiB)."""
+
+
+def spare_memory(limit: int, memory: Memory) -> int:
+    """The bytes that buffers may take before paused exchanges are in danger. ``limit`` is 0 if there is none."""
+    return int(WATCH_PAUSED_THRESHOLD * limit) - memory.used() if limit else sys.maxsize
 
 
 class PausedExchanges:

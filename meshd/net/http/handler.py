@@ -14,7 +14,7 @@ from meshd.errors import ConnectionLost, MeshdError, ProtocolError
 from meshd.net.abc import Connection
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
-from meshd.net.http.limits import HttpLimits
+from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
 _log = logging.getLogger(__name__)
@@ -155,6 +155,7 @@ class Service:
     on_bug: Callable[[BaseException], None]
     upgrades: bool
     any_upgrade: bool = False
+    window_budget: WindowBudget | None = None
 
     async def fail(self, stream: ServerStream, raised: Exception | None) -> None:
         """The handler raised an exception, or returned without ending its response (None)."""

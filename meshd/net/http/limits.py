@@ -7,6 +7,7 @@ Each number has a unit, a source, and a test that reaches it. Sizes are in bytes
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 import attrs
 
@@ -77,11 +78,12 @@ class HttpLimits:
     """Maximum number of concurrent streams of a client (Envoy 1.40). Further ones get REFUSED_STREAM."""
     h2_stream_window: int = 256 * KIB
     """Bytes of one body that are buffered while its receiver does not read. With ``h2_max_streams``, this limits the
-    memory that a peer can use. Envoy offers 16 MiB, but meshd needs to use less memory."""
+    memory that a peer can use. It is also the most that a body can send in one round trip, so the window of a distant
+    peer grows within ``h2_window_budget``. A value below the default never grows. Envoy always offers 16 MiB."""
     h2_connection_window: int = 4 * MIB
     """Bytes of all bodies that are on their way on one connection. Buffered bytes do not count, so a paused stream does
-    not stop others. Also the bytes of the heads of its running requests (further ones get REFUSED_STREAM). Envoy: 24
-    MiB, only for bodies."""
+    not stop others. Also the bytes of the heads of its running requests (further ones get REFUSED_STREAM). For the
+    bodies of a distant peer, it grows to 32 MiB, unless it is below the default. Envoy: 24 MiB, only for bodies."""
     h2_send_buffer: int = 128 * KIB
     """Bytes that streams have written and the socket has not accepted. Above it, streams and reading wait."""
     h2_premature_resets: int = 250
@@ -92,6 +94,32 @@ class HttpLimits:
     """Number of frames without effect that a peer may send in a minute, in excess of those for its streams and data:
     SETTINGS, PING, PRIORITY, CONTINUATION, unknown frames, empty DATA, and needless WINDOW_UPDATE or RST_STREAM (Envoy:
     1000 outbound control frames). Above it: ENHANCE_YOUR_CALM."""
+
+
+class WindowBudget:
+    """The bytes by which the HTTP/2 streams of a process may enlarge their windows (``net/http/h2/windows.py``).
+
+    Args:
+        size: The bytes for all streams together.
+        spare_memory: Returns how many more bytes the process may use.
+    """
+
+    def __init__(self, size: int, spare_memory: Callable[[], int]) -> None:
+        self.size = size
+        self.taken = 0
+        self._spare_memory = spare_memory
+
+    def take(self, wanted: int) -> int:
+        """Reserve up to this number of bytes. A stream gets at most half of the rest, so that others can grow too."""
+        if wanted <= 0:
+            return 0
+        granted = max(0, min(wanted, (min(self.size, self._spare_memory()) - self.taken) // 2))
+        self.taken += granted
+        return granted
+
+    def give_back(self, size: int) -> None:
+        """A window has shrunk, or its stream has ended."""
+        self.taken -= size
 
 
 class InformationalLimit:

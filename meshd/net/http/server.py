@@ -11,7 +11,7 @@ from meshd.errors import MeshdError
 from meshd.net.abc import Connection
 from meshd.net.http.h1.server import H1ServerConnection
 from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, log_bug, reply_to_protocol_error
-from meshd.net.http.limits import HttpLimits
+from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
 H2_ALPN: Final = frozenset(("h2", "istio-h2"))
@@ -30,6 +30,7 @@ async def serve_connection(
     accept_http_10: bool = False,
     upgrades: bool = False,
     any_upgrade: bool = False,
+    window_budget: WindowBudget | None = None,
     drain: Drain | None = None,
     on_protocol_error: ErrorReply = reply_to_protocol_error,
     on_bug: Callable[[BaseException], None] = log_bug,
@@ -46,6 +47,7 @@ async def serve_connection(
         accept_http_10: Accept HTTP/1.0 clients (otherwise 426, as in Envoy).
         upgrades: Offer extended CONNECT with HTTP/2 (RFC 8441), which corresponds to an upgrade in HTTP/1.1.
         any_upgrade: Report other protocols than WebSocket in ``RequestHead.upgrade``, instead of ignoring the offer.
+        window_budget: Lets the HTTP/2 windows for the uploads of a distant client grow.
         drain: Ends the connection early, but after its current exchange.
         on_protocol_error: Creates (and may log) the response to an invalid request.
         on_bug: Called with an unexpected exception of a handler. The connection then sends a 500, if it still can, and
@@ -54,7 +56,16 @@ async def serve_connection(
     Cancellation: the connection is closed immediately.
     """
     service = Service(
-        handler, timers, limits, drain or Drain(), accept_http_10, on_protocol_error, on_bug, upgrades, any_upgrade
+        handler,
+        timers,
+        limits,
+        drain or Drain(),
+        accept_http_10,
+        on_protocol_error,
+        on_bug,
+        upgrades,
+        any_upgrade,
+        window_budget,
     )
     if protocol == "auto" and connection.tls is not None and connection.tls.alpn:
         protocol = "h2" if connection.tls.alpn in H2_ALPN else "http/1.1"

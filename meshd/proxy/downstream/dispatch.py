@@ -692,6 +692,7 @@ async def serve_http(
             accept_http_10=settings.accept_http_10,
             upgrades=bool(settings.upgrades),
             any_upgrade=settings.any_upgrade,
+            window_budget=deps.window_budget,
             drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
             on_protocol_error=protocol_error,
             on_bug=partial(context.bug, listener=info.listener),

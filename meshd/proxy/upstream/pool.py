@@ -77,6 +77,7 @@ class Connector:
         self.tls = deps.tls
         self.timers = deps.timers
         self.http_limits = deps.http_limits
+        self.window_budget = deps.window_budget
         self.log_limit = deps.log_limit
         self.others = deps.others
         self.nursery: trio.Nursery | None = None
@@ -154,7 +155,9 @@ class Connector:
             # Only clusters with HTTP/2 need these libraries, which cost a sidecar 70 ms.
             from meshd.net.http.h2.client import connect_h2
 
-            client = await connect_h2(connection, self.nursery, timers=self.timers, limits=self.http_limits)
+            client = await connect_h2(
+                connection, self.nursery, timers=self.timers, limits=self.http_limits, window_budget=self.window_budget
+            )
         except ConnectionLost as error:
             raise upstream_connection_error(str(error)) from error
         except ProtocolError as error:

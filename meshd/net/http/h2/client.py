@@ -34,7 +34,7 @@ from meshd.net.http.h2.state import (
 )
 from meshd.net.http.h2.streams import H2Body, H2StreamBase
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.limits import HttpLimits, InformationalLimit
+from meshd.net.http.limits import HttpLimits, InformationalLimit, WindowBudget
 from meshd.net.timers import Timers
 
 
@@ -204,10 +204,9 @@ class H2ClientConnection(Side):
         self.on_closed: Callable[[], None] | None = None
         """Called when the connection has ended, for any reason."""
 
-    async def run(self) -> None:
+    async def run(self, window_budget: WindowBudget | None = None) -> None:
         """Run until the connection ends. Actions of the server never raise an exception here."""
-        self.engine.codec.start()
-        self.engine.flush()
+        self.engine.start(window_budget)
         try:
             await self.engine.run()
         finally:
@@ -385,7 +384,12 @@ class H2ClientConnection(Side):
 
 
 async def connect_h2(
-    connection: Connection, nursery: trio.Nursery, *, timers: Timers, limits: HttpLimits | None = None
+    connection: Connection,
+    nursery: trio.Nursery,
+    *,
+    timers: Timers,
+    limits: HttpLimits | None = None,
+    window_budget: WindowBudget | None = None,
 ) -> H2ClientConnection:
     """Start HTTP/2 on a connection and wait for the server's settings.
 
@@ -394,6 +398,7 @@ async def connect_h2(
         nursery: Runs the tasks of the connection, which end with it and never fail.
         timers: Enforces timeouts.
         limits: The limits for the server.
+        window_budget: Lets the windows for the responses of a distant server grow.
 
     Raises:
         ProtocolError: the server does not speak HTTP/2.
@@ -402,7 +407,7 @@ async def connect_h2(
     Cancellation: the connection is closed.
     """
     client = H2ClientConnection(connection, timers=timers, limits=limits or HttpLimits())
-    nursery.start_soon(client.run)
+    nursery.start_soon(client.run, window_budget)
     try:
         await client.wait_ready()
     except BaseException:

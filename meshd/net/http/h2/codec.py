@@ -31,6 +31,7 @@ from meshd.net.http.h2.frames import (
 from meshd.net.http.h2.hpack import HpackEncoder
 from meshd.net.http.h2.reader import H2Reader
 from meshd.net.http.h2.state import DEFAULT_WINDOW, Event, H2State, Stream
+from meshd.net.http.h2.windows import Distance, GrowingWindow
 from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
 
@@ -61,9 +62,10 @@ class H2Codec:
         self._encoder = HpackEncoder()
         self._reader = H2Reader(self._state, self._encoder, limits)
 
-    def start(self) -> None:
-        """Start the connection: preface, settings, and the window of the connection."""
+    def start(self, distance: Distance | None = None) -> None:
+        """Start the connection: preface, settings, and the window of the connection. Without ``distance``, no window grows."""
         state, limits = self._state, self._limits
+        state.distance = distance
         if state.client:
             state.put(PREFACE)
         settings = frames.write_settings(limits, client=state.client, extended_connect=self._extended_connect)
@@ -102,6 +104,11 @@ class H2Codec:
     def acknowledge(self, stream_id: int, size: int) -> None:
         """The application has read data, so the peer may send the same number of bytes on this stream."""
         self._state.acknowledge(stream_id, size)
+
+    def growing_window(self) -> GrowingWindow | None:
+        """The receive window for a stream; None if it keeps its size."""
+        distance = self._state.distance
+        return None if distance is None else distance.stream_window()
 
     def open_window(self) -> None:
         """Send a window update now, even for few bytes."""

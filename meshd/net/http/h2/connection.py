@@ -34,7 +34,8 @@ from meshd.net.abc import Connection
 from meshd.net.http.h2.codec import H2Codec
 from meshd.net.http.h2.frames import NO_ERROR, H2Error
 from meshd.net.http.h2.state import Event
-from meshd.net.http.limits import HttpLimits
+from meshd.net.http.h2.windows import Distance
+from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.tcp import receive_while
 from meshd.net.timers import Timer, Timers
 from meshd.net.wakeup import NO_VALUE
@@ -277,6 +278,11 @@ class H2Engine:
         self._send_deadline = math.inf
 
     # Running
+
+    def start(self, window_budget: WindowBudget | None) -> None:
+        """Send the settings. Without a budget, the receive windows keep their sizes."""
+        self.codec.start(None if window_budget is None else Distance(self.limits, window_budget, self._now))
+        self.flush()
 
     async def run(self) -> None:
         """Read and write until the connection ends. Actions of the peer never raise an exception here."""

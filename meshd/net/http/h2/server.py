@@ -322,9 +322,8 @@ class H2ServerConnection(Side):
     async def run(self) -> None:
         """Serve until the connection ends. Then all its handlers have ended."""
         engine, service = self.engine, self._service
-        engine.codec.start()
         engine.codec.report_pings()
-        engine.flush()
+        engine.start(service.window_budget)
         self._set_idle()
         service.drain.watch(self, self._drain)
         try:

@@ -10,7 +10,7 @@ Rules of this module:
   saved, because the peer's reaction arrives later, for all streams at once.
 - The window of a stream opens for bytes that were read. The window of the connection opens for bytes that have
   arrived, so streams that nobody reads cannot stop the others (as in HAProxy). The peer is informed after half a
-  window, not after every piece.
+  window, not after every piece. ``windows.py`` lets both grow.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from meshd.net.http.h2.frames import (
     frame,
 )
 from meshd.net.http.h2.heads import Field
+from meshd.net.http.h2.windows import Distance
 from meshd.net.http.limits import HttpLimits
 
 DEFAULT_WINDOW: Final = 65535
@@ -74,6 +75,7 @@ class H2State:
         "_update_at",
         "client",
         "credit",
+        "distance",
         "dropped",
         "ended",
         "highest_peer_stream",
@@ -114,6 +116,8 @@ class H2State:
         # What the peer may send.
         self.credit = DEFAULT_WINDOW
         self.stream_credit = DEFAULT_WINDOW
+        self.distance: Distance | None = None
+        """None if the windows keep their sizes."""
         self._arrived = 0
         self._update_at = max(DEFAULT_WINDOW, limits.h2_connection_window) // 2
         self._stream_update_at = min(DEFAULT_WINDOW, limits.h2_stream_window) // 2
@@ -171,6 +175,9 @@ class H2State:
         """Data has arrived, so the peer may send the same number of bytes on the connection."""
         self._arrived += size
         if self._arrived >= self._update_at and not self.ended:
+            if self.distance is not None and (half := self.distance.connection_window() // 2) > self._update_at:
+                self._arrived += 2 * (half - self._update_at)
+                self._update_at = half
             self.open_window()
 
     def acknowledge(self, stream_id: int, size: int) -> None:
@@ -193,7 +200,9 @@ class H2State:
             self._arrived = 0
 
     def change_credit(self, size: int) -> None:
-        """From now on, the peer respects the stream window of this side."""
+        """The peer has acknowledged the settings. From now on, it respects the stream window of this side."""
+        if self.distance is not None:
+            self.distance.settings_acknowledged()
         difference, self.stream_credit = size - self.stream_credit, size
         if difference:
             for stream in self.streams.values():

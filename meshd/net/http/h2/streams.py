@@ -12,11 +12,16 @@ import trio
 from meshd.errors import ProtocolError
 from meshd.net.http.body import Encoder
 from meshd.net.http.h2.connection import H2Engine, Waiter
+from meshd.net.http.h2.state import DEFAULT_WINDOW
+from meshd.net.http.h2.windows import GrowingWindow
 from meshd.net.http.headers import Headers
+from meshd.units import KIB
 
 MAX_BODY_PIECES: Final = 1024
 """Number of frames of a body that are stored separately. With a few bytes each, they would need ten times the memory
 that the window allows."""
+MAX_PIECE_SIZE: Final = 256 * KIB
+"""Bytes that a reader gets at once. The window opens for them, so a paused stream holds a window and one piece."""
 
 
 class H2Body:
@@ -36,6 +41,7 @@ class H2Body:
         "_stream",
         "_trailers",
         "_waiter",
+        "_window",
         "ended",
         "received",
         "trailers",
@@ -50,6 +56,7 @@ class H2Body:
         self._complete = complete
         self._error: Exception | None = None
         self._waiter: Waiter | None = None
+        self._window: GrowingWindow | None = None
         self._trailers: Headers | None = None
         self._on_first_read: Callable[[], Awaitable[None]] | None = None
         self.ended = complete
@@ -69,7 +76,7 @@ class H2Body:
         if data:
             self._pieces.append(data)
             if len(self._pieces) >= MAX_BODY_PIECES:
-                self._pieces = [b"".join(self._pieces)]
+                self._pieces = _join_pieces(self._pieces)
         if ended:
             self.complete(None)
         elif self._declared_length is not None and self._arrived > self._declared_length:
@@ -105,10 +112,13 @@ class H2Body:
 
     def discard(self) -> None:
         """Return the window of bytes that will never be read."""
+        if self._window is not None:
+            self._close_window()
         if self._pieces:
             size = sum(map(len, self._pieces))
             self._pieces.clear()
-            self._acknowledge(size)
+            assert self._stream is not None, "no data arrives after the end"
+            self._stream.acknowledge(size)
 
     @property
     def has_unread_data(self) -> bool:
@@ -145,6 +155,8 @@ class H2Body:
                 self._waiter = Waiter()
             stream = self._stream
             assert stream is not None
+            if self._window is not None:
+                stream.acknowledge(self._window.grow())
             stream.read_deadline = trio.current_time() + stream.engine.stream_idle
             try:
                 await self._waiter.wait()
@@ -157,23 +169,47 @@ class H2Body:
             if self._complete:
                 self._finish()
             return b""
-        piece = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-        pieces.clear()
+        if len(pieces) > 1:
+            pieces = self._pieces = _join_pieces(pieces)
+        piece = pieces.pop(0)
         self.received += len(piece)
-        if self._complete:
+        if self._complete and not pieces:
             self._finish()
         else:
             self._acknowledge(len(piece))
         return piece
 
     def _acknowledge(self, size: int) -> None:
-        assert self._stream is not None, "no data arrives after the end"
-        self._stream.acknowledge(size)
+        stream = self._stream
+        assert stream is not None, "no data arrives after the end"
+        if self._window is None and self.received > DEFAULT_WINDOW and self._error is None:
+            self._window = stream.engine.codec.growing_window()
+        stream.acknowledge(size if self._window is None else self._window.read(size))
+
+    def _close_window(self) -> None:
+        window, self._window = self._window, None
+        assert window is not None
+        window.close()
 
     def _finish(self) -> None:
+        if self._window is not None:
+            self._close_window()
         self._stream = None
         self.ended = True
         self.trailers = self._trailers
+
+
+def _join_pieces(pieces: list[bytes]) -> list[bytes]:
+    """The same bytes in few pieces of at most ``MAX_PIECE_SIZE``."""
+    joined: list[bytes] = []
+    start = size = 0
+    for index, piece in enumerate(pieces):
+        size += len(piece)
+        if size > MAX_PIECE_SIZE:
+            joined.append(b"".join(pieces[start:index]))
+            start, size = index, len(piece)
+    joined.append(b"".join(pieces[start:]))
+    return joined
 
 
 def _wrong_length_error() -> ProtocolError:
