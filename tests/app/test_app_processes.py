@@ -259,7 +259,7 @@ def test_a_store_that_is_none(tmp_path: Path, make: bool, message: str) -> None:
 def test_a_store_that_cannot_be_read(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir(mode=0o000)
-    assert "Permission denied" in start_error(tmp_path, 78, "control", "--store", str(store))
+    assert f"run `chmod u+rwX {store}`" in start_error(tmp_path, 78, "control", "--store", str(store))
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -173,8 +174,8 @@ def rules(namespace: Namespace) -> list[str]:
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="only others than root are refused")
 def test_others_than_root_are_told_so() -> None:
-    result = run_command(["meshd", "capture", "remove"])
-    assert result.returncode == 78
+    result = run_command([sys.executable, "-m", "meshd", "capture", "remove"])
+    assert (result.returncode, "run it with sudo" in result.stderr) == (78, True)
 
 
 def test_earlier_rules_of_both_families_are_replaced_or_removed(tmp_path: Path) -> None:
