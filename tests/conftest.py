@@ -32,6 +32,7 @@ from hypothesis.internal.intervalsets import IntervalSet
 
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.net.timers import Timers
+from tests.support import recompilation
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
@@ -82,6 +83,8 @@ def _raise_with_body(self: object, request: Request, answer: Any, code: int, rea
 
 
 HTTPDefaultErrorHandler.http_error_default = _raise_with_body
+
+recompilation.install()
 
 # Failed assertions in helpers show their values, too.
 pytest.register_assert_rewrite("tests.support.mesh", "tests.support.servers")

@@ -124,7 +124,9 @@ def load() -> None:
     import meshd.app.proxy.gateway
     import meshd.app.proxy.sidecar
     import meshd.cli.main
+    from tests.support import recompilation
 
+    recompilation.install()
     for module in pkgutil.walk_packages(meshd.cli.__path__, "meshd.cli."):
         importlib.import_module(module.name)
 

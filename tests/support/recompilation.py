@@ -1,0 +1,53 @@
+"""Compares each snapshot that a control plane publishes in a test with one that is compiled from nothing.
+
+The second compilation has only the documents and the other fields of the mesh. So a difference means a stale result, or
+an input that the dataflow does not track. The control plane then ends with an ``AssertionError``.
+"""
+
+from __future__ import annotations
+
+import functools
+
+import attrs
+
+from meshd.app.control.pipeline import ConfigPipeline
+from meshd.config.compiler.incremental import IncrementalCompiler
+from meshd.config.model.mesh import Mesh
+
+
+class Recompilation:
+    """Replaces the last step of a publisher, and checks its result."""
+
+    def __init__(self, pipeline, publisher):
+        self._pipeline, self._publisher, self._write = pipeline, publisher, publisher._write
+        self._generation = None
+
+    def __call__(self, proxy_half, shared, scope):
+        joined = self._write(proxy_half, shared, scope)
+        if self._generation != self._publisher.generation:
+            # The proxies of one generation share a compiler, which has never seen another mesh.
+            self._generation, self._compiler = self._publisher.generation, IncrementalCompiler()
+            published = self._publisher.mesh
+            mesh = Mesh.of(self._pipeline.documents, jwks=published.jwks, home=published.home)
+            self._mesh = attrs.evolve(mesh, ordered_certificates=published.ordered_certificates)
+        fresh = self._compiler.write(*self._compiler.compile(self._mesh, scope), scope)
+        if fresh.version != joined.version:
+            only_published, only_fresh = _other_parts(joined, fresh), _other_parts(fresh, joined)
+            raise AssertionError(f"{scope} gets {only_published}, but a new compiler gives {only_fresh}")
+        return joined
+
+
+def _other_parts(one, other):
+    return [part for digest, part in one.parts.items() if digest not in other.parts]
+
+
+@functools.cache
+def install():
+    """Check all control planes that this process starts from now on."""
+    attach = ConfigPipeline.attach
+
+    def attach_with_check(pipeline, components, deps):
+        attach(pipeline, components, deps)
+        components.publisher._write = Recompilation(pipeline, components.publisher)
+
+    ConfigPipeline.attach = attach_with_check
