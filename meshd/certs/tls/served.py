@@ -221,6 +221,7 @@ def _key_problems(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProbl
             pem,
             encrypted="its private key is encrypted, and gateways have no passphrase",
             unreadable="its private key cannot be read",
+            signs=False,
         )
     except IdentityError as error:
         yield CertificateProblem(CertificateFault.OTHER_KEY, str(error), hint)

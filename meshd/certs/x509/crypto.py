@@ -21,7 +21,7 @@ import attrs
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import (
     CertificateIssuerPrivateKeyTypes,
     CertificatePublicKeyTypes,
@@ -141,19 +141,39 @@ def alt_names(certificate: x509.Certificate) -> x509.GeneralNames:
 
 
 def load_private_key(
-    pem: str, *, encrypted: str = "", unreadable: str = "the private key cannot be read"
+    pem: str, *, encrypted: str = "", unreadable: str = "the private key cannot be read", signs: bool = True
 ) -> PrivateKeyTypes:
     """Read a private key without a passphrase.
 
+    Args:
+        pem: The key.
+        encrypted: The message for an encrypted key.
+        unreadable: The message for any other error.
+        signs: False if the key is only compared. The primes of an RSA key are then not tested, which takes 55 ms.
+
     Raises:
-        IdentityError: with the message ``encrypted`` or ``unreadable``.
+        IdentityError: with one of the messages.
     """
     try:
-        return serialization.load_pem_private_key(pem.encode("ascii", "replace"), None)
+        key = serialization.load_pem_private_key(
+            pem.encode("ascii", "replace"), None, unsafe_skip_rsa_key_validation=not signs
+        )
+        if not signs and isinstance(key, rsa.RSAPrivateKey) and not _is_consistent(key.private_numbers()):
+            raise IdentityError(unreadable)
     except TypeError as error:
         raise IdentityError(encrypted or unreadable) from error
     except (ValueError, UnsupportedAlgorithm) as error:
         raise IdentityError(unreadable) from error
+    return key
+
+
+def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
+    """Whether the private numbers belong to the public ones (RFC 8017, section 3.2), so that the key is not damaged."""
+    p, q, public = key.p, key.q, key.public_numbers
+    if min(p, q) < 3 or public.n % (p * q):
+        return False
+    exponents = ((key.dmp1, p - 1), (key.dmq1, q - 1))
+    return key.iqmp * q % p == 1 and all(d == key.d % order and d * public.e % order == 1 for d, order in exponents)
 
 
 def summarize(certificate: x509.Certificate) -> CertificateSummary:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import datetime
 from collections.abc import Iterable
 
 import attrs
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives import hashes, serialization
 
 from meshd.certs.tls.served import (
     CertificateFault,
@@ -20,7 +21,7 @@ from meshd.certs.tls.served import (
 )
 from meshd.errors import IdentityError
 from meshd.units import DAYS
-from tests.support.builders.pki import TestCa, encrypted_key, make_ca, to_pem
+from tests.support.builders.pki import TestCa, encrypted_key, make_ca, rsa_keys, to_pem
 
 NOW = 1_800_000_000.0
 HOSTS = ("shop.example.com",)
@@ -189,3 +190,24 @@ def test_the_first_end_of_a_chain() -> None:
     assert datetime.datetime.fromtimestamp(expiry_of(GOOD.chain), datetime.UTC).year == 2027
     with pytest.raises(IdentityError):
         expiry_of("")
+
+
+def test_an_rsa_key_is_checked_without_a_test_of_its_primes(monkeypatch: pytest.MonkeyPatch) -> None:
+    keys, load, skipped = rsa_keys(), serialization.load_pem_private_key, []
+
+    def counting(*arguments, unsafe_skip_rsa_key_validation=False):
+        skipped.append(unsafe_skip_rsa_key_validation)
+        return load(*arguments, unsafe_skip_rsa_key_validation=unsafe_skip_rsa_key_validation)
+
+    monkeypatch.setattr(serialization, "load_pem_private_key", counting)
+    key = next(keys)
+    own, other = (ROOT.issue(dns=HOSTS, key=each) for each in (key, next(keys)))
+    assert faults(ServedCertificate(chain=own.chain_pem, key=own.key_pem), None) == []
+    assert faults(ServedCertificate(chain=own.chain_pem, key=other.key_pem), None) == ["other-key"]
+    numbers, (begin, *lines, end) = key.private_numbers(), own.key_pem.splitlines()
+    for name in ("p", "q", "d", "dmp1", "dmq1", "iqmp"):
+        value = getattr(numbers, name) % 2**64
+        damaged = base64.b64decode("".join(lines)).replace(value.to_bytes(8), (value ^ 2).to_bytes(8))
+        pem = f"{begin}\n{base64.encodebytes(damaged).decode()}{end}\n"
+        assert faults(ServedCertificate(chain=own.chain_pem, key=pem), None) == ["other-key"], name
+    assert skipped == [True] * 8

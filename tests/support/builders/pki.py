@@ -15,7 +15,7 @@ import ipaddress
 import ssl
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import attrs
@@ -123,6 +123,20 @@ class TestCa:
         """A subordinate authority; its leaves' chains include it."""
         ca = make_ca(name, parent=self)
         return attrs.evolve(ca, chain_pem=ca.pem + self.chain_pem, root_pem=self.root_pem)
+
+
+def rsa_keys() -> Iterator[rsa.RSAPrivateKey]:
+    """Different keys of 2,048 bits. They share their primes, because 80 primes are enough for 3,000 keys."""
+    primes: list[int] = []
+    while True:
+        numbers = rsa.generate_private_key(65537, 2048).private_numbers()
+        for p in (numbers.p, numbers.q):
+            for q in primes:
+                d = pow(65537, -1, (p - 1) * (q - 1))
+                public = rsa.RSAPublicNumbers(65537, p * q)
+                private = rsa.RSAPrivateNumbers(p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), public)
+                yield private.private_key(unsafe_skip_rsa_key_validation=True)
+            primes.append(p)
 
 
 def make_ca(
