@@ -18,6 +18,7 @@ import json
 import logging
 import os
 import re
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
@@ -40,7 +41,12 @@ JOINED_WITH = "joined-with"
 MAX_IDENTITY_SIZE = 1 * MIB
 MAX_NAMES_SIZE = 64 * KIB
 MAX_MANIFEST_SIZE = 1 * MIB
-MAX_SECRETS_SIZE = 16 * MIB
+SECRETS = "secrets.json"
+MAX_SECRETS_SIZE = 256 * MIB
+SECRET_FILES = tuple(f"secrets-{number}.json" for number in range(32))
+MAX_SECRETS_IN_ONE_FILE = 100
+"""More secrets are divided among ``SECRET_FILES``, so that a renewal does not write all of them. Older releases read only
+``SECRETS``, and fetch the secrets again if it is missing."""
 MAX_PART_SIZE = 16 * MIB
 """The same limit as for reading a snapshot (``protocol/snapshot/decoder.py``)."""
 
@@ -60,6 +66,8 @@ class Keystore:
         self._parts = directory / "parts"
         # The lock's descriptor is None after the close.
         self._lock: int | None = lock
+        self._secrets: dict[str, list[SecretMaterial] | None] = dict.fromkeys((SECRETS, *SECRET_FILES))
+        """The content of the files that may exist; None if it is unknown."""
         self.failures = 0
         self.problem = ""
 
@@ -173,11 +181,21 @@ class Keystore:
 
     def load_secrets(self) -> dict[str, SecretMaterial]:
         """Gateway certificates by name."""
-        return self._load("secrets.json", MAX_SECRETS_SIZE, _read_secrets) or {}
+        names = (SECRETS,) if files.stamp(self.directory / SECRETS) else SECRET_FILES
+        stored = (self._load(name, MAX_SECRETS_SIZE, _read_secrets) or () for name in names)
+        return {secret.name: secret for each in stored for secret in each}
 
     def save_secrets(self, secrets: Mapping[str, SecretMaterial]) -> None:
-        """Store exactly these gateway certificates."""
-        self._save("secrets.json", json.dumps([_fields_of(each) for each in secrets.values()]).encode())
+        """Store exactly these gateway certificates. Only changed files are written, because each flush delays traffic."""
+        by_file, failures = _secrets_by_file(secrets), self.failures
+        for name, content in by_file.items():
+            if self._secrets.get(name) != content:
+                self._save(name, json.dumps([_fields_of(each) for each in content]).encode())
+                self._secrets[name] = content if self.failures == failures else None
+        for name in self._secrets.keys() - by_file.keys() if self.failures == failures else ():
+            with self._recording_failure(name):
+                files.remove(self.directory / name)
+                del self._secrets[name]
 
     def _load(self, name: str, limit: int, read: Callable[[bytes], T]) -> T | None:
         path = self.directory / name
@@ -211,6 +229,15 @@ class Keystore:
         else:
             # A small part may succeed although a larger one failed. The JSON files are written last.
             self.problem = "" if name.endswith(".json") else self.problem
+
+
+def _secrets_by_file(secrets: Mapping[str, SecretMaterial]) -> dict[str, list[SecretMaterial]]:
+    if len(secrets) <= MAX_SECRETS_IN_ONE_FILE:
+        return {SECRETS: list(secrets.values())}
+    groups: list[list[SecretMaterial]] = [[] for _ in SECRET_FILES]
+    for name, secret in secrets.items():
+        groups[zlib.crc32(name.encode()) % len(groups)].append(secret)
+    return dict(zip(SECRET_FILES, groups, strict=True))
 
 
 def _fields_of(stored: Identity | SecretMaterial) -> dict[str, Any]:
@@ -262,5 +289,5 @@ def _read_identity(data: bytes) -> Identity:
     return identity
 
 
-def _read_secrets(data: bytes) -> dict[str, SecretMaterial]:
-    return {secret.name: secret for secret in read_json(data, tuple[SecretMaterial, ...], lenient=False)}
+def _read_secrets(data: bytes) -> tuple[SecretMaterial, ...]:
+    return read_json(data, tuple[SecretMaterial, ...], lenient=False)

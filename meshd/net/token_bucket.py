@@ -32,11 +32,11 @@ class Buckets:
         permits = self._permits(key, now)
         return 0.0 if permits >= 1 else (1 - permits) / self._rate.per_second
 
-    def take(self, key: str, now: float) -> float:
-        """Use a permit. Returns 0.0, or the seconds to wait when there is none."""
+    def take(self, key: str, now: float, cost: float = 1.0) -> float:
+        """Use a permit, or the part ``cost`` of one. Returns 0.0, or the seconds to wait when there is none."""
         wait = self.wait_for(key, now)
         if wait == 0:
-            self._buckets[key] = (self._permits(key, now) - 1, now)
+            self._buckets[key] = (self._permits(key, now) - cost, now)
             self._buckets.move_to_end(key)
             if len(self._buckets) > self._max_keys:
                 self._buckets.popitem(last=False)

@@ -188,3 +188,20 @@ def test_the_other_files_come_back(store: Keystore) -> None:
     store.directory.chmod(0o755)
     with pytest.raises(ConfigError, match="other users"):
         Keystore.open(store.directory)
+
+
+def test_a_renewal_writes_a_part_of_many_secrets(store: Keystore) -> None:
+    def stamps() -> set[tuple[int, ...]]:
+        return {files.stamp(each) for each in store.directory.glob("secrets*")}
+
+    few = {"web": SecretMaterial("web", "1", "CERT", "KEY")}
+    many = {str(number): SecretMaterial(str(number), "1", "CERT", "KEY") for number in range(200)}
+    store.save_secrets(few)
+    store.save_secrets(many)
+    assert store.load_secrets() == many
+    assert not (store.directory / "secrets.json").exists(), "an older release would serve old certificates"
+    before, many["7"] = stamps(), SecretMaterial("7", "2", "NEW", "KEY")
+    store.save_secrets(many)
+    assert (len(stamps() - before), store.load_secrets()) == (1, many)
+    store.save_secrets(few)
+    assert (len(stamps()), store.load_secrets()) == (1, few)

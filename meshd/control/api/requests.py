@@ -63,6 +63,8 @@ class Caller:
     """The service account that a cluster has confirmed for the bearer token."""
     serial: str = attrs.field(default="", kw_only=True)
     """The serial number of the client certificate, in hexadecimal."""
+    registered: bool = attrs.field(default=False, kw_only=True)
+    """Whether ``node`` is a registered proxy of this identity."""
 
     @property
     def may_be_of_cluster(self) -> bool:
@@ -86,7 +88,10 @@ class Caller:
 
     @property
     def key(self) -> str:
-        """The key for rate limits: the identity, or the address of the peer."""
+        """The key for rate limits: the registered proxy, or the identity, or the address of the peer."""
+        if self.registered:
+            # Thousands of proxies may share an identity.
+            return f"{self.spiffe} {self.node}"
         return str(self.spiffe) if self.spiffe else self.peer.host
 
 

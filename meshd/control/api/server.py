@@ -69,7 +69,11 @@ log = logging.getLogger(__name__)
 
 FULL_DISK_RETRY = 10.0
 """Seconds after which clients should retry when a file could not be written."""
-
+SECRET_COST = 0.01
+"""The part of a request that one secret counts as. Older gateways fetch thousands one by one, and begin again after a
+refusal."""
+REGISTRATION_COST = 0.1
+"""The same for a first registration. All proxies of an identity register at once at a new control plane."""
 
 RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic", EXCHANGE_PATH})
 
@@ -110,6 +114,7 @@ class ControlApi:
             (b"GET", "/v1/config"): polling.config,
             (b"POST", "/v1/parts"): polling.parts,
             (b"POST", "/v1/packs"): polling.packs,
+            (b"POST", "/v1/secrets"): polling.secrets,
             **QuotaLeaseApi(context.counters, polling, context.publisher, mesh.lend if mesh else None).routes,
             **self.operator_handlers.handlers,
             **RecordedRequestSearch(context, polling).routes,
@@ -230,10 +235,7 @@ class ControlApi:
         if caller.is_control_plane:
             # It has already limited the requests that it passes on.
             return caller
-        # Many proxies may share an identity. Each registered proxy has its own limit.
-        registered = caller.spiffe is not None and self._context.nodes.get(NodeKey(str(caller.spiffe), caller.node))
-        key = f"{caller.key} {caller.node}" if registered else caller.key
-        wait = self._rates.take(key, trio.current_time())
+        wait = self._rates.take(caller.key, trio.current_time(), _cost_of(caller, path_of(stream)))
         if wait:
             raise Refusal(429, "too_many_requests", "too many requests", retry_after=wait)
         return caller
@@ -254,7 +256,14 @@ class ControlApi:
             self._refuse_banned(spiffe, headers, serial)
         connection, node = stream.connection, _decode_header(headers.get(NODE_HEADER))
         return Caller(
-            connection.peer, spiffe, expiry, bearer_credential(headers), node, connection.local.host, serial=serial
+            connection.peer,
+            spiffe,
+            expiry,
+            bearer_credential(headers),
+            node,
+            connection.local.host,
+            serial=serial,
+            registered=spiffe is not None and self._context.nodes.get(NodeKey(str(spiffe), node)) is not None,
         )
 
     def _refuse_banned(self, spiffe: SpiffeId, headers: Headers, serial: str) -> None:
@@ -284,6 +293,13 @@ class ControlApi:
             lambda: issuer.issue(caller, message, trio.current_time())
         )
         return uncached_response(write(response))
+
+
+def _cost_of(caller: Caller, path: str) -> float:
+    """Return how much of the caller's rate a request uses."""
+    if caller.registered:
+        return SECRET_COST if path.startswith("/v1/secrets/") else 1.0
+    return REGISTRATION_COST if caller.spiffe is not None and path == "/v1/registration" else 1.0
 
 
 @contextmanager

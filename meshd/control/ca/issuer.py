@@ -50,9 +50,9 @@ Refusal if a cluster does not respond."""
 class IssueRates:
     """Rate limits for certificate requests."""
 
-    per_caller: Rate = Rate(2.0, 100.0)
-    """By identity, or by peer address for first certificates. Agents send one request in half a certificate
-    lifetime."""
+    per_caller: Rate = Rate(5.0, 1000.0)
+    """By registered proxy, by identity, or by peer address for first certificates. All proxies of a machine, or behind
+    a NAT, may start at once."""
     failures: Rate = Rate(1.0, 20.0)
     """Rejected requests by peer address. Source: SPIRE's attestation limit of 1/s per address."""
 

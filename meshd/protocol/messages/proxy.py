@@ -25,7 +25,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
-from meshd.units import KIB
+from meshd.units import KIB, MIB
 
 MAX_MESSAGE_SIZE = 64 * KIB
 """The maximum size in bytes of all messages except those with certificates for many names."""
@@ -41,7 +41,9 @@ MAX_WORKERS = 256
 MAX_REASON_LENGTH = 512
 """The maximum number of characters of a reason in a status header. Most servers accept at most 8 KiB of headers."""
 MAX_BATCH_PARTS = 512
-"""The maximum number of snapshot parts in one request."""
+"""The maximum number of snapshot parts, or of secrets, in one request."""
+MAX_SECRET_BATCH_SIZE = 2 * MIB
+"""The maximum size of a response with several secrets. Each secret is smaller."""
 MAX_PEM_SIZE = 256 * KIB
 
 NODE_HEADER = b"meshd-node"
@@ -233,6 +235,13 @@ class PartsRequest:
     """A request for several parts of a snapshot."""
 
     digests: tuple[str, ...] = attrs.field(validator=at_most(MAX_BATCH_PARTS))
+
+
+@attrs.frozen
+class SecretsRequest:
+    """A request for several secrets. The response has a ``SecretResponse`` on each line, for as many as fit."""
+
+    names: tuple[str, ...] = attrs.field(validator=at_most(MAX_BATCH_PARTS))
 
 
 @attrs.frozen

@@ -291,12 +291,23 @@ class Channel:
                 self._deps.resolver.report_failure(self._address.host, self._peer)
             raise
 
+    async def download(self, method: bytes, path: str, body: bytes = b"") -> bytes:
+        """Request a piece of a configuration, and return the body of the response. Raises as ``request``.
+
+        If the control plane limits the rate of requests, this waits. So the caller needs a deadline.
+        """
+        request = ControlPlaneRequest(method, path, body, (), self.limits.max_parts, self.limits.fetch_timeout)
+        while True:
+            try:
+                return (await self.request(request)).body
+            except ControlError as error:
+                if error.code != "too_many_requests":
+                    raise
+                await trio.sleep(max(error.retry_after, self.limits.poll_interval))
+
     async def fetch_digests(self, path: str, digests: tuple[str, ...]) -> bytes:
-        """Request parts or packs by their digests, and return the body of the response. Raises as ``request``."""
-        limits, body = self.limits, write(PartsRequest(digests))
-        return (
-            await self.request(ControlPlaneRequest(b"POST", path, body, (), limits.max_parts, limits.fetch_timeout))
-        ).body
+        """Download parts or packs by their digests."""
+        return await self.download(b"POST", path, write(PartsRequest(digests)))
 
     async def _send_request(self, request: ControlPlaneRequest) -> Reply:
         timeout = request.timeout or self.limits.request_timeout

@@ -112,6 +112,9 @@ class Poller:
         self.saved: Snapshot | None = None
         """The configuration from the disk, until it or a newer one is applied."""
         self._parts: dict[str, bytes] = {}
+        # A download keeps its progress until a configuration is applied.
+        self._fetched_parts: dict[str, bytes] = {}
+        self._fetched_secrets: dict[str, SecretMaterial] = {}
         self._packs: PackStore | None = None
         self._lacks_secrets = False
         """Whether the stored secrets are damaged. Polls then name no version, so that everything is fetched again."""
@@ -122,9 +125,8 @@ class Poller:
         self._epoch, self._generation = "", 0
         self._unsaved: bytes | None = None
         """The applied manifest, until it is on disk."""
-        # The parts and secrets on disk are None until they have been checked.
         self._on_disk: set[str] | None = None
-        self._secrets_on_disk: Mapping[str, SecretMaterial] | None = None
+        """The parts on disk; None until they have been checked."""
 
     def load(self) -> bool:
         """Read the last valid configuration from the disk, but do not apply it. Return False if there is none."""
@@ -290,6 +292,7 @@ class Poller:
             return
         self.applied, self.refused, self.refused_reason = version, "", ""
         self._parts, self.saved, self._lacks_secrets = parts, None, False
+        self._fetched_parts, self._fetched_secrets = {}, {}
         if self._packs is not None:
             self._packs.adopt(snapshot)
         self._unsaved = manifest
@@ -329,7 +332,11 @@ class Poller:
 
     async def _fetch(self, channel: Channel, manifest: bytes, included: dict[str, bytes]) -> dict[str, bytes]:
         """Return all parts of a manifest: the available ones, those in the response, and the fetched others."""
-        fetched = dict(included)
+        is_resumed = bool(self._fetched_parts)
+        if sum(map(len, self._fetched_parts.values())) > self._limits.max_parts:
+            self._fetched_parts = {}
+        fetched = self._fetched_parts
+        fetched.update(included)
 
         def find_part(digest: str) -> bytes | None:
             return fetched.get(digest) or self._parts.get(digest)
@@ -347,9 +354,11 @@ class Poller:
         else:
             raise ConfigError("the configuration has more levels than the limit")
         all_parts = self._parts | fetched
-        if len(all_parts) <= self._max_parts:
+        # An earlier attempt may have left nodes without their leaves.
+        if len(all_parts) <= self._max_parts and not is_resumed:
             return all_parts
         used = _used_parts(manifest, find_part)
+        self._fetched_parts = {digest: part for digest, part in fetched.items() if digest in used}
         stored = len(used) + (0 if self._packs is None else len(self._packs.applied))
         self._max_parts = len(used) + stored // UNUSED_PARTS_DIVISOR
         return used
@@ -361,7 +370,7 @@ class Poller:
             return {}
         from meshd.proxy.agent.parts import fetch_secrets
 
-        return await fetch_secrets(channel, named, self.secrets)
+        return await fetch_secrets(channel, named, self.secrets, self._fetched_secrets)
 
     async def save(self) -> None:
         """Store the applied configuration, if it is not on disk yet: first the parts, then the manifest.
@@ -385,11 +394,7 @@ class Poller:
                 # The first configuration of a large mesh has many files. The first calls run in between.
                 # A stop must not cancel this, or the next start could use older policies than those in force.
                 await trio.lowlevel.cancel_shielded_checkpoint()
-        if self.secrets != self._secrets_on_disk:
-            # Each flush delays traffic, so avoid unnecessary ones.
-            failures = keystore.failures
-            keystore.save_secrets(self.secrets)
-            self._secrets_on_disk = self.secrets if keystore.failures == failures else None
+        keystore.save_secrets(self.secrets)
         if keystore.failures == failures_before:
             keystore.save_manifest(manifest)
         if keystore.failures != failures_before:

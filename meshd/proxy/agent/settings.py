@@ -35,14 +35,14 @@ class AgentLimits:
     news_interval: float = 0.05 * SECONDS
     """The shortest time between any two polls."""
     fetch_timeout: float = 60 * SECONDS
-    """For all parts of a configuration together."""
+    """For all parts of a configuration together. The next attempt continues with the missing ones."""
     start_timeout: float = 5 * SECONDS
     """For the first configuration from a control plane. Then the proxy starts with the saved one."""
     leave_timeout: float = 2 * SECONDS
     max_message: int = 512 * KIB
     max_manifest: int = 1 * MIB
-    max_parts: int = 64 * MIB
-    """The size limit of a response with parts (one request asks for at most 512)."""
+    max_parts: int = 256 * MIB
+    """The size limit of a response with parts, packs or secrets: that of a whole snapshot."""
     max_fetch_rounds: int = 64
     """The highest number of requests for parts. The levels of a manifest's tree, times the batches of a level, are far
     below."""

@@ -189,6 +189,7 @@ async def test_a_wrong_local_credential(control: RunningControl) -> None:
         ("DELETE", "/v1/registration"),
         ("GET", "/v1/parts/" + "0" * 64),
         ("POST", "/v1/parts"),
+        ("POST", "/v1/secrets"),
         ("GET", "/v1/secrets/kubernetes%3A%2F%2Fweb"),
     ],
 )
@@ -278,6 +279,24 @@ async def test_secrets_are_for_those_whose_configuration_names_them(
     for proxy, where in ((reviews, path), (gateway, path + "x"), (gateway, "/v1/secrets/%2e%2e")):
         answer = await proxy.ask("GET", where, meshd_node="n1")
         assert (answer.status, answer.code) == (404, "no_secret")
+    assert (await gateway.ask("POST", "/v1/secrets", {"names": [name]}, meshd_node="n1")).json["key"] == "KEY"
+    for proxy, names in ((reviews, [name]), (gateway, [name, name + "x"])):
+        answer = await proxy.ask("POST", "/v1/secrets", {"names": names}, meshd_node="n1")
+        assert (answer.status, answer.code) == (404, "no_secret")
+
+
+async def test_the_rates_allow_what_many_proxies_and_older_gateways_send_at_their_start(
+    control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    limits = ApiLimits(per_caller=Rate(1.0, 3.0))
+    await control.restart(nursery, limits=limits, secrets=lambda _scope, asked: SecretResponse(asked, "v1"))
+    control.publish(gateway=snapshot("g", secrets=(SecretRef("web", "v1"),)))
+    gateway = Client(control, identity_of(control, "gateway"))
+    for number in range(15):
+        assert (await gateway.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=f"n{number}")).status == 200
+    assert {(await gateway.ask("GET", "/v1/secrets/web", meshd_node="n1")).status for _ in range(30)} == {200}
+    statuses = [(await gateway.ask("GET", "/v1/secrets/web", meshd_node="other")).status for _ in range(2)]
+    assert statuses == [409, 429]
 
 
 async def test_conditional_and_waiting_polls(control: RunningControl, autojump_clock: MockClock) -> None:

@@ -25,6 +25,7 @@ from meshd.control.registry.proxies import Nodes, TooManyNodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
+from meshd.net.batches import split_by_size
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.certs import CERTIFICATES_HEADER, FileCertificates
 from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
@@ -33,6 +34,7 @@ from meshd.protocol.messages.proxy import (
     FORMAT_HEADER,
     GENERATION_HEADER,
     MAX_BATCH_PARTS,
+    MAX_SECRET_BATCH_SIZE,
     STATUS_HEADER,
     TAP_SUPPORT_HEADER,
     PartsRequest,
@@ -40,6 +42,7 @@ from meshd.protocol.messages.proxy import (
     Registration,
     RegistrationReply,
     SecretResponse,
+    SecretsRequest,
     format_of,
     is_name,
     read,
@@ -291,13 +294,21 @@ class ProxyApi:
 
     async def secret(self, request: Request) -> Response:
         """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
-        node = self.node_of(request)
         name = unquote(request.path.removeprefix("/v1/secrets/"))
-        version = self._current(node.scope).secrets.get(name)
-        secret = self._secrets(node.scope, name) if version is not None else None
+        return uncached_response(self._written_secret(self.node_of(request), name))
+
+    async def secrets(self, request: Request) -> Response:
+        """``POST /v1/secrets``: the first of several such secrets that fit into a response, each on its own line."""
+        node = self.node_of(request)
+        lines = (self._written_secret(node, name) + b"\n" for name in read(SecretsRequest, request.body).names)
+        batches = split_by_size(lines, len, MAX_SECRET_BATCH_SIZE)
+        return Response(200, b"".join(next(batches, [])), (LINES_CONTENT_TYPE, NO_STORE))
+
+    def _written_secret(self, node: Node, name: str) -> bytes:
+        secret = self._secrets(node.scope, name) if name in self._current(node.scope).secrets else None
         if secret is None:
             raise Refusal(404, "no_secret", f"the configuration of {node.key.name} names no secret {name[:80]!r}")
-        return uncached_response(write(secret))
+        return write(secret)
 
     def version_of(self, node: Node) -> str:
         """Return the version that a proxy should run now, "" if there is none, or none that it can run."""
