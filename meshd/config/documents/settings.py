@@ -8,7 +8,7 @@ import attrs
 
 from meshd.config.documents.input import read_file
 from meshd.config.documents.source import Entry
-from meshd.config.kinds.problems import SYNTAX_ERROR, Level
+from meshd.config.kinds.problems import SYNTAX_ERROR, Level, limit_problems
 from meshd.config.model.findings import CANNOT_BE_READ, Finding, load_findings, problem_finding
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Origin
@@ -40,7 +40,7 @@ def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding]
     elif previous and document.resource.meshNetworks is None:
         networks = previous[-1].resource.meshNetworks
         document = attrs.evolve(document, resource=attrs.evolve(document.resource, meshNetworks=networks))
-    findings += [problem_finding(problem, document) for problem in validate(document)]
+    findings += [problem_finding(problem, document) for problem in limit_problems(validate(document))]
     entries[:] = [entry for entry in entries if entry.key != document.key]
     entries.append(Entry(document.key, document, (), math.inf, document.origin.file))
 

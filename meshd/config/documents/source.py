@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 import attrs
 
 from meshd.config.documents.substitute import restrictive_policy
-from meshd.config.kinds.problems import NO_OBJECT, Level
+from meshd.config.kinds.problems import NO_OBJECT, Level, limit_problems
 from meshd.config.model.findings import Finding, load_findings, problem_finding
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Document, Key
@@ -156,7 +156,7 @@ def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) ->
     findings = load_findings(loaded)
     document, invalid = loaded.document, loaded.without_resource
     if document is not None:
-        problems = validate(document, loader.without_certificate)
+        problems = limit_problems(validate(document, loader.without_certificate))
         findings += tuple(problem_finding(problem, document) for problem in problems)
         if any(finding.level is Level.ERROR for finding in findings):
             document, invalid = None, document

@@ -18,7 +18,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS
-from meshd.config.kinds.fields import TRUE, Map, UntypedResource, freeze, grouped
+from meshd.config.kinds.fields import FALSE, TRUE, Map, UntypedResource, freeze, grouped
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.problems import Level
@@ -63,7 +63,7 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
     if key is None or value is None:
         return None
     annotations = _annotations(value)
-    dry_run = key.kind == "AuthorizationPolicy" and annotations.get(DRY_RUN, "false") != "false"
+    dry_run = key.kind == "AuthorizationPolicy" and annotations.get(DRY_RUN, "false") not in FALSE
     if dry_run or annotations.get(ACCEPT_UNENFORCED) in TRUE:
         return None
     kind = (key.group, key.kind)
@@ -200,7 +200,9 @@ def _authorization_substitutes(spec: Spec, error_paths: set[Path]) -> Iterator[S
         elif action != "ALLOW":
             # The authorizer is not known.
             yield {**selection, "action": "DENY", "rules": rules}
-    yield selection
+    # A policy without rules denies nothing that another ALLOW policy allows.
+    denies = similar_names(_text(action).upper(), ("DENY", "CUSTOM"))
+    yield {**selection, "action": "DENY", "rules": [{}]} if denies else selection
 
 
 def _rules(rules: object, error_paths: set[Path], *, allow: bool) -> list[Any]:

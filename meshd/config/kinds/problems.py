@@ -5,6 +5,7 @@ A problem does not contain the name of the file. ``meshd.config.model.findings``
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from enum import Enum, StrEnum, auto
 from typing import TypeVar
@@ -108,28 +109,35 @@ def info(path: Path, message: str, *, code: str = FIELD_WITHOUT_EFFECT) -> Probl
     return Problem(code, Level.INFO, path, message)
 
 
-MAX_ERRORS = 100
-"""The maximum number of errors that are reported for one document."""
+MAX_PROBLEMS_PER_CODE = 100
+"""The maximum number of findings with one code and level that are reported for one document."""
 
 
-def condense_problems(problems: list[Problem]) -> list[Problem]:
-    """The findings, with equal warnings for the items of a list reported once, and a limited number of errors."""
-    counts: dict[object, int] = {}
-    condensed: list[Problem] = []
-    errors = 0
+def limit_problems(problems: Iterable[Problem]) -> list[Problem]:
+    """The first findings of each code and level, and the number of the others.
+
+    Codes and levels decide about validity and exit codes, so each of them stays in the result.
+    """
+    counts: Counter[tuple[str, Level]] = Counter()
+    listed = []
     for problem in problems:
-        if problem.level is Level.ERROR:
-            errors += 1
-            if errors <= MAX_ERRORS:
-                condensed.append(problem)
-            continue
+        counts[problem.code, problem.level] += 1
+        if counts[problem.code, problem.level] <= MAX_PROBLEMS_PER_CODE:
+            listed.append(problem)
+    for (code, level), count in counts.items():
+        if count > MAX_PROBLEMS_PER_CODE:
+            noun = "mistakes" if level is Level.ERROR else "findings with this code"
+            listed.append(Problem(code, level, (), f"there are {count - MAX_PROBLEMS_PER_CODE} more {noun}"))
+    return listed
+
+
+def condense_problems(problems: Iterable[Problem]) -> list[Problem]:
+    """Like ``limit_problems``, but equal warnings for the items of a list are reported once."""
+    first: dict[object, Problem] = {}
+    for index, problem in enumerate(problems):
         shape = (problem.code, tuple(0 if isinstance(step, int) else step for step in problem.path), problem.message)
-        counts[shape] = counts.get(shape, 0) + 1
-        if counts[shape] == 1:
-            condensed.append(problem)
-    if errors > MAX_ERRORS:
-        condensed.append(error((), f"there are {errors - MAX_ERRORS} more mistakes", at_value=False))
-    return condensed
+        first.setdefault(index if problem.level is Level.ERROR else shape, problem)
+    return limit_problems(first.values())
 
 
 def with_paths(items: Iterable[_Item], *path: str | int) -> Iterator[tuple[Path, _Item]]:

@@ -15,7 +15,7 @@ import attrs
 
 from meshd.config.kinds.fields import thaw
 from meshd.config.kinds.kubernetes import Service as KubernetesService
-from meshd.config.kinds.problems import Level
+from meshd.config.kinds.problems import Level, limit_problems
 from meshd.config.kinds.registry import MIXER, OLD_SECURITY_GROUPS
 from meshd.config.migration.results import (
     ConversionEffect,
@@ -108,7 +108,7 @@ def _old_resource(value: PlainResource, origin: Origin, loaded: LoadResult | Non
     metadata = metadata if isinstance(metadata, dict) else {}
     document, problems = (None, ()) if loaded is None else (loaded.document, loaded.problems)
     if document is not None:
-        problems = validate(document)
+        problems = tuple(limit_problems(validate(document)))
     problem = "; ".join(each.message for each in problems if each.level is Level.ERROR)
     named = str(metadata.get("name", "")), str(metadata.get("namespace") or namespace)
     return OldResource(value, origin, str(value.get("kind", "")), *named, document, problem)

@@ -276,7 +276,7 @@ def check_duration(seconds: Duration | None, path: Path, *, minimum: float = MIN
 
 def check_port_text(text: str, path: Path, *, at_value: bool = True, minimum: int = 1) -> Iterator[Problem]:
     """A port written as text."""
-    if not (text.isascii() and text.isdigit() and minimum <= int(text[:6]) <= MAX_PORT):
+    if not (text.isascii() and text.isdigit() and len(text) <= 6 and minimum <= int(text) <= MAX_PORT):
         yield error(path, f'"{text}" is not a port: 1 to {MAX_PORT}', at_value=at_value)
 
 

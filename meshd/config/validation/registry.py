@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
 
 import attrs
 
@@ -14,7 +13,7 @@ from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry, WorkloadGroup
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import MAX_ERRORS, Level, Problem, error
+from meshd.config.kinds.problems import Level, Problem, error
 from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.validation import (
@@ -72,7 +71,7 @@ UNTYPED_VALIDATORS: dict[tuple[str, str], Callable[[Document], Iterator[Problem]
 
 
 def validate(document: Document, without_certificate: Level | None = Level.ERROR) -> tuple[Problem, ...]:
-    """All findings about one document that do not depend on other documents.
+    """All findings about one document that do not depend on other documents. A report needs ``limit_problems``.
 
     ``without_certificate`` is the level of the finding for a server without a certificate; None for no finding.
     """
@@ -81,7 +80,7 @@ def validate(document: Document, without_certificate: Level | None = Level.ERROR
         if without_certificate is not None:
             problems += gateway.missing_certificate_warnings(document.resource)
         document = attrs.evolve(document, resource=gateway.with_any_certificates(document.resource))
-    return tuple(islice(chain(problems, _all_problems(document)), MAX_ERRORS))
+    return (*problems, *_all_problems(document))
 
 
 def _all_problems(document: Document) -> Iterator[Problem]:

@@ -291,7 +291,7 @@ class Loader:
             warnings = hints.lookalike_warnings(
                 {name: each for name, each in value.items() if name not in left_out}, ()
             )
-            loaded = attrs.evolve(loaded, problems=(*loaded.problems, *condense_problems(list(warnings))))
+            loaded = attrs.evolve(loaded, problems=(*loaded.problems, *condense_problems(warnings)))
         if kind.resource is ConfigMap and loaded.document is not None and holds_settings(loaded.document.name):
             return self._with_settings(loaded, loaded.document, text)
         return loaded
@@ -324,6 +324,12 @@ class Loader:
     def _load_known(
         self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin
     ) -> LoadResult:
+        loaded = self._convert(kind, api_version, value, marks, origin)
+        return attrs.evolve(loaded, problems=tuple(condense_problems(loaded.problems))) if loaded.problems else loaded
+
+    def _convert(
+        self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin
+    ) -> LoadResult:
         metadata, new_problems = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
         problems = [*new_problems, *_metadata_problems(kind, metadata)]
         key = key_of(kind, value, self.namespace)
@@ -354,14 +360,13 @@ class Loader:
                 )
                 readable = attrs.evolve(document, resource=part) if part is not None else None
                 document = None
-        problems = condense_problems(
-            [_redacted(each, body) for each in problems] if kind.name == "Secret" else problems
-        )
+        if kind.name == "Secret":
+            problems = [_redacted(each, body) for each in problems]
         named = str(key) if key is not None else name_of(kind.name, value, self.namespace)
         return LoadResult(origin, document, key, named, tuple(problems), marks, without_resource, readable, value)
 
     def load_again(self, loaded: LoadResult, value: dict[str, Any]) -> LoadResult:
-        """An object with a changed value, at the position of the original.
+        """An object with a changed value, at the position of the original. Its list of problems is complete.
 
         Args:
             loaded: The original object, with its ``value``.
@@ -371,7 +376,7 @@ class Loader:
         assert loaded.marks is not None
         group, name = loaded.key.group, loaded.key.kind
         kind = self._kinds.get((group, name)) or Kind(group, (), name, UntypedResource, in_spec=False)
-        return self._load_known(kind, value["apiVersion"], value, loaded.marks, loaded.origin)
+        return self._convert(kind, value["apiVersion"], value, loaded.marks, loaded.origin)
 
     def _resource(self, kind: Kind, body: Any, path: Path) -> tuple[Any, tuple[Problem, ...]]:
         if kind.resource is UntypedResource:

@@ -11,7 +11,7 @@ import pytest
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.substitute import MATCHES_NOTHING
-from meshd.config.kinds.fields import UntypedResource, thaw
+from meshd.config.kinds.fields import FALSE, UntypedResource, thaw
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
 from meshd.config.validation.security import MAX_RULES
 from meshd.config.yaml.document import Document
@@ -92,6 +92,35 @@ def test_none_for_what_is_only_tried() -> None:
     assert merged(policy(REVIEWS + "  rules: [{too: []}]\n", tried)).documents == ()
 
 
+@pytest.mark.parametrize("value", sorted(FALSE))
+def test_each_way_to_turn_the_dry_run_off(value: str) -> None:
+    enforced = f", annotations: {{istio.io/dry-run: '{value}'}}"
+    assert merged(policy(REVIEWS + "  rules: [{too: []}]\n", enforced)).documents[0].stands_in
+
+
+@pytest.mark.parametrize("condition", ["{key: no, values: [x]}", "{kye: a}"])
+def test_the_number_of_errors_does_not_change_the_substitute(condition: str) -> None:
+    rule = f"{{to: [{{operation: {{paths: [/a]}}}}], when: [{condition}]}}"
+    one, many = (of(f"  action: DENY\n  rules: [{', '.join([rule] * count)}]\n").resource for count in (1, 101))
+    assert one.rules[0].to
+    assert (many.action, many.rules) == (one.action, one.rules * 101)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "  action: deny\n  rules: [{to: [{operation: {paths: [/a]}}]}]\n",
+        "  action: DENY\n  rulse: []\n  rules: [{to: [{operation: {paths: [/a]}}]}]\n",
+        "  action: DENY\n  rules: [{too: []}, {when: [{key: nothing, values: [x]}]}]\n",
+    ],
+)
+async def test_an_allow_policy_does_not_cancel_an_invalid_deny_policy(mesh: Mesh, text: str) -> None:
+    mesh.put(policy(REVIEWS + text) + "---\n" + policy("  rules: [{}]\n", "-all"))
+    for name in ("reviews", "frontend"):
+        mesh.service(name)
+    assert (await mesh.call("frontend", "GET http://reviews/a")).status == 403
+
+
 def test_a_last_good_form_counts_more() -> None:
     good, bad = policy(REVIEWS + "  rules: [{}]\n"), policy(REVIEWS + "  rules: [{too: []}]\n")
     (document,) = merged(good, bad, bad).documents
@@ -158,7 +187,7 @@ SUBSTITUTES = {
         ({"rules": PORT}, {}),
         ({**DENY, "rules": [{}] * (MAX_RULES + 1)}, {**DENY, "rules": [{}]}),
         ({**DENY, "rules": PORT}, {**DENY, "rules": [{}]}),
-        ({**DENY, "rules": [PORT], "unknown": 1}, {}),
+        ({**DENY, "rules": [PORT], "unknown": 1}, {**DENY, "rules": [{}]}),
         ({**DENY, "unknown": 1}, None),
         ({**CUSTOM, "unknown": 1}, None),
         ({**CUSTOM, "rules": [{**PORT, "form": []}]}, {**CUSTOM, "rules": [PORT]}),

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.kinds.problems import MAX_ERRORS
-from tests.support.builders.documents import problem_lines
+from meshd.config.kinds.problems import MAX_PROBLEMS_PER_CODE, Level, error, limit_problems, not_supported, warning
+from meshd.config.validation.fields import check_port_text
+from tests.support.builders.documents import accepted_documents, findings, problem_lines
 from tests.support.builders.resources import document
 
 
@@ -24,4 +25,25 @@ def test_metadata(name: str, metadata: str, message: str) -> None:
 def test_the_number_of_findings_is_bounded() -> None:
     entries = ", ".join("''" for _ in range(500))
     lines = problem_lines(document("ServiceEntry", f"{{hosts: [a], subjectAltNames: [{entries}]}}"))
-    assert len(lines) == MAX_ERRORS
+    assert len(lines) == MAX_PROBLEMS_PER_CODE + 1
+    assert lines[-1].endswith(" more mistakes")
+
+
+def test_an_error_after_many_warnings_rejects_the_document() -> None:
+    rules = "{to: [{operation: {paths: [/old]}}]}, " * (MAX_PROBLEMS_PER_CODE + 1)
+    misspelt = "{when: [{key: 'request.header[x]', values: [a]}]}"
+    text = document("AuthorizationPolicy", f"{{action: DENY, rules: [{rules}{misspelt}]}}")
+    assert [each.path for each in findings(text) if each.level is Level.ERROR] == ["spec.rules[101].when[0].key"]
+    assert accepted_documents(text) == []
+
+
+def test_the_limit_keeps_each_code_and_level() -> None:
+    kinds = [warning((), "a"), not_supported((), "b"), error((), "c"), error((), "d", code="MD0001")]
+    limited = limit_problems(each for each in kinds for _ in range(300))
+    assert limited[:-4] == [each for each in kinds for _ in range(MAX_PROBLEMS_PER_CODE)]
+    assert [(each.code, each.level) for each in limited[-4:]] == [(each.code, each.level) for each in kinds]
+
+
+def test_all_digits_of_a_port_count() -> None:
+    assert not any(check_port_text("000080", ()))
+    assert any(check_port_text("00008099999", ()))
