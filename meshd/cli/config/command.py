@@ -297,7 +297,7 @@ def diff(
     the files have errors (65) or the control plane does not respond (69).
 
     With --traffic, the output shows instead which recorded calls would have another result. Exit code 3: calls that
-    succeed now would fail.
+    succeed now would fail, or the time was too short to evaluate all calls.
     """
     paths = shared.input_paths(file, more)
     if traffic or current or output != "table":

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ChangeRequest
 
 WOULD_FAIL = 3
-"""The exit code if calls that succeed now would fail."""
+"""The exit code if calls that succeed now would fail, or if the time limit left some calls out."""
 
 
 def traffic_source(text: str) -> Path | float:
@@ -108,7 +108,7 @@ def show_effect_on_traffic(
 
         response = evaluate_traffic(TrafficRequest(int(record), read_texts(paths), namespace), control)
         print_notes(response.notes, response.silent)
-        print_comparison(response.text, json.loads(response.data), output, failing=response.failing)
+        print_comparison(response.text, json.loads(response.data), output, failing=response.failing + response.left_out)
         return
     if not current:
         raise typer.BadParameter("give the files of the present configuration", param_hint="--current")

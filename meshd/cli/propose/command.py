@@ -197,14 +197,14 @@ def record(
 def status(output: OutputOption = "table", control: shared.ControlOrConsoleOption = "") -> None:
     """Show the calls that the policies in dry run would have refused since they were applied.
 
-    Exit code 3: there are such calls.
+    Exit code 3: there are such calls, or the time was too short to evaluate all calls.
     """
     from meshd.cli.propose.rollout import evaluate_dry_run
 
     response = evaluate_dry_run(control)
     print_notes(response.notes, response.silent)
     text = f"{response.text}\nTo enforce the policies: meshd propose enforce"
-    print_comparison(text, json.loads(response.data), output, failing=response.failing)
+    print_comparison(text, json.loads(response.data), output, failing=response.failing + response.left_out)
 
 
 @app.command()

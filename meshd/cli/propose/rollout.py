@@ -11,6 +11,7 @@ import yaml
 from meshd.cli.clients.traffic import evaluate_traffic
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import find_resources, send_request
+from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.security import DRY_RUN
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
@@ -37,21 +38,24 @@ def apply_in_dry_run(text: str, control: str) -> ChangeResponse:
     now = str(int(wall_clock()))
     policies: list[Resource] = list(yaml.safe_load_all(text))
     existing = find_resources(control, {KIND: []}, "", "", texts=True)
-    others = {f"{row.namespace}/{row.name}" for row in existing} - {
-        _policy_name(each) for each in _filter_dry_run(existing)
-    }
+    replaceable = {_policy_name(each): each for each in _filter_dry_run(existing)}
+    others = {f"{row.namespace}/{row.name}" for row in existing} - replaceable.keys()
     if conflicts := sorted(others & {_policy_name(each) for each in policies}):
         # A policy in force must not be replaced by one that refuses nothing.
         raise StartError(f"the mesh already has a policy {conflicts[0]}: rename it, or apply the proposal from a file")
     for each in policies:
         each["metadata"]["annotations"] = {DRY_RUN: "true", PROPOSED_ANNOTATION: now}
+        if (old := replaceable.get(_policy_name(each))) and (version := old["metadata"].get("resourceVersion")):
+            # The control plane then rejects the change if someone has just put the policy in force.
+            each["metadata"]["resourceVersion"] = version
     return _apply_policies(policies, control)
 
 
 def _filter_dry_run(rows: Iterable[ObjectRow]) -> list[Resource]:
-    """The proposed policies that refuse nothing yet."""
+    """The proposed policies that refuse nothing yet. A user can put one in force by editing its annotation."""
     resources: list[Resource] = [json.loads(row.value) for row in rows if row.value]
-    return [each for each in resources if PROPOSED_ANNOTATION in (each["metadata"].get("annotations") or {})]
+    annotated = ((each, each["metadata"].get("annotations") or {}) for each in resources)
+    return [each for each, values in annotated if PROPOSED_ANNOTATION in values and values.get(DRY_RUN) in TRUE]
 
 
 def evaluate_dry_run(control: str) -> TrafficResponse:

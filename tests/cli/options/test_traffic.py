@@ -9,6 +9,7 @@ import pytest
 from typer.testing import Result
 
 from meshd.errors import StartError
+from meshd.protocol.messages.evaluation import TrafficResponse
 from meshd.telemetry.calls.file import write_calls
 from tests.support.builders.exchanges import recorded_calls
 from tests.support.builders.traffic import GET, SERVICES, policy
@@ -37,6 +38,13 @@ def test_calls_that_would_fail() -> None:
     found = run("-f", "new.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml", "-o", "json")
     assert found.exit_code == 3
     assert json.loads(found.stdout)["failing"] == 12
+
+
+def test_calls_that_the_time_limit_left_out_may_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    response = TrafficResponse("The time limit is over", "{}", left_out=1)
+    monkeypatch.setattr("meshd.cli.clients.traffic.evaluate_traffic", lambda *_: response)
+    monkeypatch.setattr("meshd.cli.propose.rollout.evaluate_dry_run", lambda _: response)
+    assert (run("-f", "new.yaml", "--traffic", "1h").exit_code, invoke("propose", "status").exit_code) == (3, 3)
 
 
 def test_an_unchanged_configuration() -> None:

@@ -65,8 +65,17 @@ def test_a_policy_in_dry_run(monkeypatch: pytest.MonkeyPatch, present: dict[str,
     assert control_plane.searches == 1
 
 
-def test_a_policy_in_force_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
-    control_plane = connect(monkeypatch, policy("reviews"))
+def test_only_the_version_that_was_read_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    present = policy("reviews", **{DRY_RUN: "true", PROPOSED_ANNOTATION: "1"})
+    present["metadata"]["resourceVersion"] = "7"
+    control_plane = connect(monkeypatch, present)
+    apply_in_dry_run(POLICY, "")
+    assert control_plane.applied[0]["metadata"]["resourceVersion"] == "7"
+
+
+@pytest.mark.parametrize("annotations", [{}, {PROPOSED_ANNOTATION: "1"}, {PROPOSED_ANNOTATION: "1", DRY_RUN: "false"}])
+def test_a_policy_in_force_is_not_replaced(monkeypatch: pytest.MonkeyPatch, annotations: dict[str, str]) -> None:
+    control_plane = connect(monkeypatch, policy("reviews", **annotations))
     with pytest.raises(StartError, match="the mesh already has a policy shop/reviews"):
         apply_in_dry_run(POLICY, "")
     assert control_plane.applied == []
