@@ -229,3 +229,12 @@ def test_bans_without_a_line_in_the_audit_log(tmp_path: Path) -> None:
         "vm7",
         "ab12cd34ef.a",
     ]
+
+
+def test_a_repeated_ban_keeps_its_certificates(tmp_path: Path) -> None:
+    editor, bans = BanEditor(tmp_path, "cluster.local", time.time), Bans(tmp_path / "bans", time.time)
+    bans.add(Ban(NODE, "vm7", 1.0, serials={"ab12": time.time() + 60}))
+    ban = editor.begin("", "vm7", "again")
+    assert read_banned(bans.text()).serials == {0xAB12}
+    editor.finish(ban, ())
+    assert read_banned(bans.text()).serials == {0xAB12}

@@ -71,6 +71,8 @@ class BanEditor:
             ConfigError: the name cannot be banned, or the ban cannot be stored.
         """
         ban = Ban(*self._parse_target(target, node), self.wall_clock(), sanitize_reason(reason))
+        # A repeated ban keeps the certificates of the first one, which the audit log may no longer have.
+        ban = next((attrs.evolve(ban, serials=each.serials) for each in self._store.all if each.key == ban.key), ban)
         self._store.add(ban)
         return ban
 
@@ -92,7 +94,8 @@ class BanEditor:
     def finish(self, ban: Ban, certificates: tuple[IssuedCertificate, ...]) -> BanRow:
         """Send the affected certificates to the proxies, so that they reject them. Raises as ``begin``."""
         if ban.kind == NODE:
-            self._store.add(attrs.evolve(ban, serials={each.serial: each.not_after for each in certificates}))
+            serials = {**ban.serials, **{each.serial: each.not_after for each in certificates}}
+            self._store.add(attrs.evolve(ban, serials=serials))
         elif ban.kind == SERIAL:
             # The log does not contain this certificate. Someone with the CA's key may have signed it, so assume the
             # longest lifetime.
