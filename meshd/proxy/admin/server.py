@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import logging
 import zlib
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any
 from urllib.parse import parse_qs
@@ -34,8 +33,6 @@ from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.engine import Engine
-from meshd.proxy.metrics import thresholds
-from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.units import SECONDS
@@ -285,10 +282,12 @@ class Admin:
 
     def clusters(self, query: Query) -> Page:
         """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
-        upstreams = self.engine.every_upstream()
+        from meshd.proxy.admin.clusters import cluster_json, cluster_state, cluster_text
+
+        states = (cluster_state(upstream, self._ejection) for upstream in self.engine.every_upstream())
         if query.get("format") != "json":
-            return Page(_cluster_text(upstreams, self._ejection))
-        rows = (_cluster_json(upstream, self._ejection) for upstream in upstreams)
+            return Page(map(cluster_text, states))
+        rows = map(cluster_json, states)
         config = self.engine.config
         if config is None or config.services is None:
             return json_page({"clusters": list(rows)})
@@ -424,77 +423,3 @@ def metrics_page(registry: Registry) -> Page:
 def json_page(value: object) -> Page:
     """A page with indented JSON."""
     return Page(json.dumps(value, indent=1).encode() + b"\n", content_type=_JSON)
-
-
-def _cluster_json(upstream: Upstream, ejection_of: Callable[[Host], dict[str, str]]) -> dict[str, object]:
-    cluster, usage, connections = upstream.cluster, upstream.usage, _connections(upstream)
-    return {
-        "name": cluster.name,
-        "connections": usage.connections,
-        "active": usage.active,
-        "pending": usage.pending,
-        "retries": usage.retries,
-        "overflows": usage.overflows,
-        "circuit_breakers": thresholds(upstream),
-        "hosts": [
-            {
-                "address": host.name,
-                "healthy": host.healthy and not host.endpoint.unready,
-                "ejected": host.ejection is not None,
-                **ejection_of(host),
-                "weight": host.weight,
-                "priority": host.endpoint.priority,
-                "active": host.active,
-                "requests": host.outcomes.requests,
-                "successes": host.outcomes.successes,
-                "failures": host.outcomes.failures,
-                "timeouts": host.outcomes.timeouts,
-                "connections": connections[host],
-                "connect_failures": host.outcomes.connect_failures,
-                "identity": host.endpoint.identity,
-                "mtls": host.endpoint.mtls,
-                "locality": host.endpoint.locality,
-            }
-            for host in upstream.hosts.values()
-            if host.base is None
-        ],
-    }
-
-
-def _connections(upstream: Upstream) -> Counter[Host]:
-    """The connections of a host and of its views."""
-    counts = Counter[Host]()
-    for host in upstream.hosts.values():
-        counts[host.base or host] += host.pool.open
-    return counts
-
-
-def _cluster_text(upstreams: Iterable[Upstream], ejection_of: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:
-    for upstream in upstreams:
-        name = upstream.cluster.name
-        breakers = thresholds(upstream).items()
-        yield "".join(f"{name}::default_priority::{key}::{value}\n" for key, value in breakers).encode()
-        rows: list[str] = []
-        connections = _connections(upstream)
-        for host in upstream.hosts.values():
-            if host.base is not None:
-                # This host is a view of a host that is already listed.
-                continue
-            outcomes = host.outcomes
-            values = {
-                "cx_active": connections[host],
-                "cx_connect_fail": outcomes.connect_failures,
-                "cx_total": outcomes.connections,
-                "rq_active": host.active,
-                "rq_error": outcomes.failures,
-                "rq_success": outcomes.successes,
-                "rq_timeout": outcomes.timeouts,
-                "rq_total": outcomes.requests,
-                "health_flags": "healthy" if host.ejection is None else "/failed_outlier_check",
-                **ejection_of(host),
-                "weight": host.weight,
-                "priority": host.endpoint.priority,
-                "locality": host.endpoint.locality,
-            }
-            rows.extend(f"{name}::{host.name}::{key}::{value}\n" for key, value in values.items())
-        yield "".join(rows).encode() or f"{name}::no hosts\n".encode()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -13,11 +14,12 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import OutlierDetection
+from meshd.proxy.admin.clusters import TEXT_NAMES
 from meshd.proxy.admin.server import Admin, health_server, metrics_server
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import SLICE_LINES
 from tests.support.builders.pki import REVIEWS, make_ca
-from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, route
+from tests.support.builders.snapshots import A, B, cluster, forward, gateway, gateway_to, route
 from tests.support.builders.tls import IdentityHolder
 from tests.support.fakes.backends import answer, hang
 from tests.support.mesh.engine import EPOCH, RunningProxy
@@ -119,6 +121,24 @@ async def test_clusters_say_who_is_ejected_why_and_until_when(autojump_clock, co
     (host,) = shown["hosts"]
     assert (host["healthy"], host["ejected"], host["ejected_for"]) == (False, True, "2 errors in a row")
     assert host["ejected_until"] == until
+
+
+async def test_both_forms_of_clusters_agree(autojump_clock, console):
+    snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A, B]}, version="2")
+    (group,) = snapshot.endpoints
+    ready, unready = group.endpoints
+    group = attrs.evolve(group, endpoints=(ready, attrs.evolve(unready, unready=True)))
+    console.proxy.apply(attrs.evolve(snapshot, endpoints=(group,)))
+    await console.proxy.upstream(A)
+    await console.proxy.get()
+    text = (await console.get("/clusters")).body.decode()
+    (shown,) = json.loads((await console.get("/clusters?format=json")).body)["clusters"]
+    assert [host["healthy"] for host in shown["hosts"]] == [True, False]
+    for host, flags in zip(shown["hosts"], ("healthy", "/failed_eds_health"), strict=True):
+        assert f"c::{host['address']}::health_flags::{flags}\n" in text
+        assert all(
+            f"c::{host['address']}::{TEXT_NAMES[key]}::{host[key]}\n" in text for key in host.keys() & TEXT_NAMES
+        )
 
 
 async def test_all_connections_of_a_host_are_shown(autojump_clock, console):
