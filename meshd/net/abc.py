@@ -168,6 +168,24 @@ class AcknowledgedConnection(Protocol):
         ...
 
 
+class ReceiveInterrupted(Exception):
+    """Another task has ended the wait for data. The connection is still usable."""
+
+
+@runtime_checkable
+class InterruptibleConnection(Protocol):
+    """A connection whose reader can be woken. This costs nothing until it is used, unlike a cancel scope."""
+
+    def interrupt(self) -> bool:
+        """Let the running ``receive`` raise ``ReceiveInterrupted``. Returns False if this is not supported."""
+        ...
+
+
+def interrupt(connection: Connection) -> bool:
+    """See ``InterruptibleConnection``. False for other connections."""
+    return isinstance(connection, InterruptibleConnection) and connection.interrupt()
+
+
 class Listener(Protocol):
     """A bound, listening address."""
 
@@ -179,6 +197,23 @@ class Listener(Protocol):
 
     def close(self) -> None:
         """Stop listening; a waiting ``accept`` raises ``trio.ClosedResourceError``."""
+        ...
+
+
+@runtime_checkable
+class QueueingListener(Protocol):
+    """A listener whose clients are connected before ``accept``. ``close`` would reset them: see ``net/backlog.py``."""
+
+    def refuse_new_clients(self) -> None:
+        """Begin no further handshakes, unless another process may still need the socket."""
+        ...
+
+    def has_handshakes(self) -> bool:
+        """Whether a client is about to enter the queue."""
+        ...
+
+    def take_queue(self) -> list[Connection]:
+        """Accept the connections that wait in the queue."""
         ...
 
 

@@ -16,6 +16,7 @@ import json
 import os
 import socket
 import struct
+import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import attrs
@@ -205,6 +206,7 @@ class TransferableResources:
         assigned: The addresses that systemd assigns to this process, by flag.
         named: The addresses of this process, by flag.
         opening: Connections of received sockets are accepted only after this event; None: immediately.
+        exclusive: The listening sockets that no other program will use after this one.
     """
 
     def __init__(self) -> None:
@@ -212,6 +214,7 @@ class TransferableResources:
         self.assigned: Mapping[str, Address] = {}
         self.named: dict[str, Address] = {}
         self.opening: trio.Event | None = None
+        self.exclusive: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         self._received: list[BoundSocket] = []
         """Received sockets that no code has requested yet. Several may have one address (SO_REUSEPORT)."""
         self._requested: list[BoundSocket] = []
@@ -275,6 +278,16 @@ class TransferableResources:
         """The sockets for the successor: those in use, and those for a later configuration."""
         used = (each for each in self._used if each.sock.fileno() >= 0)
         return (*used, *(bound for bound in self._received if bound.lasting))
+
+    def pass_on(self) -> tuple[BoundSocket, ...]:
+        """The ``sockets``, which a successor shares from now on."""
+        self.exclusive.clear()
+        return self.sockets
+
+    def succeed(self) -> None:
+        """The predecessor ends, so its sockets belong to this process alone, except those of systemd."""
+        lasting = {each.address.port for each in self._received if each.lasting}
+        self.exclusive.update(each.sock for each in self._used if each.address.port not in lasting)
 
     def take_lock(self, path: str) -> int | None:
         """The descriptor of a lock file from the predecessor, with its lock (flock(2)). None when not received."""

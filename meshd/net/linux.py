@@ -147,12 +147,12 @@ def find_listener(address: Address) -> bool:
         # The kernel answers immediately.
         kernel.setblocking(False)  # noqa: FBT003
         if server_address.version == 4:
-            kernel.send(_diag_request(socket.AF_INET, address.port))
+            kernel.send(diag_request(socket.AF_INET, address.port))
             if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
                 return True
             # An IPv6 socket may also accept IPv4.
             server_address = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + server_address.packed)
-        kernel.send(_diag_request(socket.AF_INET6, address.port))
+        kernel.send(diag_request(socket.AF_INET6, address.port))
         mapped = server_address.ipv4_mapped is not None
         return any(
             bound == server_address.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
@@ -167,7 +167,7 @@ def is_port_open(kernel: socket.socket, port: int) -> bool:
         OSError: the kernel does not tell it.
     """
     for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
-        kernel.send(_diag_request(family, port))
+        kernel.send(diag_request(family, port))
         # The whole response must be read before the next request.
         hosts = [socket.inet_ntop(family, bound[:size]) for bound, _ in _bound_addresses(kernel)]
         if any(host != "::1" and not host.startswith(("127.", "::ffff:127.")) for host in hosts):
@@ -175,9 +175,9 @@ def is_port_open(kernel: socket.socket, port: int) -> bool:
     return False
 
 
-def _diag_request(family: int, port: int) -> bytes:
+def diag_request(family: int, port: int, states: int = LISTENING) -> bytes:
     """``struct inet_diag_req_v2`` for all addresses of this port."""
-    request = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, LISTENING)
+    request = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, states)
     request += struct.pack("!HH", port, 0) + bytes(36) + b"\xff" * 8
     return NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), BY_FAMILY, DUMP, 1, 0) + request
 

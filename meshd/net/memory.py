@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 import trio
 
 from meshd.errors import ConnectionLost, ConnectionRefused
-from meshd.net.abc import TlsInfo
+from meshd.net.abc import Connection, ReceiveInterrupted, TlsInfo
 from meshd.net.address import Address, is_ip_literal, is_loopback
 from meshd.net.dns.failures import FailedAddresses
 from meshd.units import KIB
@@ -134,6 +134,7 @@ class MemoryConnection:
     __slots__ = (
         "_error",
         "_incoming",
+        "_is_interrupted",
         "_outgoing",
         "_put_back",
         "_receiving",
@@ -158,6 +159,7 @@ class MemoryConnection:
         self._error: Exception | None = None
         self._receiving = False
         self._sending = False
+        self._is_interrupted = False
 
     @property
     def truncated(self) -> bool:
@@ -180,7 +182,16 @@ class MemoryConnection:
                         await self._incoming.reader.park()
             finally:
                 self._receiving = False
+                is_interrupted, self._is_interrupted = self._is_interrupted, False
+            if is_interrupted:
+                raise ReceiveInterrupted
         return data
+
+    def interrupt(self) -> bool:
+        """See ``InterruptibleConnection``."""
+        self._is_interrupted = self._receiving
+        self._incoming.reader.unpark_all()
+        return True
 
     def receive_nowait(self) -> bytes | None:
         if self._error is not None:
@@ -356,6 +367,17 @@ class MemoryListener:
             raise ConnectionRefused("connection refused")
         self._backlog.append(wire)
         self._acceptors.unpark()
+
+    def refuse_new_clients(self) -> None:
+        """See ``QueueingListener``. A handshake has no steps here, so ``close`` is enough."""
+
+    def has_handshakes(self) -> bool:
+        return False
+
+    def take_queue(self) -> list[Connection]:
+        wires, self._backlog = self._backlog, deque()
+        self._connectors.unpark_all()
+        return [wire.server for wire in wires]
 
     def close(self) -> None:
         """See ``Listener.close``. Connections that were not accepted are reset."""

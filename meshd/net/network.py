@@ -13,7 +13,7 @@ import logging
 import os
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Container, Iterable
 from contextlib import asynccontextmanager
 from functools import lru_cache
 from typing import Generic, TypeVar
@@ -24,6 +24,7 @@ from meshd.errors import ConnectionLost, ConnectionRefused, describe_os_error
 from meshd.internals.accept import accept_socket
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
+from meshd.net.backlog import has_handshakes, refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.poller import Poller, make_poller
 from meshd.net.sources import IPV4_SOURCES, ForeignSource
@@ -36,6 +37,8 @@ OVERLOAD_LOG_INTERVAL = 10 * SECONDS
 """Seconds. Overloads within this time cause a single log message."""
 ACCEPTS_PER_WAKE = 16
 """Number of connections that are accepted before other tasks run."""
+MAX_QUEUE_SIZE = 4096
+"""Maximum number of connections that are accepted at once when a listener ends (Linux's ``somaxconn``)."""
 
 _OVERLOADED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 _CONNECTION_ENDED = frozenset(
@@ -64,6 +67,7 @@ class SocketListener(Generic[C]):
         opening: Nothing is accepted before this event, because another process still accepts.
         only_local: Connections from other machines are closed, because the socket has more addresses than wanted.
         accept: Accepts one connection of the socket.
+        exclusive: See ``TransferableResources``.
     """
 
     def __init__(
@@ -75,11 +79,13 @@ class SocketListener(Generic[C]):
         opening: trio.Event | None = None,
         only_local: bool = False,
         accept: Callable[[socket.socket], tuple[socket.socket, tuple[str, int]]] = accept_socket,
+        exclusive: Container[socket.socket] = (),
     ) -> None:
         self.address = address
         self._sock = sock
         self._adopt = adopt
         self._accept = accept
+        self._exclusive = exclusive
         self._opening = opening
         self._only_local = only_local
         self._waiting: trio.CancelScope | None = None
@@ -103,16 +109,37 @@ class SocketListener(Generic[C]):
                 await self._handle_error(error)
                 continue
             self._consecutive += 1
+            connection = self._admit(sock, peer)
+            if connection is not None:
+                return connection
+
+    def _admit(self, sock: socket.socket, peer: tuple[str, int]) -> C | None:
+        try:
+            if not self._only_local or is_loopback(to_address(sock.getsockname()).host):
+                return self._adopt(sock, peer)
+        except OSError:
+            # The client disconnected before its connection was accepted.
+            pass
+        sock.close()
+        return None
+
+    def refuse_new_clients(self) -> None:
+        """See ``QueueingListener``."""
+        if self._sock in self._exclusive:
+            refuse_new_clients(self._sock)
+
+    def has_handshakes(self) -> bool:
+        return has_handshakes(self._sock)
+
+    def take_queue(self) -> list[C]:
+        connections = []
+        for _ in range(MAX_QUEUE_SIZE if self._opening is None or self._opening.is_set() else 0):
             try:
-                if self._only_local and not is_loopback(to_address(sock.getsockname()).host):
-                    sock.close()
-                    continue
-                connection = self._adopt(sock, peer)
-            except OSError:
-                # The client disconnected before its connection was accepted.
-                sock.close()
-                continue
-            return connection
+                connections.append(self._admit(*self._accept(self._sock)))
+            except OSError as error:
+                if error.errno not in _CONNECTION_ENDED:
+                    break
+        return [each for each in connections if each is not None]
 
     async def _wait_opening(self, opening: trio.Event) -> None:
         with trio.CancelScope() as self._waiting:
@@ -297,9 +324,10 @@ class SocketNetwork:
         connections to its address, the second all others.
         """
         sock = self._resources.take(address)
-        opening = None
+        opening, exclusive = None, self._resources.exclusive
         if sock is None:
             sock = self._open_listener(address, backlog)
+            exclusive.add(sock)
         else:
             opening = self._resources.opening
             sock.settimeout(0)
@@ -309,7 +337,9 @@ class SocketNetwork:
         bound_address = Address(address.host, port)
         # systemd may have bound all addresses.
         only_local = is_loopback(address.host) and is_wildcard_host(host)
-        listener = SocketListener(sock, bound_address, self._adopt, opening=opening, only_local=only_local)
+        listener = SocketListener(
+            sock, bound_address, self._adopt, opening=opening, only_local=only_local, exclusive=exclusive
+        )
         self._resources.use(BoundSocket(bound_address, sock), listener.close)
         return listener
 

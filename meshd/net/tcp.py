@@ -44,7 +44,7 @@ import trio
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
 from meshd.errors import ConnectionLost, describe_os_error
-from meshd.net.abc import Connection, TlsInfo
+from meshd.net.abc import Connection, ReceiveInterrupted, TlsInfo
 from meshd.net.address import Address
 from meshd.net.keepalive import has_timed_out, shorten_keepalive, time_until_probe
 from meshd.net.linger import call_when_delivered, wait_delivered
@@ -139,7 +139,7 @@ class SocketConnection:
         self.tls: TlsInfo | None = None
         self.on_hangup: Callable[[], None] | None = None
         self._sock = sock
-        self._recv = sock.recv
+        self._recv: Callable[[int], bytes] = sock.recv
         self._poller = poller
         self._rearm = None if poller.edge_triggered else poller.rearm
         self._outgoing = SendBuffer(sock, poller, self)
@@ -211,6 +211,17 @@ class SocketConnection:
         elif self._lost is not None:
             raise self._lost
         return data
+
+    def interrupt(self) -> bool:
+        """See ``InterruptibleConnection``. It replaces the next read, so that other reads need no check."""
+        if self._error is None:
+            self._recv, self._readable = self._raise_interrupted, True
+            self._wake_reader()
+        return True
+
+    def _raise_interrupted(self, _size: int) -> bytes:
+        self._recv = self._sock.recv
+        raise ReceiveInterrupted
 
     def splice_into(self, pipe: int, max_size: int) -> int | None:
         """The same as ``receive_nowait``, but into an empty pipe.

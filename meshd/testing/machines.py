@@ -21,7 +21,7 @@ from meshd.app.process.runtime import ProcessDependencies, Program, expected_err
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.sources.files import inline
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.net.abc import Connection, Listener, Network, Resolver
+from meshd.net.abc import Connection, Listener, Network, QueueingListener, Resolver
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
 from meshd.net.timers import Timers
@@ -74,6 +74,16 @@ class _ProcessListener:
 
     async def accept(self) -> Connection:
         return self._network.hold(await self._listener.accept())
+
+    def refuse_new_clients(self) -> None:
+        """As in ``MemoryListener``, there is nothing to do."""
+
+    def has_handshakes(self) -> bool:
+        return False
+
+    def take_queue(self) -> list[Connection]:
+        queue = self._listener.take_queue() if isinstance(self._listener, QueueingListener) else []
+        return [self._network.hold(each) for each in queue]
 
     def close(self) -> None:
         self._listener.close()

@@ -123,7 +123,7 @@ class Handover:
         response = None
         with suppress(ConnectionLost):
             locks = dict(self._resources.locks)
-            await send_sockets(channel, self._resources.sockets)
+            await send_sockets(channel, self._resources.pass_on())
             await channel.send(HandedOverResources(self._resources.named, tuple(locks)).write(), list(locks.values()))
             response = await channel.receive()
         if response is None or response.data not in (READY, RENAMED):
@@ -203,6 +203,7 @@ class RestartableProgram:
                     if takeover is not None:
                         self._notifier.following()
                         await takeover.finish(self.who)
+                        resources.succeed()
                         program_nursery.start_soon(handover.run, directory)
                     resources.forget()
                     log_unclaimed(resources)

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import NoReturn
 
 import trio
 
 from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address, is_wildcard_host
+from meshd.net.backlog import refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.network import SocketNetwork, open_listener, set_socket_options
 
@@ -29,8 +30,11 @@ class SharedListener:
     Created by ``SharedNetwork``; the engine closes it.
     """
 
-    def __init__(self, sockets: list[BoundSocket], bind: Callable[[Address], BoundSocket]) -> None:
+    def __init__(
+        self, sockets: list[BoundSocket], bind: Callable[[Address], BoundSocket], exclusive: Container[socket.socket]
+    ) -> None:
         self.address = sockets[0].address
+        self._exclusive = exclusive
         self._bind = bind
         self._sockets = sockets
         self.closed = False
@@ -38,6 +42,18 @@ class SharedListener:
     async def accept(self) -> Connection:
         """The workers accept connections, the supervisor does not."""
         await trio.sleep_forever()
+
+    def refuse_new_clients(self) -> None:
+        """See ``QueueingListener``. Only the supervisor knows who else has a socket; the workers do the other steps."""
+        if all(each.sock in self._exclusive for each in self.sockets):
+            for each in self.sockets:
+                refuse_new_clients(each.sock)
+
+    def has_handshakes(self) -> bool:
+        return False
+
+    def take_queue(self) -> list[Connection]:
+        return []
 
     @property
     def sockets(self) -> tuple[BoundSocket, ...]:
@@ -110,10 +126,10 @@ class SharedNetwork:
                 # While a predecessor serves, no process would accept connections from a new socket. This worker shares
                 # the first one.
                 taken = first.sock.dup()
-            return self._use(requested, taken or open_listener(requested, backlog, reuse_port=True), backlog)
+            return self._use(requested, taken or self._own(open_listener(requested, backlog, reuse_port=True)), backlog)
 
         # First bind without SO_REUSEPORT. Otherwise the kernel would not report that another program uses the address.
-        first = self._use(address, self._resources.take(address) or self._open(address, backlog), backlog)
+        first = self._use(address, self._resources.take(address) or self._own(self._open(address, backlog)), backlog)
         sockets = [first]
         try:
             first.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -122,9 +138,13 @@ class SharedNetwork:
             for each in sockets:
                 each.sock.close()
             raise
-        shared = SharedListener(sockets, bind)
+        shared = SharedListener(sockets, bind, self._resources.exclusive)
         self._listeners = [*self.listeners, shared]
         return shared
+
+    def _own(self, sock: socket.socket) -> socket.socket:
+        self._resources.exclusive.add(sock)
+        return sock
 
     def _open(self, address: Address, backlog: int) -> socket.socket:
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from http import HTTPStatus
-from typing import Protocol
+from typing import Final, Protocol
 
 import attrs
 import trio
@@ -18,6 +18,10 @@ from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
 _log = logging.getLogger(__name__)
+
+IDLE_GRACE: Final = 1.0
+"""Seconds in which an idle client of a proxy may still send a request when its connection must end (as Envoy's
+``delayed_close_timeout``)."""
 
 
 Handler = Callable[[ServerStream], Awaitable[None]]
@@ -58,8 +62,8 @@ class Drain:
     """Asks connections to end, in two steps.
 
     ``announce``: the next response tells the client that it is the last one on its connection. Idle clients may send
-    one more request, so that no request on its way is lost. ``begin``: idle connections end immediately, and busy
-    ones after their current exchange. The second step is possible without the first.
+    one more request, so that no request on its way is lost. ``begin``: idle connections end, at once or after the
+    ``idle_grace`` of their service, and busy ones after their current exchange. The second step is possible without the first.
 
     One object serves any number of connections. The code that accepts connections creates it.
     """
@@ -156,6 +160,8 @@ class Service:
     upgrades: bool
     any_upgrade: bool = False
     window_budget: WindowBudget | None = None
+    idle_grace: float = 0.0
+    is_proxy: Callable[[], bool] | None = None
 
     async def fail(self, stream: ServerStream, raised: Exception | None) -> None:
         """The handler raised an exception, or returned without ending its response (None)."""

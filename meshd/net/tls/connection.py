@@ -32,7 +32,7 @@ import trio
 
 from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert, TlsFault, UnknownIssuer
 from meshd.internals.tls_chain import verified_certificates
-from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo
+from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo, interrupt
 from meshd.net.address import Address
 from meshd.net.linger import undelivered, wait_delivered
 from meshd.net.tls.context import VerifyingSslContext
@@ -269,6 +269,9 @@ class TlsConnection:
 
     def unread(self, data: bytes) -> None:
         self._put_back = data + self._put_back
+
+    def interrupt(self) -> bool:
+        return interrupt(self.transport)
 
     def unresponsive(self) -> bool:
         return isinstance(self.transport, AcknowledgedConnection) and self.transport.unresponsive()

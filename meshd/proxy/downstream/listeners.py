@@ -8,11 +8,15 @@ has its own nursery for connections, so a drain sets a deadline on this nursery.
 
 ``prepare`` binds the addresses that a new configuration needs in addition; ``adopt`` switches to it. A listener with
 the same address keeps its socket, even with another name. Listeners that the configuration no longer has drain.
+
+A client that is connected may already have sent its request. So a listener that ends still serves the connections in
+the kernel's queue (``net/backlog.py``).
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
@@ -23,9 +27,11 @@ import trio
 from meshd.errors import ConfigError, ConnectionLost, MeshdError, with_cause
 from meshd.net import abc as net
 from meshd.net.address import Address
-from meshd.net.http.handler import Drain
+from meshd.net.http.handler import IDLE_GRACE, Drain
 from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Binding
+from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.dispatch import (
     ActiveFilterChains,
@@ -46,6 +52,9 @@ _LIMIT_REASONS: Final = {
     "source_limit": "this client has too many connections (--limit connections-per-source)",
 }
 _CLOSED: Final = (OSError, trio.ClosedResourceError, trio.BrokenResourceError)
+HANDSHAKE_WAIT: Final = 1.0
+"""Maximum seconds that a listener waits for unfinished TCP handshakes when it ends (the first timeout of TCP)."""
+HANDSHAKE_POLL_INTERVAL: Final = 0.02
 
 
 class Acceptor:
@@ -61,7 +70,11 @@ class Acceptor:
         self.open = 0
         self.connections: trio.Nursery | None = None
         self.listening = True
-        self._deadline = float("inf")
+        self._queue: list[net.Connection] = []
+        """The connections that were still waiting when the listener was closed."""
+        self._last_config: CompiledSnapshot | None = None
+        """Set when the listener was removed, for the connections that it accepts afterwards."""
+        self._deadline = math.inf
         self.done = trio.Event()
 
     async def run(self) -> None:
@@ -71,11 +84,12 @@ class Acceptor:
             async with trio.open_nursery() as connections:
                 self.connections = connections
                 connections.cancel_scope.deadline = self._deadline
-                while self.listening:
+                while self.listening or self._queue:
                     try:
-                        connection = await self._listener.accept()
+                        connection = await self._listener.accept() if self.listening else self._queue.pop(0)
                     except trio.ClosedResourceError:
-                        break
+                        self.listening = False
+                        continue
                     # Counted here and not in the task, so that the limit also holds for a burst of connections.
                     has_room = not admission.full(self) or await admission.make_room(self)
                     source = admission.enter(self, self._client_host(connection)) if has_room else None
@@ -86,7 +100,10 @@ class Acceptor:
                     # A closed connection may keep its last error, and with it a whole configuration.
                     del connection
         finally:
+            self.connections = None
             self.stop_listening()
+            for unserved in self._queue:
+                unserved.close()
             self.done.set()
 
     def _close_over_limit(self, connection: net.Connection, reason: str) -> None:
@@ -95,9 +112,32 @@ class Acceptor:
         connection.close()
 
     def stop_listening(self) -> None:
-        """Accept no more connections."""
+        """Close the listener. The connections in its queue are still served."""
+        if self.listening and self.connections is not None and isinstance(self._listener, net.QueueingListener):
+            self._queue = self._listener.take_queue()
         self.listening = False
         self._listener.close()
+
+    def _stop_after_handshakes(self, listener: net.QueueingListener, deadline: float) -> None:
+        if self.listening and trio.current_time() < deadline and listener.has_handshakes():
+            poll = partial(self._stop_after_handshakes, listener, deadline)
+            self._context.deps.timers.after(HANDSHAKE_POLL_INTERVAL, poll)
+        else:
+            self.stop_listening()
+
+    @property
+    def is_outbound(self) -> bool:
+        """Whether the application of a sidecar connects here."""
+        listener = self._config().listeners.get(self.name)
+        return listener is not None and listener.listener.direction is Direction.OUTBOUND
+
+    def _config(self) -> CompiledSnapshot:
+        return self._last_config or self._context.active_config.current
+
+    def remove(self, deadline: float) -> None:
+        """The next configuration lacks this listener: drain with the present one."""
+        self._last_config = self._config()
+        self.drain(deadline)
 
     def adopt(self) -> None:
         """Apply a new configuration: connections whose filter chain no longer exists end, see ``FilterChainConnections``."""
@@ -111,7 +151,13 @@ class Acceptor:
 
     def drain(self, deadline: float) -> None:
         """Stop listening, let running exchanges end, and close the rest at ``deadline`` (trio's clock)."""
-        self.stop_listening()
+        listener = self._listener
+        if self.drain_signal.ending or self.is_outbound or not isinstance(listener, net.QueueingListener):
+            # A local handshake takes no time, and other workers may still need an outbound port.
+            self.stop_listening()
+        else:
+            listener.refuse_new_clients()
+            self._stop_after_handshakes(listener, trio.current_time() + HANDSHAKE_WAIT)
         self.drain_signal.begin()
         self._deadline = min(self._deadline, deadline)
         if self.connections is not None:
@@ -139,7 +185,7 @@ class Acceptor:
 
     def _expects_proxy_protocol(self) -> bool:
         """Whether each connection starts with a PROXY protocol header, as load balancers send it."""
-        listener = self._context.active_config.current.listeners.get(self.name)
+        listener = self._config().listeners.get(self.name)
         return listener is not None and listener.listener.proxy_protocol
 
     def _client_host(self, connection: net.Connection) -> str | None:
@@ -196,7 +242,7 @@ class Acceptor:
     async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""
         context = self._context
-        chosen = await choose_chain(context, accepted, context.active_config.current)
+        chosen = await choose_chain(context, accepted, self._last_config or context.active_config.current)
         if chosen is None:
             return None
         info, manager, config = chosen.info, chosen.chain.manager, chosen.config
@@ -281,7 +327,7 @@ class Acceptors:
         if removed:
             deadline = _drain_deadline(self._context)
             for acceptor in removed:
-                acceptor.drain(deadline)
+                acceptor.remove(deadline)
                 if self._nursery is not None:
                     self._draining.add(acceptor)
 
@@ -299,6 +345,10 @@ class Acceptors:
 
     def _open(self, name: str, binding: Binding) -> net.Listener:
         failure: OSError | None = None
+        for acceptor in self._draining:
+            if acceptor.address.port == binding.address.port:
+                # It may still wait for handshakes.
+                acceptor.stop_listening()
         for address in binding.candidates():
             try:
                 return self._context.deps.network.listen(address)
@@ -353,9 +403,22 @@ class Acceptors:
                 await acceptor.done.wait()
 
     async def end(self, deadline: float) -> None:
-        """Let running exchanges end, and close the rest at ``deadline`` (trio's clock). Then ``run`` returns."""
-        for acceptor in (*self.present.values(), *self._draining):
+        """Let running exchanges end, and close the rest at ``deadline`` (trio's clock). Then ``run`` returns.
+
+        Outbound listeners end last, because the application may call other services for a running request.
+        """
+        outbound = [each for each in self.present.values() if each.is_outbound]
+        others = [each for each in (*self.present.values(), *self._draining) if each not in outbound]
+        for acceptor in others:
             acceptor.drain(deadline)
+        try:
+            if outbound and self._nursery is not None:
+                with trio.move_on_at(deadline - IDLE_GRACE):
+                    for acceptor in others:
+                        await acceptor.done.wait()
+        finally:
+            for acceptor in outbound:
+                acceptor.drain(deadline)
         await self.wait_done()
         self._ended.set()
 
