@@ -11,6 +11,7 @@ import trio.testing
 
 from meshd.errors import ConfigError, ConnectionLost, MeshdError
 from meshd.net.address import Address
+from meshd.net.http.handler import IDLE_GRACE
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
@@ -94,6 +95,7 @@ async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojum
         with pytest.raises(ConnectionLost):
             await proxy.network.connect(address)
     assert [each.body for each in got] == [b"x" * 10]
+    await trio.sleep(IDLE_GRACE)
     await trio.testing.wait_all_tasks_blocked()
     assert (backend.open, proxy.engine.open_connections()) == (0, 0)
 

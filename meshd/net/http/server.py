@@ -32,6 +32,8 @@ async def serve_connection(
     any_upgrade: bool = False,
     window_budget: WindowBudget | None = None,
     drain: Drain | None = None,
+    idle_grace: float = 0.0,
+    is_proxy: Callable[[], bool] | None = None,
     on_protocol_error: ErrorReply = reply_to_protocol_error,
     on_bug: Callable[[BaseException], None] = log_bug,
 ) -> None:
@@ -49,6 +51,8 @@ async def serve_connection(
         any_upgrade: Report other protocols than WebSocket in ``RequestHead.upgrade``, instead of ignoring the offer.
         window_budget: Lets the HTTP/2 windows for the uploads of a distant client grow.
         drain: Ends the connection early, but after its current exchange.
+        idle_grace: Seconds in which an idle client may still send a request when the drain begins.
+        is_proxy: Tells whether the client is known to be a proxy by now: see ``h1/ending.py``.
         on_protocol_error: Creates (and may log) the response to an invalid request.
         on_bug: Called with an unexpected exception of a handler. The connection then sends a 500, if it still can, and
             closes.
@@ -66,6 +70,8 @@ async def serve_connection(
         upgrades,
         any_upgrade,
         window_budget,
+        idle_grace,
+        is_proxy,
     )
     if protocol == "auto" and connection.tls is not None and connection.tls.alpn:
         protocol = "h2" if connection.tls.alpn in H2_ALPN else "http/1.1"

@@ -32,7 +32,7 @@ import trio
 from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolError, TlsFault
 from meshd.net.abc import Connection, RedirectedConnection
 from meshd.net.address import Address
-from meshd.net.http.handler import Drain
+from meshd.net.http.handler import IDLE_GRACE, Drain
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
@@ -694,6 +694,8 @@ async def serve_http(
             any_upgrade=settings.any_upgrade,
             window_budget=deps.window_budget,
             drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
+            idle_grace=IDLE_GRACE,
+            is_proxy=http.is_proxy,
             on_protocol_error=protocol_error,
             on_bug=partial(context.bug, listener=info.listener),
         )

@@ -134,6 +134,11 @@ class HttpConnection:
         chain = listener.chains.get(self.info.chain) if listener is not None else None
         return chain.manager.error_pages if chain is not None and chain.manager is not None else None
 
+    def is_proxy(self) -> bool:
+        """Whether the client is another proxy of the mesh, as far as its certificate or its requests have shown it."""
+        info = self.info
+        return info.direction is not Direction.OUTBOUND and (bool(info.principal) or self._forwarding.has_seen_proxy)
+
     def handle(self, stream: ServerStream) -> Awaitable[None]:
         """One exchange, from the request head to the last byte.
 

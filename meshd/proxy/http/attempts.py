@@ -19,6 +19,7 @@ import trio
 
 from meshd.errors import (
     ConnectionLost,
+    ConnectionRefused,
     MeshdError,
     ProtocolError,
     ResponseFlag,
@@ -80,7 +81,7 @@ class UpstreamAttempts:
         self.host: Host | None = None
         """The host of the current attempt."""
         self.upstream = upstream
-        self.retry = retry = plan.retry
+        self.retry = plan.retry
         self.timeout = plan.timeout
         self.plan = plan
         self._is_simple = upstream.simple and not (
@@ -119,7 +120,8 @@ class UpstreamAttempts:
             self._read_grpc_deadline()
         if exchange.nursery is not None:
             exchange.uploaded = None
-            keep = (exchange.manager.http.buffer_limit or config.limits.replay_bytes) if retry is not None else 0
+            # Also without retries, a request is sent again if its connection was closing.
+            keep = exchange.manager.http.buffer_limit or config.limits.replay_bytes
             self.upload = RequestUpload(arriving_body(exchange), exchange.body, keep=keep, done=self._request_complete)
 
     def settle(self) -> None:
@@ -188,6 +190,9 @@ class UpstreamAttempts:
             failure = add_protocol_hint(failure, exchange, self.upstream.cluster)
             self._record_failure(failure)
             if not self._should_retry_failure(failure):
+                if self._may_use_other_sidecar(failure):
+                    await self._release_attempt()
+                    return
                 raise failure from (None if failure is outcome else outcome)
         ended = trio.current_time()
         exchange.note_try(outcome, ended - self.attempt_started)
@@ -231,8 +236,8 @@ class UpstreamAttempts:
             return host
         if not self.avoid:
             return upstream.only or upstream.pick(self._request_source())
-        assert self.retry is not None
-        return upstream.pick(self._request_source(), self.avoid, self.retry.host_selection_attempts)
+        tries = 1 if self.retry is None else self.retry.host_selection_attempts
+        return upstream.pick(self._request_source(), self.avoid, tries)
 
     def _request_source(self) -> RequestSource | None:
         """The values that the load balancer uses. None when it uses none."""
@@ -292,6 +297,28 @@ class UpstreamAttempts:
             return False
         self.repeated += 1
         exchange.note_try(failure, elapsed)
+        return True
+
+    def _may_use_other_sidecar(self, failure: Exception) -> bool:
+        """Whether a sidecar has refused the connection, and the service has an instance that was not tried.
+
+        A sidecar that stops closes its port before its callers get the new endpoints. Nothing was sent, so the request
+        may use another instance, whatever the retry policy is.
+        """
+        exchange, upstream, host = self.exchange, self.upstream, self.host
+        if host is None or not isinstance(failure.__cause__, ConnectionRefused) or exchange.failure is not None:
+            return False
+        if not (host.endpoint.mtls or host.endpoint.identity) or isinstance(upstream, PassthroughUpstream):
+            return False
+        if self.repeated >= MAX_REPEATS or (self.upload is not None and not self.upload.replayable):
+            return False
+        avoid = [*self.avoid, host.base or host]
+        others = (each for each in upstream.hosts.values() if each.base is None and each not in avoid)
+        if upstream.cluster.headless or not any(each.healthy and not each.endpoint.unready for each in others):
+            return False
+        self.avoid, self.flags = avoid, ()
+        self.repeated += 1
+        exchange.note_try(failure, trio.current_time() - self.attempt_started)
         return True
 
     def _should_retry_failure(self, error: Exception) -> bool:

@@ -146,6 +146,7 @@ class ForwardingHeaders:
         "_removed",
         "_trusted_hops",
         "_untrusted",
+        "has_seen_proxy",
     )
 
     def __init__(
@@ -156,6 +157,8 @@ class ForwardingHeaders:
         *,
         request_id: Callable[[], bytes],
     ) -> None:
+        self.has_seen_proxy = False
+        """Whether a request had ``ATTEMPT_COUNT``, which all releases of meshd send."""
         self._untrusted = http.use_remote_address
         self._trusted_hops = http.trusted_hops
         self._keeps_id = http.keeps_request_id
@@ -199,6 +202,7 @@ class ForwardingHeaders:
             headers.remove(LOGIN_HEADER)
         if _ATTEMPTS in values:
             headers.remove(ATTEMPT_COUNT)
+            self.has_seen_proxy = True
         certificates = values.get(_CERTIFICATE)
         if certificates is not None and not self._forwards_certificate:
             headers.remove(CLIENT_CERT)
@@ -244,6 +248,8 @@ class ForwardingHeaders:
         head.scheme = scheme or self._proto
         received_id = headers.get(REQUEST_ID) if self._keeps_id else None
         values = headers.take(self._removed)
+        if _ATTEMPTS in values:
+            self.has_seen_proxy = True
         received, client_id = values.get(_XFF, b""), _client_id(values)
         certificates = None
         if self._appends_certificate:

@@ -254,6 +254,9 @@ def _fail_after(seconds: float) -> Iterator[None]:
 CONNECT_WAIT: Final = 1.0
 """Seconds that a request waits for a new connection when other hosts have open ones. The connection is still opened, for
 later requests."""
+UNUSED_TIMEOUT: Final = 0.5
+"""Seconds in which a new HTTP/1.1 connection without mutual TLS must get its first request. Only a request shows another
+proxy that it can announce the end of the connection (``net/http/h1/ending.py``). This is less than its ``IDLE_GRACE``."""
 DEFAULT_MAX_STREAMS: Final = 2**31 - 1
 """Streams of an HTTP/2 connection before its peer announces a limit (Istio). One connection is opened first, and
 announces how many it accepts."""
@@ -444,6 +447,12 @@ class Connections:
             self.drop(host, pooled)
         else:
             self._serve(host)
+        if not (pooled.client.requests or pooled.mtls or pooled.multiplexed):
+            self._connector.timers.after(UNUSED_TIMEOUT, partial(self._drop_unused, host, pooled))
+
+    def _drop_unused(self, host: Host, pooled: PooledConnection) -> None:
+        if not pooled.client.requests:
+            self._ended(host, pooled)
 
     def _hung_up(self, host: Host, pooled: PooledConnection) -> None:
         """The peer closed a connection. If it is in use, its exchange notices that itself."""
@@ -451,7 +460,7 @@ class Connections:
             self.drop(host, pooled)
 
     def _ended(self, host: Host, pooled: PooledConnection) -> None:
-        """An HTTP/2 connection has ended. While the engine stops, this needs no accounting."""
+        """A connection is no longer usable. While the engine stops, this needs no accounting."""
         if self._connector.nursery is not None:
             self.drop(host, pooled)
 

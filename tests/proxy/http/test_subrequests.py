@@ -167,7 +167,7 @@ async def test_limits_drop_copies_and_nothing_else(nursery, autojump_clock, monk
 async def test_a_drain_does_not_wait_for_copies(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, copying(), backends=[A])
     mirror = await proxy.upstream(B, behaviour=hang())
-    await proxy.get()
+    await proxy.get(headers=[(b"connection", b"close")])
     await trio.testing.wait_all_tasks_blocked()
     assert mirror.open == 1
     await proxy.engine.drain()

@@ -252,6 +252,7 @@ class H2Engine:
         """The deadline of the connection itself (trio's clock)."""
         self.on_deadline: Callable[[], None] = self.finish
         self._side = side
+        self._is_client = client
         self._failed = False
         self._finishing = False
         self._output = Waiter()
@@ -327,6 +328,11 @@ class H2Engine:
                     self._writing = False
                     await self._output.wait()
         except (MeshdError, trio.ClosedResourceError) as error:
+            if self._is_client and isinstance(error, ConnectionLost):
+                # The reader gets the end, too. Before it, a GOAWAY may tell which requests can be sent again.
+                with trio.move_on_after(CLOSE_TIMEOUT):
+                    while not (self.closed or self._finishing):
+                        await self._output.wait()
             self.fail(error)
 
     async def _read(self) -> None:

@@ -332,7 +332,7 @@ class H2ServerConnection(Side):
             async with trio.open_nursery() as handler_nursery:
                 self._pool = TaskPool(handler_nursery, self._serve)
                 if service.drain.ending:
-                    self.go_away()
+                    self._end_after_grace()
                 try:
                     await engine.run()
                 finally:
@@ -546,11 +546,20 @@ class H2ServerConnection(Side):
         self.engine.deadline = self._idle_since + timeout
 
     def _drain(self) -> None:
-        if self._service.drain.ending and not self._running_streams:
+        service = self._service
+        if service.drain.ending and not (self._running_streams or service.idle_grace):
             self.end_idle()
-        elif self._served or self._service.drain.ending:
+        elif service.drain.ending:
+            self._end_after_grace()
+        elif self._served:
             # A client that has not sent any request yet may send one.
             self.go_away()
+
+    def _end_after_grace(self) -> None:
+        """Go away. Some clients do not read an idle connection, so their acknowledgement has a time limit."""
+        self.go_away()
+        if self._service.idle_grace:
+            self._service.timers.after(self._service.idle_grace, self.end_idle)
 
     def blocked(self) -> list[BlockedExchange]:
         exchanges = []
@@ -564,7 +573,7 @@ class H2ServerConnection(Side):
         return None if self._running_streams or self._is_lingering else self.engine.deadline
 
     def end_idle(self) -> None:
-        if not self._running_streams:
+        if not (self._running_streams or self.engine.closed):
             self._close_idle()
 
     def go_away(self) -> None:
