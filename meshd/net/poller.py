@@ -16,6 +16,9 @@ the other and send in between would wake the same peers repeatedly. Therefore sm
 tasks or events is over. This saves 17 to 20 % of the time for a proxied request (measured), and does not delay single
 messages.
 
+*Brief waits* (``after_brief_wait``). A timer of a few milliseconds changes Trio's next deadline, and wakes the task of
+the timers even if it was cancelled. So the sleeping poller keeps such timers itself.
+
 Without epoll, ``LevelPoller`` uses ``wait_readable`` and ``wait_writable``; then ``rearm`` must be called each time a
 socket has no more data.
 """
@@ -23,15 +26,17 @@ socket has no more data.
 from __future__ import annotations
 
 import logging
+import math
 import select
 import socket
+from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
 import trio
 
 from meshd.internals.clock import PollingClock
-from meshd.net.timers import Timers
+from meshd.net.timers import Timer, Timers
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -79,6 +84,8 @@ EVENTS_PER_POLL: Final = 256
 
 MAX_SLEEP: Final = 3600 * SECONDS
 """epoll does not accept an infinite time."""
+BRIEF_WAIT: Final = 0.005 * SECONDS
+"""The time within which the second of two consecutive writes of a peer usually arrives."""
 
 
 class EventCallback(Protocol):
@@ -98,6 +105,8 @@ class Poller(Protocol):
     """When False, call ``rearm`` after a read that found no more data, and before waiting to write."""
     timers: Timers
     """Ends connections that wait too long while they close. ``run`` also runs these timers."""
+    sleeps_in_clock: bool
+    """Whether the process sleeps in this poller. Then ``after_brief_wait`` changes no deadline of Trio."""
 
     @property
     def delayed_sends(self) -> DelayedSends | None:
@@ -114,6 +123,10 @@ class Poller(Protocol):
 
     def rearm(self, sock: socket.socket, flags: int) -> None:
         """Report again when the socket is ``READABLE`` or ``WRITABLE``."""
+        ...
+
+    def after_brief_wait(self, callback: Callable[[], None]) -> Timer:
+        """Call ``callback`` after ``BRIEF_WAIT``. It may wake tasks."""
         ...
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -141,6 +154,8 @@ class EdgePoller:
         self._delayed_sends = DelayedSends()
         self.delayed_sends: DelayedSends | None = self._delayed_sends
         self.timers = Timers()
+        self.sleeps_in_clock = False
+        self._brief_waits: deque[Timer] = deque()
         self._has_waited = False
         self._epoll = select.epoll()
         self._poll = self._epoll.poll
@@ -162,6 +177,13 @@ class EdgePoller:
     def rearm(self, sock: socket.socket, flags: int) -> None:
         """Does nothing, because edge-triggered events need no new registration."""
 
+    def after_brief_wait(self, callback: Callable[[], None]) -> Timer:
+        if not self.sleeps_in_clock:
+            return self.timers.after(BRIEF_WAIT, callback)
+        timer = Timer(self._now() + BRIEF_WAIT, callback)
+        self._brief_waits.append(timer)
+        return timer
+
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         clock, instrument = trio.lowlevel.current_clock(), _BetweenRounds(self._end_round)
         trio.lowlevel.add_instrument(instrument)
@@ -182,11 +204,11 @@ class EdgePoller:
         # This descriptor has no callback, so its events end ``wait``.
         self._epoll.register(trio_epoll, READABLE)
         self._now = clock.current_time
-        clock.wait = self.wait
+        clock.wait, self.sleeps_in_clock = self.wait, True
         try:
             await self.timers.run()
         finally:
-            clock.wait = None
+            clock.wait, self.sleeps_in_clock = None, False
 
     async def _run_in_task(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -215,6 +237,8 @@ class EdgePoller:
     def _dispatch(self, timeout: float) -> bool:
         """Report the next events. Returns True if Trio certainly has no new work."""
         callbacks, is_handled = self._callbacks, True
+        if timeout and self._brief_waits:
+            timeout = max(0.0, min(timeout, self._next_brief_deadline() - self._now()))
         events: list[tuple[int, int]] = self._poll(timeout, EVENTS_PER_POLL)
         for fd, flags in events:
             wake = callbacks.get(fd)
@@ -225,8 +249,21 @@ class EdgePoller:
                 # Trio would end the process, and the other events would be lost.
                 logger.exception("internal error in the event of a connection")
                 is_handled = False
+        while self._brief_waits and self._next_brief_deadline() <= self._now():
+            self._brief_waits.popleft().fire()
+            is_handled = False
         self._delayed_sends.flush()
         return is_handled
+
+    def _next_brief_deadline(self) -> float:
+        """The end of the oldest brief wait that was not cancelled."""
+        timers = self._brief_waits
+        while timers:
+            deadline = timers[0].deadline
+            if deadline < math.inf:
+                return deadline
+            timers.popleft()
+        return math.inf
 
 
 class LevelPoller:
@@ -237,6 +274,7 @@ class LevelPoller:
     """
 
     edge_triggered = False
+    sleeps_in_clock = False
     delayed_sends: DelayedSends | None = None
     """Always None. Held messages need an event when the socket becomes writable, and here each wait is requested
     separately."""
@@ -263,6 +301,9 @@ class LevelPoller:
         elif (sock, flags) not in self._watched:
             self._watched.add((sock, flags))
             self._nursery.start_soon(self._watch, sock, flags)
+
+    def after_brief_wait(self, callback: Callable[[], None]) -> Timer:
+        return self.timers.after(BRIEF_WAIT, callback)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:

@@ -53,6 +53,12 @@ class Timer:
             if self._timers is not None:
                 self._timers._forget_one()
 
+    def fire(self) -> None:
+        """Make the call now, unless it was cancelled. Only for the owner of the timer."""
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback()
+
 
 class Timers:
     """The heap of pending calls; ``run`` belongs in the nursery of the process.
@@ -125,6 +131,5 @@ class Timers:
             if timer.deadline > now:
                 self._push(timer)
                 continue
-            callback, timer._callback = timer._callback, None
-            callback()
+            timer.fire()
             self._push_recent()

@@ -33,6 +33,7 @@ import attrs
 
 from meshd.caches import put_newest
 from meshd.certs.spiffe.svid import Identity, IdentitySource
+from meshd.certs.tls.curves import cheap_curves, default_curves, set_curves
 from meshd.certs.tls.peers import verify_times
 from meshd.certs.x509.parser import (
     PEM_CERTIFICATE,
@@ -155,7 +156,9 @@ class TlsContexts:
 
         Raises as ``mesh_server``.
         """
-        return self._cached_mesh_context(TlsSettings(alpn, minimum_version), server=False, mode=ssl.CERT_REQUIRED)
+        # All servers of a mesh support P-256.
+        settings = TlsSettings(alpn, minimum_version, ecdh_curves=cheap_curves(default_curves()))
+        return self._cached_mesh_context(settings, server=False, mode=ssl.CERT_REQUIRED)
 
     def web_client(
         self,
@@ -288,8 +291,6 @@ def new_context(settings: TlsSettings, *, server: bool) -> VerifyingSslContext:
         raise ConfigError("the maximum TLS version is lower than the minimum")
     _set_ciphers(context, settings.cipher_suites)
     if settings.ecdh_curves:
-        from meshd.certs.tls.curves import set_curves
-
         set_curves(context, settings.ecdh_curves)
     if settings.alpn:
         context.set_alpn_protocols(list(settings.alpn))

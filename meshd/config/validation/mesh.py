@@ -157,7 +157,7 @@ def _check_tls(mesh: MeshConfig, path: Path) -> Iterator[Problem]:
             yield not_supported(
                 curves_path,
                 "for connections to servers outside the mesh, a proxy with Python 3.14 or older uses only the first curve "
-                "that it supports; gateways and proxies with --envoy use all of them",
+                "that it supports, and never X25519MLKEM768; gateways and proxies with --envoy use all of them",
             )
 
 

@@ -9,10 +9,12 @@ import attrs
 
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings
+from meshd.certs.tls.curves import curves_for_client
 from meshd.certs.tls.peers import verify_host_pattern, verify_names, verify_spiffe
 from meshd.certs.tls.servers import gateway_server, mesh_server
 from meshd.errors import IdentityError, describe_os_error
 from meshd.net.abc import Connection
+from meshd.net.sniffing import inspect
 from meshd.net.tls.connection import TlsConnection, Verify, wrap_client, wrap_server
 from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
@@ -268,8 +270,8 @@ def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
 
 async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> TlsConnection:
     """The server side of a handshake, with the arguments and errors of ``TlsProvider.accept``."""
-    if len(tls.ecdh_curves) > 1:
-        tls = attrs.evolve(tls, ecdh_curves=await _curves(connection, tls.ecdh_curves))
+    if not tls.of_the_mesh and (curves := await _curves(connection, tls)) != tls.ecdh_curves:
+        tls = attrs.evolve(tls, ecdh_curves=curves)
     context = _mesh_context(keys, tls) if tls.of_the_mesh else _gateway_context(keys, tls, server_name)
     verify = _verify(tls)
     if tls.trust_anyone:
@@ -278,13 +280,15 @@ async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, serv
     return await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
 
 
-async def _curves(connection: Connection, configured: tuple[str, ...]) -> tuple[str, ...]:
+async def _curves(connection: Connection, tls: DownstreamTls) -> tuple[str, ...]:
     """The curves for one client, because older versions of Python can set only one (``certs/tls/curves.py``)."""
-    from meshd.certs.tls.curves import curves_for_client
-    from meshd.net.sniffing import inspect
-
+    if not tls.ecdh_curves and (tls.validation or tls.trust_anyone):
+        # With TLS 1.2, a restriction would also apply to the key in the client's certificate.
+        return ()
     hello = (await inspect(connection, tls=True, http=False)).hello
-    return configured if hello is None else curves_for_client(configured, hello.curves)
+    if hello is None:
+        return tls.ecdh_curves
+    return curves_for_client(tls.ecdh_curves, hello.curves, has_tls13=tls.maximum_version != "TLSv1_2")
 
 
 def _mesh_context(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import re
 import ssl
+import subprocess
+import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -46,13 +51,63 @@ def test_curves_that_nothing_supports() -> None:
 
 
 @pytest.mark.skipif(tls_curves.SETS_LISTS, reason="this Python sets all curves")
-def test_the_first_curve_that_the_client_supports() -> None:
+def test_the_first_curve_that_the_client_supports(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tls_curves, "default_curves", lambda: ("X25519", "P-256"))
     curves = ("X25519MLKEM768", "P-384", "P-256")
     assert curves_for_client(curves, bytes((0x11, 0xEC, 0, 23, 0, 24))) == ("P-384",)
     assert curves_for_client(curves, bytes((0, 29, 0, 23))) == ("P-256",)
     assert curves_for_client(curves, bytes((0, 29))) == curves, "the handshake then fails"
     assert curves_for_client(curves, b"") == curves
     assert curves_for_client(("P-384",), bytes((0, 23))) == ("P-384",)
+
+
+@pytest.mark.parametrize(
+    ("own", "offered", "expected"),
+    [
+        ("P-384 P-256 X25519", (24, 25, 23, 29), ("P-256",)),
+        ("X25519 P-256 P-384", (0x0A0A, 4588, 24, 23), ("P-256",)),
+        ("P-384 P-256", (29, 24, 23), ("P-256",)),
+        ("P-384 P-256 X25519", (0x0A0A, 4588, 29, 23, 24), ()),
+        ("P-384 P-256 X25519", (24, 25), ()),
+        ("P-384 P-521", (24, 23), ()),
+        ("X25519MLKEM768 P-384 P-256", (24, 4588, 23), ()),
+    ],
+)
+def test_a_cheap_curve_replaces_an_expensive_one_that_both_sides_only_prefer(monkeypatch, own, offered, expected):
+    monkeypatch.setattr(tls_curves, "default_curves", lambda: tuple(own.split()))
+    assert curves_for_client((), b"".join(number.to_bytes(2) for number in offered)) == expected
+
+
+@pytest.mark.skipif(tls_curves.is_usable("X25519MLKEM768"), reason="this Python can set the post-quantum exchange")
+def test_a_post_quantum_exchange_that_is_off_is_logged_once(monkeypatch, caplog) -> None:
+    monkeypatch.setattr(tls_curves, "default_curves", lambda: ("X25519", "P-256"))
+    tls_curves._warn_once.cache_clear()
+    curves = ("X25519MLKEM768", "P-256")
+    for _ in range(2):
+        assert handshake(curves_for_client(curves, bytes((0x11, 0xEC, 0, 23))), curves)
+    assert [re.findall(r"exchange is off (.*):", message) for message in caplog.messages] == [
+        ["for clients"],
+        ["for connections to servers outside the mesh"],
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("groups", ["", "P-384:P-521:P-256:X25519"])
+def test_the_curves_of_real_handshakes_with_the_settings_of_a_machine(tmp_path, groups) -> None:
+    settings = tmp_path / "openssl.cnf"
+    sections = f"openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\nGroups = {groups}\n"
+    settings.write_text(sections if groups else "")
+    command = [sys.executable, Path(__file__).with_name("key_exchanges.py")]
+    environment = {**os.environ, "OPENSSL_CONF": str(settings)}
+    lines = subprocess.run(command, env=environment, check=True, capture_output=True, text=True).stdout.splitlines()
+    usual = "P-256" if groups else "X25519MLKEM768" if ssl.OPENSSL_VERSION_INFO >= (3, 5) else "X25519"
+    assert dict(line.split(": ") for line in lines) == {
+        "sidecars": usual,
+        "gateway": usual,
+        "gateway with ecdhCurves": usual if usual == "X25519MLKEM768" else "P-384",
+        "gateway with ecdhCurves and an old client": "P-384",
+        "gateway with ecdhCurves and a client with another curve": "refused",
+    }
 
 
 def test_a_newer_python_gets_the_whole_list(monkeypatch: pytest.MonkeyPatch) -> None:
