@@ -19,9 +19,9 @@ import os
 import re
 from collections.abc import Collection
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
-from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
@@ -29,10 +29,7 @@ from meshd.proxy.http.headers import FORWARDED_FOR, LOGIN_HEADER, has_login
 from meshd.proxy.http.router import RouteEntry, Target
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, HostView
-from meshd.request.exchange import ConnectionInfo, Exchange
-
-if TYPE_CHECKING:
-    from meshd.proxy.http.request import ProxyExchange
+from meshd.request.exchange import ConnectionInfo
 
 MAX_LOGINS: Final = 32
 """Logins of one downstream connection. Above it, the oldest one ends, and its client logs in again."""
@@ -133,8 +130,16 @@ class Logins:
             login.close()
 
 
-def _client_of(exchange: Exchange, client_id: bytes | None) -> ClientKey:
-    connection, headers = exchange.connection, exchange.request.headers
+class ClientExchange(Protocol):
+    """The part of ``ProxyExchange`` that identifies a client."""
+
+    connection: ConnectionInfo
+    request: RequestHead
+    client_id: bytes | None
+
+
+def _client_of(exchange: ClientExchange) -> ClientKey:
+    client_id, connection, headers = exchange.client_id, exchange.connection, exchange.request.headers
     if client_id:
         return True, client_id
     is_sidecar = connection.mtls and connection.direction is Direction.INBOUND
@@ -144,11 +149,11 @@ def _client_of(exchange: Exchange, client_id: bytes | None) -> ClientKey:
     return True, b""
 
 
-def target_with_login(logins: Logins, exchange: ProxyExchange, entry: RouteEntry) -> Target | None:
+def target_with_login(logins: Logins, exchange: ClientExchange, entry: RouteEntry) -> Target | None:
     """The destination of a route at which the client has logged in. None when the weights select the destination."""
     if id(exchange.connection) not in logins.by_connection or entry.forward is None:
         return None
-    for login in logins.find(exchange.connection, _client_of(exchange, exchange.client_id)):
+    for login in logins.find(exchange.connection, _client_of(exchange)):
         for target, weighted in zip(entry.targets, entry.forward.clusters, strict=True):
             if weighted.weight and target.cluster == login.upstream.cluster.name:
                 return target
@@ -160,13 +165,13 @@ class LoginAttempts:
 
     __slots__ = ("_client", "_exchange", "_has_credentials", "_is_known", "_login", "_logins", "_timers", "_upstream")
 
-    def __init__(self, exchange: ProxyExchange, upstream: Upstream, logins: Logins, timers: Timers) -> None:
+    def __init__(self, exchange: ClientExchange, upstream: Upstream, logins: Logins, timers: Timers) -> None:
         headers = exchange.request.headers
         self._exchange = exchange
         self._upstream = upstream
         self._logins = logins
         self._timers = timers
-        self._client = _client_of(exchange, exchange.client_id)
+        self._client = _client_of(exchange)
         self._is_known = self._client[0]
         self._has_credentials = has_login(headers, b"authorization") or has_login(headers, b"proxy-authorization")
         self._login: Login | None = None

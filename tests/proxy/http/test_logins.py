@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -216,7 +217,8 @@ async def test_concurrent_clients_never_get_the_name_of_another(nursery, autojum
 @pytest.mark.parametrize("direction", [Direction.INBOUND, Direction.GATEWAY])
 def test_only_the_clients_of_another_sidecar_differ_by_their_address(mtls, direction):
     request = exchange(headers=(("x-forwarded-for", "a"),), mtls=mtls, direction=direction)
-    assert _client_of(request, b"") == ((False, b"a") if mtls and direction is Direction.INBOUND else (True, b""))
+    client = SimpleNamespace(connection=request.connection, request=request.request, client_id=b"")
+    assert _client_of(client) == ((False, b"a") if mtls and direction is Direction.INBOUND else (True, b""))
 
 
 async def test_a_login_ends_when_its_destination_has_no_weight(nursery, autojump_clock):
