@@ -310,8 +310,8 @@ class MemoryConnection:
         return self.wire.server if self is self.wire.client else self.wire.client
 
     def _hang_up_soon(self) -> None:
-        # Wakes a waiting reader, which then finds the new state itself.
-        if self.closed or self._receiving:
+        # A waiting reader finds the new state itself. With a latency, it may have stopped reading by then.
+        if self.closed or (self._receiving and not self.wire.latency):
             return
         if self.wire.latency:
             trio.lowlevel.spawn_system_task(self._hang_up_later, self.wire.latency)

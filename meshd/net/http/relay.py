@@ -13,14 +13,15 @@ the end and failures. In between, the caller calls ``splice_body`` after each pi
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 import trio
 
-from meshd.errors import MeshdError, first_error
+from meshd.errors import ConnectionLost, MeshdError, UpstreamError, first_error, with_cause
 from meshd.net.http.abc import Body, ClientStream, PieceSink, ServerStream
 from meshd.net.http.body import LengthEncoder
-from meshd.net.http.h1.client import H1ClientStream
+from meshd.net.http.h1.client import H1ClientStream, termination_error
 from meshd.net.http.h1.connection import H1Body, LengthBody, PieceForwarder
 from meshd.net.http.h1.server import H1ServerStream
 from meshd.net.send_buffer import MAX_HELD_SIZE
@@ -56,15 +57,16 @@ async def relay(
         on_progress: Called for every forwarded piece, for example to restart an idle timer.
 
     Raises:
-        ConnectionLost: one side failed. The caller must abort the other.
+        UpstreamError: ``client``, the stream to the server, failed. The caller must abort the other stream.
+        ConnectionLost: the same for ``server``.
 
     Cancellation: data that is being forwarded is lost; the caller must abort both.
     """
     try:
         # A failure of one direction ends the other, because a tunnel needs both.
         async with trio.open_nursery() as tunnel_nursery:
-            tunnel_nursery.start_soon(_pump, client, server, on_progress)
-            await _pump(server, client, on_progress)
+            tunnel_nursery.start_soon(partial(_pump, client, server, on_progress, is_upload=False))
+            await _pump(server, client, on_progress, is_upload=True)
     except* MeshdError as group:
         # All errors of the group have the same cause.
         failure = first_error(group)
@@ -86,16 +88,31 @@ def next_receiver(
     return PieceForwarder(body, sink, on_activity, wakes_tasks=not is_direct).receive
 
 
-async def _pump(source: TunnelEndpoint, sink: TunnelEndpoint, on_progress: Callable[[], None] | None) -> None:
+async def _pump(
+    source: TunnelEndpoint, sink: TunnelEndpoint, on_progress: Callable[[], None] | None, *, is_upload: bool
+) -> None:
     body, on_activity = source.body, on_progress or (lambda: None)
     receive: Callable[[], Awaitable[bytes]] = body.receive
-    while not body.ended:
-        data = await receive()
-        if data:
-            await sink.send(data)
-            on_activity()
-        receive = next_receiver(body, sink, on_activity, len(data))
-    await sink.send(b"", end=True)
+    is_sending = True
+    try:
+        while not body.ended:
+            is_sending = False
+            data = await receive()
+            is_sending = True
+            if data:
+                await sink.send(data)
+                on_activity()
+            receive = next_receiver(body, sink, on_activity, len(data))
+        await sink.send(b"", end=True)
+    except ConnectionLost as error:
+        if is_sending != is_upload:
+            raise
+        # Both connections raise the same errors, so only this function knows that the server has failed.
+        cause = error.__cause__
+        failure = (
+            cause if isinstance(cause, UpstreamError) else with_cause(termination_error(str(error), sent=True), error)
+        )
+        raise failure from failure.__cause__
 
 
 MIN_SPLICE_SIZE = CHUNK

@@ -62,8 +62,9 @@ from meshd.proxy.http.replies import (
     grpc_status_of,
     local_response,
 )
-from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import not_found
+from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.passthrough import cancelled_with
 from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
 from meshd.telemetry import peers
@@ -155,7 +156,7 @@ class HttpConnection:
                 exchange.body = body.receive_nowait()
             except MeshdError as error:
                 return self._exchange(exchange, error)
-            if not _is_complete(body):
+            if not _is_complete(body) or len(exchange.body) > MAX_FIRST_PIECE_SIZE:
                 return self._exchange_with_upload(exchange)
         return self._exchange(exchange)
 
@@ -443,13 +444,15 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     if isinstance(cause, StreamReset):
         # The code that ended the exchange has already recorded the reason.
         return
+    if exchange.tunnel is not None and _follows_close(cause, exchange.stream, exchange.tunnel):
+        return
     server_has_failed = False
     if isinstance(cause, UpstreamError):
         server_has_failed = True
         flag, detail = cause.flag, f"upstream_reset_after_response_started{{{cause.reason.replace(' ', '_')}}}"
-    elif isinstance(cause, ClientGone) or exchange.lease is None or _is_client_failure(cause, exchange):
+    elif isinstance(cause, (ClientGone, ConnectionLost)) or exchange.lease is None:
         flag, detail = ResponseFlag.DOWNSTREAM_TERMINATION, "downstream_remote_disconnect"
-    elif isinstance(cause, (ProtocolError, ConnectionLost)):
+    elif isinstance(cause, ProtocolError):
         server_has_failed = True
         flag, detail = ResponseFlag.UPSTREAM_PROTOCOL_ERROR, "upstream_reset_after_response_started{protocol_error}"
     else:
@@ -464,9 +467,11 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
             upstream.outliers.aborted(exchange.upstream_host)
 
 
-def _is_client_failure(cause: BaseException, exchange: ProxyExchange) -> bool:
-    """Whether the connection of the client failed. In a tunnel this is not known."""
-    return isinstance(cause, ConnectionLost) and not exchange.tunnel
+def _follows_close(cause: BaseException, stream: ServerStream, tunnel: Tunnel) -> bool:
+    """Whether one side of a tunnel was reset after the other had closed. Many programs answer a close in this way."""
+    if isinstance(cause, UpstreamError):
+        return stream.body.ended
+    return isinstance(cause, ConnectionLost) and tunnel.body.ended
 
 
 def enter_route(exchange: Exchange) -> Awaitable[Response]:

@@ -65,6 +65,7 @@ class SubrequestStream:
 
     __slots__ = ("_reads", "body", "request")
     response_started = False
+    expectation = "open"
 
     def __init__(self, request: RequestHead, body: Body) -> None:
         self.request = request
@@ -79,6 +80,9 @@ class SubrequestStream:
 
     async def send_informational(self, head: ResponseHead) -> None:
         """Does nothing, because there is no client."""
+
+    def check_client(self) -> None:
+        """Does nothing either."""
 
     def relay_pings(self, server: ClientStream) -> None:
         """Does nothing either."""

@@ -35,6 +35,7 @@ from meshd.proxy.http.replies import BODY_TIMEOUT, REQUEST_TIMEOUT, ClientGone, 
 from meshd.proxy.http.request import ProxyExchange, WrappedBody, arriving_body
 from meshd.request.exchange import Exchange, Response
 from meshd.telemetry.metrics.istio import MessageCounter
+from meshd.units import KIB
 
 # Ends requests whose bodies arrive too slowly (status 408).
 
@@ -169,6 +170,11 @@ _CLOSED_ERRORS: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResour
 """The exceptions of a connection that the peer or this process has ended."""
 
 
+MAX_FIRST_PIECE_SIZE: Final = 60 * KIB
+"""Bytes of a body that are sent before the proxy reads the response. They fit into the first window of TCP and of HTTP/2.
+More could wait for a server that responds without reading."""
+
+
 class RequestUpload:
     """The upload of one exchange for all its attempts."""
 
@@ -185,7 +191,8 @@ class RequestUpload:
         self._scope: trio.CancelScope | None = None
         self._stopped: trio.Event | None = None
         self._wait = ClientWaitTime()
-        self._forget_if_long()
+        if not body.ended:
+            self._forget_if_long()
 
     @property
     def replayable(self) -> bool:
@@ -200,9 +207,8 @@ class RequestUpload:
     async def begin(self, stream: ClientStream, head: RequestHead, exchange: ProxyExchange) -> None:
         """Send the head with the available data, and send the rest in ``exchange.nursery``."""
         prefix, rest = bytes(self._kept) if self._kept is not None else self._unsent, b""
-        if len(prefix) > MIN_SPLICE_SIZE:
-            # The server may respond while it reads, so its response must be read at the same time.
-            prefix, rest = prefix[:MIN_SPLICE_SIZE], prefix[MIN_SPLICE_SIZE:]
+        if len(prefix) > MAX_FIRST_PIECE_SIZE:
+            prefix, rest = prefix[:MAX_FIRST_PIECE_SIZE], prefix[MAX_FIRST_PIECE_SIZE:]
         self._nothing_sent = False
         is_last = self._ends_with_data()
         whole = is_last and not rest

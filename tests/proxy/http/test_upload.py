@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.upload import RequestUpload, UploadMonitor, hold_body
+from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, RequestUpload, UploadMonitor, hold_body
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
 from tests.support.builders import exchanges
@@ -199,7 +199,7 @@ class FakeServer:
     send_trailers = send
 
 
-LONG = bytes(MIN_SPLICE_SIZE)
+FIRST, LONG = bytes(MAX_FIRST_PIECE_SIZE), bytes(MIN_SPLICE_SIZE)
 IDLE_TIMEOUT = 100
 
 
@@ -233,11 +233,11 @@ async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, monke
     monkeypatch.setattr("meshd.proxy.http.upload.splice_body", splice := AsyncMock())
     ends, server = [], FakeServer()
     upload = RequestUpload(
-        SlowBody(*pieces, trailers=trailers), LONG + b"c", keep=keep, done=lambda: ends.append(trio.current_time())
+        SlowBody(*pieces, trailers=trailers), FIRST + b"c", keep=keep, done=lambda: ends.append(trio.current_time())
     )
     await upload.begin(server, exchange.request, exchange)
     await trio.sleep(5)
-    *steps, last = [LONG, b"c", *pieces, *([] if trailers is None else [trailers])]
+    *steps, last = [FIRST, b"c", *pieces, *([] if trailers is None else [trailers])]
     assert server.steps == [*((each, False) for each in steps), (last, True)]
     assert (ends, splice.call_count) == ([len(pieces)], bool(pieces and not keep))
     assert_waited(exchange, upload._wait, len(pieces))

@@ -214,9 +214,14 @@ class H2ServerStream(H2StreamBase):
         self.fail_sending(error)
         if isinstance(self.body, H2Body):
             self.body.fail(error, at_once=at_once)
-        callback, self._on_abort = self._on_abort, None
-        if callback is not None and not waiting and not self.aborted:
-            callback(error)
+        if not waiting:
+            self.check_client()
+
+    def check_client(self) -> None:
+        if self._error is not None:
+            callback, self._on_abort = self._on_abort, None
+            if callback is not None and not self.aborted:
+                callback(self._error)
 
 
 DISCARD_IDLE_TIMEOUT: Final = 0.1
