@@ -18,12 +18,12 @@ from typing import Final, Generic, TypeVar
 import attrs
 import trio
 
-from meshd.control.api.served_certs import ServerCertificates, server_certificates
 from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.encoder import Joined, OwnPlace, SnapshotHalf
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.packer import Packed, PackedHalf
+from meshd.protocol.snapshot.servers import ServerCertificates, server_certificates
 
 MAX_SCOPES = 20_000
 """The number of scopes in memory. Beyond the limit, the least recently used scope is removed and compiled again when

@@ -8,10 +8,20 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.app.check.rows import status_rows
-from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Check, Line, first_details, label
+from meshd.app.check.rows import DOWNLOAD_FAILS, status_rows
+from meshd.protocol.messages.health import (
+    ERROR,
+    OK,
+    PROXIES,
+    WARNING,
+    Check,
+    Line,
+    check_served_certificates,
+    first_details,
+    label,
+)
 from meshd.protocol.messages.problems import NOT_PROBED
-from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse
+from meshd.protocol.messages.proxy import NodesResponse
 from meshd.text import format_count
 
 Row = Mapping[str, Any]
@@ -47,7 +57,7 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()
         yield from label(Check.PROXIES, check_proxies(rows, nodes.gone, now, updating=updating))
-    yield from label(Check.SERVED_CERTIFICATES, check_served_certificates(nodes.certificates))
+    yield from label(Check.SERVED_CERTIFICATES, check_served_certificates(nodes.certificates, nodes.more_certificates))
 
 
 def is_changing(nodes: NodesResponse) -> bool:
@@ -122,22 +132,6 @@ def check_proxies(
         )
 
 
-def check_served_certificates(certificates: Sequence[CertificateStatus]) -> Iterator[Line]:
-    """Check the certificates that gateways and sidecars serve to clients outside the mesh."""
-    for state, verb in ((ERROR, "refuse"), (WARNING, "refuse, now or soon,")):
-        in_state = [each for each in certificates if each.state == state]
-        if in_state:
-            affected = "clients" if state == ERROR else "some clients"
-            text = f"{affected} outside the mesh {verb} {len(in_state)} of {format_count(len(certificates), 'certificate')}"
-            details = (f"{each.name}: {': '.join(filter(None, (each.problem, each.fix)))}" for each in in_state)
-            yield Line(PROXIES, state, text, first_details(tuple(details)), "`meshd proxy-status` shows the proxies")
-    if certificates and all(each.state == OK for each in certificates):
-        success_text = "is valid" if len(certificates) == 1 else "are all valid"
-        yield Line(
-            PROXIES, OK, f"{format_count(len(certificates), 'certificate')} for clients outside the mesh {success_text}"
-        )
-
-
 def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
     """What each new proxy still waits for, by name. Proxies with a real problem are left out."""
     served = {(row["namespace"], row["service"]) for row in rows if row["healthy"]}
@@ -156,10 +150,21 @@ def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
     return waits
 
 
+def _download_problem(row: Row) -> str:
+    return str(row["reason"]) if row["reason"].startswith(DOWNLOAD_FAILS) else ""
+
+
 def _refusal_reason(row: Row) -> str:
+    if problem := _download_problem(row):
+        return problem
     if row["status"] == "NEVER":
         return row["reason"] or "it has not applied any configuration yet"
     return row["reason"] or "it gives no reason" if row["status"] == "REFUSED" else ""
+
+
+def _outdated_version(row: Row) -> str:
+    is_outdated = row["status"] == "STALE" and row["published"] and not _download_problem(row)
+    return f"runs {row['version']}, not {row['published']}" if is_outdated else ""
 
 
 def _health_problem(row: Row) -> str:
@@ -183,12 +188,10 @@ _PROXY_CHECKS: Final = (
         _refusal_reason,
         ("all run their configuration", "the others run their configuration"),
         "could not apply their configuration",
-        "correct the errors in their reasons; until then they keep the old configuration",
+        "correct the errors in their reasons, and read their logs; until then they keep the old configuration",
     ),
     _ProxyCheck(
-        lambda row: (
-            f"runs {row['version']}, not {row['published']}" if row["status"] == "STALE" and row["published"] else ""
-        ),
+        _outdated_version,
         None,
         "do not run the newest configuration yet",
         "`meshd wait` waits for them",

@@ -12,6 +12,7 @@ from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import LaggingNode, NodesResponse, NodeStatus
 
 NOT_RECONNECTED = "it has not connected since the control plane started"
+DOWNLOAD_FAILS = "it cannot download its configuration"
 SHORT_VERSION_LENGTH = 12
 """Characters of a version in the table."""
 
@@ -30,6 +31,7 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
     problems = {_proxy_key(each): each.problem for each in answer.unhealthy}
     absent = {_proxy_key(each): each.reason for each in answer.absent}
     starting = {_proxy_key(each) for each in answer.starting}
+    downloads = {_proxy_key(each): each.problem for each in answer.stuck}
     certificate_errors: dict[str, list[str]] = {}
     for certificate in answer.certificates:
         for proxy in certificate.proxies if certificate.state == "error" else ():
@@ -42,6 +44,8 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
             _last_request_text(node, since) if since else absent.get(key, "" if node.last_seen else NOT_RECONNECTED)
         )
         cells = _row(node, behind.get(key), problems.get(key, ""))
+        if node.status in ("NEVER", "STALE") and (download := downloads.get(key)):
+            cells["reason"] = "; ".join(filter(None, (f"{DOWNLOAD_FAILS}: {download}", node.reason)))
         if absence:
             cells |= {"status": "SILENT" if since else "UNKNOWN", "healthy": False, "health": ""}
         cells["served_certificates"] = certificate_errors.get(f"{node.name}.{node.namespace}", [])

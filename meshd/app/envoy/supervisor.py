@@ -35,6 +35,7 @@ from meshd.app.envoy.modules import load
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.patches import EnvoyPatcher
 from meshd.app.envoy.process import EnvoyManager
+from meshd.app.envoy.serving import EnvoyServing
 from meshd.app.envoy.translation import SnapshotTranslator, envoy_limits, secrets_for
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
@@ -51,7 +52,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.network import SocketNetwork
 from meshd.net.unix import listen_unix
 from meshd.protocol.messages.health import RESTART_PERIOD
-from meshd.protocol.messages.problems import OWN_PROCESS
+from meshd.protocol.messages.problems import OWN_LISTENER, OWN_PROCESS
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
@@ -60,6 +61,7 @@ from meshd.proxy.envoy.bootstrap import bootstrap
 from meshd.proxy.envoy.context import EnvoySockets
 from meshd.proxy.envoy.resources import KINDS, Resources
 from meshd.proxy.limits import Readiness
+from meshd.text import first_names
 from meshd.units import SECONDS
 
 if TYPE_CHECKING:
@@ -121,6 +123,7 @@ class EnvoyDataPlane:
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
+        self._serving = EnvoyServing(self._admin)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
         self._restarted = engine.deps.registry.counter(
             "meshd_envoy_restarted_total", "Envoy processes that ended unexpectedly and were replaced."
@@ -243,7 +246,7 @@ class EnvoyDataPlane:
             await trio.sleep(max(COUNT_INTERVAL, COUNT_PAUSE_FACTOR * (trio.current_time() - started)))
 
     async def _probe(self) -> None:
-        """Report an Envoy that hangs, or that does not start again."""
+        """Report an Envoy that hangs, does not start again, or does not listen."""
         responded_at = trio.current_time()
         while True:
             await trio.sleep(COUNT_INTERVAL)
@@ -253,6 +256,12 @@ class EnvoyDataPlane:
                 responded_at = trio.current_time()
             silent = trio.current_time() - responded_at >= RESTART_PERIOD
             self._engine.deps.on_problem(OWN_PROCESS, "Envoy", "Envoy does not respond" if silent else "")
+            closed = self._serving.closed_listeners(() if self._manager.ending else self._engine.addresses.values())
+            problem = f"Envoy does not listen at {first_names(closed)}" if closed else ""
+            self._engine.deps.on_problem(OWN_LISTENER, "Envoy", problem)
+
+    async def certificate_problems(self, chains: Mapping[str, str]) -> Mapping[str, str]:
+        return await self._serving.certificate_problems(chains, self._manager.process.pid)
 
     async def _watch_identity(self) -> None:
         while True:

@@ -15,7 +15,7 @@ from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Readiness
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from meshd.app.proxy.sources.abc import Feed
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
@@ -83,6 +83,10 @@ class DataPlane(Protocol):
 
     def pages(self) -> dict[str, Action]:
         """Admin pages that the data plane serves, not the engine."""
+        ...
+
+    async def certificate_problems(self, chains: Mapping[str, str]) -> Mapping[str, str]:
+        """Why its processes do not serve some of these certificates, which the proxy itself can use. Both are by name."""
         ...
 
     def count_calls(self, names: ComparedNames | None) -> None:

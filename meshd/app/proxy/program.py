@@ -46,9 +46,11 @@ from meshd.telemetry.metrics.expiry import SWEEP_INTERVAL, SeriesExpiry
 from meshd.telemetry.metrics.process import ProcessMetrics
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Observer
+from meshd.text import first_names
 
 if TYPE_CHECKING:
     from meshd.app.proxy.certs.metrics import ServedCertificateMetrics
+    from meshd.app.proxy.certs.report import CertificateReporter
     from meshd.app.proxy.data_plane import DataPlane
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
     from meshd.proxy.agent.settings import AgentStatus
@@ -141,6 +143,9 @@ class Proxy:
     _counter: OnDemandCallCounter | None = attrs.field(default=None, init=False)
     _metrics: ProcessMetrics | None = attrs.field(default=None, init=False)
     _certificate_metrics: ServedCertificateMetrics | None = attrs.field(default=None, init=False)
+    certificate_reporter: CertificateReporter | None = attrs.field(default=None, init=False)
+    """Exists as soon as the proxy has certificates for clients outside the mesh."""
+    _has_certificates: trio.Event = attrs.field(factory=trio.Event, init=False)
     _quit: trio.Event = attrs.field(factory=trio.Event, init=False)
     _feed_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
     _idle_ports: IdlePorts | None = attrs.field(default=None, init=False)
@@ -222,6 +227,7 @@ class Proxy:
             proxy_nursery.start_soon(self._idle_ports.run)
             proxy_nursery.start_soon(self._report_ready, engine, feed)
             proxy_nursery.start_soon(self._expire_series)
+            proxy_nursery.start_soon(self._report_certificates)
             await self._quit.wait()
             await self.drain()
             proxy_nursery.cancel_scope.cancel()
@@ -286,18 +292,39 @@ class Proxy:
         if self._data_plane is not None and encoded is not None:
             self._data_plane.adopt(adapted, encoded)
         self._metrics.config(snapshot.version)
-        self._follow_certificates(adapted.served_certificates)
+        self._follow_certificates(adapted)
         self._log_worker_count(snapshot.concurrency)
 
-    def _follow_certificates(self, names: Sequence[str]) -> None:
-        """Show in the metrics when the certificates for clients outside the mesh expire."""
+    def _follow_certificates(self, snapshot: Snapshot) -> None:
+        """Show the state of the certificates for clients outside the mesh in the metrics and in the reports."""
+        names = snapshot.served_certificates
         if names and self._certificate_metrics is None:
             from meshd.app.proxy.certs.metrics import ServedCertificateMetrics
+            from meshd.app.proxy.certs.report import CertificateReporter
 
             assert self.engine is not None
-            self._certificate_metrics = ServedCertificateMetrics(self.registry(), self.engine.deps.tls.chain)
-        if self._certificate_metrics is not None:
+            deps = self.engine.deps
+            self._certificate_metrics = ServedCertificateMetrics(self.registry(), deps.tls.chain)
+            find_problems = None if self._data_plane is None else self._data_plane.certificate_problems
+            self.certificate_reporter = CertificateReporter(deps.tls, deps.wall_clock, find_problems)
+            self._has_certificates.set()
+        if self._certificate_metrics is not None and self.certificate_reporter is not None:
             self._certificate_metrics.adopt(names)
+            self.certificate_reporter.adopt(snapshot)
+
+    async def _report_certificates(self) -> None:
+        await self._has_certificates.wait()
+        assert self.certificate_reporter is not None
+        await self.certificate_reporter.run()
+
+    @property
+    def listener_problem(self) -> str:
+        """Why this process accepts no connections at some addresses of its configuration, "" if it does."""
+        if self.engine is None:
+            return ""
+        closed = [str(each.address) for each in self.engine.acceptors if self.engine.draining or not each.listening]
+        reason = ", because it was drained" if self.engine.draining else ""
+        return f"it does not listen at {first_names(closed)}{reason}" if closed else ""
 
     def _log_worker_count(self, concurrency: int) -> None:
         """Log once when the configuration needs another number of workers than the running one."""
@@ -328,9 +355,11 @@ class Proxy:
             self.engine.deps.tls.close_revoked()
 
     async def wait_settled(self) -> None:
-        """Wait until every worker runs the last applied snapshot, but not longer than a limit."""
+        """Wait until every worker runs the last applied snapshot, and the reports describe it. The time is limited."""
         if self._data_plane is not None:
             await self._data_plane.wait_done()
+        if self.certificate_reporter is not None:
+            await self.certificate_reporter.refresh()
 
     def count_calls(self, names: ComparedNames | None) -> None:
         """Begin to count the kinds of calls. ``names``: what to record of them; None to end."""
@@ -477,7 +506,9 @@ class Proxy:
 
         def unready_reason() -> str:
             # Clients that still use this process mean the proxy, which is now another process.
-            return "" if self._handed_over else feed.waiting_for() or (data_plane or engine).ready.reason
+            if self._handed_over:
+                return ""
+            return feed.waiting_for() or (data_plane or engine).ready.reason or self.listener_problem
 
         def set_level(level: str) -> None:
             logs.set_level(level)
@@ -518,13 +549,19 @@ class Proxy:
                 self._server_addresses[flag] = str(listener.address)
         return bound
 
-    def _status(self, started: float) -> Page:
+    async def _status(self, started: float) -> Page:
         """The admin interface's page for `meshd check`."""
-        agent = self.agent_status()
+        if (reporter := self.certificate_reporter) is not None:
+            await reporter.refresh()
+        assert self.feed is not None
+        agent, identity = self.agent_status(), self.feed.identity.current
         fields = {
             "uptime": trio.current_time() - started,
             "was_ready": self.accepts_traffic.is_set(),
             "agent": attrs.asdict(agent) if agent is not None else None,
+            "certificates": attrs.asdict(reporter.report) if reporter is not None else {},
+            "identity": identity.spiffe_id if identity is not None else "",
+            "roots": identity.bundle_pem if identity is not None else "",
         }
         return json_page(fields)
 

@@ -25,6 +25,8 @@ from meshd.text import parse_json
 
 REQUESTS_PATH: Final = "/requests"
 CALLS_PATH: Final = "/calls"
+FILES_PATH: Final = "/files"
+"""The problems of the certificates in files, which each worker reads itself."""
 """The path for the kinds of calls since the last request."""
 
 

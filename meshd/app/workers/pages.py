@@ -136,6 +136,11 @@ class WorkerAdminPages:
         responses = await self._fetch_pages(messages.CALLS_PATH)
         return [calls for response in responses for calls in read_calls(response.splitlines(), "a worker")]
 
+    async def file_problems(self) -> dict[str, str]:
+        """The certificates in files that a worker cannot serve, with the reasons."""
+        pages = (json.loads(each) for each in await self._fetch_pages(messages.FILES_PATH) if each)
+        return {name: f"a worker cannot use it: {problem}" for page in pages for name, problem in page.items()}
+
     async def _merged(self, path: str, query: Query) -> Page:
         as_json = query.get("format") == "json"
         responses = await self._fetch_pages(path, as_json=as_json)

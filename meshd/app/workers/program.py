@@ -11,6 +11,7 @@ supervisor handles them. When its supervisor has ended, the worker drains and en
 from __future__ import annotations
 
 import errno
+import json
 import logging
 import os
 import socket
@@ -45,6 +46,8 @@ from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket, Channel
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import decoder, merkle
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE
 from meshd.proxy.admin.server import Admin
 from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.logs.writer import LogWriter
@@ -314,12 +317,24 @@ class Worker:
             from meshd.telemetry.calls.file import write_calls
 
             body = b"".join(write_calls(self._call_counter.take()))
+        elif path == messages.FILES_PATH:
+            body = json.dumps(await self._file_problems()).encode()
         elif path.startswith(messages.REQUESTS_PATH):
             body = self._admin.requests(dict(parse_qsl(path.partition("?")[2]))).body
         else:
             await self._report()
             body = b""
         return body if isinstance(body, bytes) else b"".join(body)
+
+    async def _file_problems(self) -> dict[str, str]:
+        """A new worker lacks the last valid files, with which the supervisor may continue."""
+        config, tls = self._engine.config, self._engine.deps.tls
+        problems = {}
+        for name in () if config is None else config.snapshot.served_certificates:
+            if name.startswith(FILE_CERTIFICATE) and not tls.pending(name):
+                problems[name] = tls.examine(DownstreamTls(name, validation=""))
+                await trio.lowlevel.checkpoint()
+        return {name: problem for name, problem in problems.items() if problem}
 
     async def _report_regularly(self) -> None:
         """Report the counts. The supervisor also uses the reports to find workers that hang."""

@@ -46,7 +46,7 @@ from meshd.policy.limits.leases.ledger import NoLeaseStore
 from meshd.protocol.messages.problems import OWN_PROCESS
 from meshd.protocol.messages.proxy import write
 from meshd.protocol.snapshot import decoder, encoder
-from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Readiness
@@ -350,6 +350,12 @@ class WorkerSupervisor:
 
     def reopen_logs(self) -> None:
         """The supervisor writes the access log."""
+
+    async def certificate_problems(self, chains: Mapping[str, str]) -> Mapping[str, str]:
+        """Workers get all certificates from the supervisor, except files. They differ only if the files are invalid."""
+        tls = self._engine.deps.tls
+        has_invalid_files = any(name.startswith(FILE_CERTIFICATE) and tls.pending(name) for name in chains)
+        return await self._pages.file_problems() if has_invalid_files else {}
 
     def count_calls(self, names: ComparedNames | None) -> None:
         self._compared_names = write(names).decode() if names is not None else ""

@@ -20,6 +20,7 @@ from cryptography.x509.oid import NameOID
 
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.tls.diagnosis import path_of
+from meshd.certs.tls.pinning import covers
 from meshd.certs.x509.crypto import extension, is_ca, load_certificates, load_private_key, spki
 from meshd.errors import IdentityError
 from meshd.text import first_names
@@ -252,7 +253,7 @@ def _host_problems(names: Sequence[str], served: ServedCertificate) -> Iterator[
     valid = f"is valid for {first_names(names, MAX_NAMES_SHOWN)}, but" if names else "has no host name: it is"
     yield CertificateProblem(
         CertificateFault.OTHER_HOST,
-        f"it {valid} not valid for {', '.join(missing)}",
+        f"it {valid} not valid for {first_names(missing, MAX_NAMES_SHOWN)}",
         "request a certificate with these names (subjectAltName), or correct the hosts of the server",
     )
 
@@ -262,18 +263,6 @@ def _names_of_other(chain: str) -> tuple[str, ...]:
         return _names(_chain(chain)[0])
     except IdentityError:
         return ()
-
-
-def covers(names: Iterable[str], host: str) -> bool:
-    """Return whether a certificate with these names is valid for a host of a Gateway.
-
-    For a wildcard host, a name for one of its hosts is enough, because clients may use only that one.
-    """
-    if host == "*":
-        return True
-    if host.startswith("*."):
-        return any(name.endswith(host[1:]) for name in names)
-    return any(name == host or (name[:2] == "*." and name[2:] == host.partition(".")[2]) for name in names)
 
 
 def _chain_problems(chain: Sequence[x509.Certificate], known: Iterable[str]) -> Iterator[CertificateProblem]:

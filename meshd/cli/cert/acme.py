@@ -1,13 +1,9 @@
-"""``meshd cert list``: the certificates that gateways of this machine or the control plane order themselves.
-
-`meshd check` reports the same problems.
-"""
+"""``meshd cert list``: the certificates that gateways of this machine or the control plane order themselves."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -17,7 +13,6 @@ from meshd.cli.clients.proxy import Proxy, certificate_rows, client_of, find_pro
 from meshd.cli.clients.runner import map_concurrently, run_async
 from meshd.errors import StartError
 from meshd.net.clients.service import ServiceError
-from meshd.protocol.messages.proxy import CertificateStatus
 
 PAGE = "acme"
 """The page of a gateway's admin interface. Gateways without automatic certificates do not have it."""
@@ -33,22 +28,6 @@ def complete_row(row: Mapping[str, Any], ordered_by: str) -> dict[str, str]:
 def rows_of_page(page: bytes, proxy: str) -> Iterator[dict[str, str]]:
     """The rows of one gateway. Other pages have none."""
     return (complete_row(row, proxy) for row in certificate_rows(page))
-
-
-def statuses_of_page(page: bytes, proxy: str) -> Iterator[CertificateStatus]:
-    """The same for `meshd check`: an error without a certificate, and a warning for a failed renewal."""
-    for row in rows_of_page(page, proxy):
-        name, hosts = f"the automatic certificate of {row['host']}", (row["host"],)
-        expiry = datetime.fromisoformat(row["expires"]).timestamp() if row["expires"] else 0.0
-        if row["error"] and row["expires"]:
-            state, problem = "warning", f"the renewal failed: {row['error']}"
-        elif row["error"]:
-            state, problem = "error", f"there is none: {row['error']}"
-        elif row["expires"]:
-            state, problem = "ok", ""
-        else:
-            state, problem = "warning", "there is none yet, because the order is in progress"
-        yield CertificateStatus(name, state, (proxy,), hosts, expiry, problem, row["cause"])
 
 
 async def _fetch_gateway_rows(names: Sequence[str]) -> list[dict[str, str]]:

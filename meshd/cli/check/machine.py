@@ -13,6 +13,7 @@ from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
 from meshd.control.ca.signing.expiry import expired_line
 from meshd.durations import rounded_duration
+from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import (
     CONTROL,
     ERROR,
@@ -94,6 +95,9 @@ class ProxyStatus:
     uptime: float = START_PERIOD
     was_ready: bool = True
     agent: AgentState | None = None
+    certificates: CertificateReport | None = None
+    identity: str = ""
+    roots: str = ""
 
 
 @attrs.frozen
@@ -249,7 +253,7 @@ def _last_contact(machine: Machine, address: str) -> float:
 
 
 def reported_outages(machine: Machine) -> Iterator[Line]:
-    """Yield the control plane's lines about the services that this machine's identities cannot use."""
+    """Yield the control plane's lines about the proxies with this machine's identities."""
     yield from dict.fromkeys(_reported_lines(machine, PROXIES))
 
 

@@ -17,7 +17,7 @@ from typing import TypeVar
 import attrs
 import trio
 
-from meshd.app.check.proxies import check_nodes, check_served_certificates, is_changing
+from meshd.app.check.proxies import check_nodes, is_changing
 from meshd.app.check.rows import status_rows
 from meshd.certs.x509.crypto import describe
 from meshd.cli.check.machine import (
@@ -27,6 +27,7 @@ from meshd.cli.check.machine import (
     check_identities,
     check_links,
     check_local_proxies,
+    hint_for,
     recorded_requests,
     reported_outages,
     reported_requests,
@@ -40,6 +41,7 @@ from meshd.cli.clients.control import (
     resolve_control_plane,
 )
 from meshd.cli.clock import wall_clock
+from meshd.control.api.served_certs import merge_statuses
 from meshd.control.ca.signing.expiry import EXPIRY_HINTS, ROOT_WARNING_PERIOD, expired_line
 from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
@@ -56,6 +58,7 @@ from meshd.protocol.messages.health import (
     HealthResponse,
     Line,
     check_requests,
+    check_served_certificates,
     label,
 )
 from meshd.protocol.messages.operator import FindingRow
@@ -81,6 +84,7 @@ def check_root_certificates(expiries: Sequence[float], now: float) -> Line:
 
 
 FALLBACK_HINT = "look at the requests of this machine's proxies with `meshd tap`"
+LOG_HINT = "read the log of the control plane, and run this check again"
 MAX_RETRIES = 6
 RETRY_DELAY = 0.5
 """A start or a change usually ends within these retries. Nagios waits 10 seconds for a plugin."""
@@ -144,7 +148,7 @@ def _check_as_operator(control: str, now: float, reported: _ReportedState) -> It
     try:
         control_lines += _check_control_plane(service, now, reported)
     except StartError as error:
-        control_lines.append(Line(CONTROL, ERROR, str(error)))
+        control_lines.append(Line(CONTROL, ERROR, str(error), hint=LOG_HINT))
     yield from check_nodes(nodes, now, changed=reported.changed)
     yield from control_lines
 
@@ -179,7 +183,8 @@ def _check_control_plane(service: Service, now: float, reported: _ReportedState)
             yield Line(CONTROL, OK, "the control plane has just started, and still reads the configuration")
             return
         # The control plane waits for a source that has its own line.
-        yield Line(CONTROL, ERROR, "the control plane has no configuration yet, so new proxies cannot start")
+        text = "the control plane has no configuration yet, so new proxies cannot start"
+        yield Line(CONTROL, ERROR, text, hint="repair the source of the configuration that another line names")
         return
     yield from label(
         Check.CONFIGURATION, [check_findings([each for each in findings if each.message not in health.covered])]
@@ -188,7 +193,7 @@ def _check_control_plane(service: Service, now: float, reported: _ReportedState)
 
 def _outage_lines(problem: str, now: float, *, is_local: bool) -> Iterator[Line]:
     """Say that the control plane cannot be used. Its last report shows whether an expired CA is the reason."""
-    yield Line(CONTROL, ERROR, problem)
+    yield Line(CONTROL, ERROR, problem, hint=hint_for(problem))
     state = _local_state() if is_local else None
     if state is None:
         return
@@ -223,9 +228,13 @@ def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _Reporte
     reachable = not earlier or any(line.part == CONTROL and line.state == OK for line in earlier)
     restarted = reported.restarted or any(each.health.restarted for each in machine.members if each.health)
     lines = list(check_local_proxies(machine, reported.proxies, reachable=reachable and not restarted))
-    served = [each for proxy in machine.proxies if proxy.node not in reported.proxies for each in proxy.served]
+    unreported = [proxy for proxy in machine.proxies if proxy.node not in reported.proxies]
+    served = merge_statuses(each for proxy in unreported for each in proxy.served)
+    more = sum(proxy.status.certificates.more for proxy in unreported if proxy.status.certificates is not None)
     hint = "renew or correct them; running proxies read changed files"
-    lines += (attrs.evolve(line, part=HERE, hint=line.hint and hint) for line in check_served_certificates(served))
+    lines += (
+        attrs.evolve(line, part=HERE, hint=line.hint and hint) for line in check_served_certificates(served, more)
+    )
     # The proxies know the exact reasons, and know them seconds before the control plane does.
     reported_states = {line.state for line in earlier if line.part == TRAFFIC}
     for line in check_requests(recorded_requests(machine.proxies), "meshd tap"):

@@ -19,8 +19,8 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import saved_identity
 from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
-from meshd.cli.cert.acme import PAGE, statuses_of_page
-from meshd.cli.check.certs import certificates_of_proxy
+from meshd.cli.cert.acme import PAGE
+from meshd.cli.check.certs import certificates_of_orders, certificates_of_proxy, certificates_of_report
 from meshd.cli.check.machine import Link, LocalProxy, Machine, Membership, ProxyStatus
 from meshd.cli.clients.control import count_processes, hot_restart_directory
 from meshd.cli.clients.proxy import (
@@ -35,6 +35,7 @@ from meshd.cli.clients.runner import map_concurrently
 from meshd.errors import StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
+from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import RECENT_PERIOD, SAMPLE_SIZE, HealthResponse
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
@@ -110,13 +111,24 @@ async def _inspect_proxy(deps: ProcessDependencies, proxy: Proxy, now: float) ->
             )
             state = attrs.evolve(state, requests=recorded.requests)
         with suppress(ServiceError):
-            for certificate in (await client.fetch_json(_Certificates, "certs")).certificates[:1]:
-                state = attrs.evolve(state, identity=certificate.spiffe_id, roots=certificate.bundle_pem)
-            page = (await client.request("GET", "certs")).body
-            state = attrs.evolve(state, served=tuple(certificates_of_proxy(page, str(proxy), proxy.namespace, now)))
-            page = (await client.request("GET", PAGE)).body
-            state = attrs.evolve(state, served=(*state.served, *statuses_of_page(page, str(proxy))))
+            state = await _with_certificates(client, state, proxy.namespace, now)
     return state
+
+
+async def _with_certificates(client: ServiceClient, state: LocalProxy, namespace: str, now: float) -> LocalProxy:
+    status, report = state.status, state.status.certificates
+    if report is not None:
+        state = attrs.evolve(state, identity=status.identity, roots=status.roots)
+        served = [*certificates_of_report(report, state.name, namespace, now)]
+    else:
+        # Older releases have only this page, which is large for a gateway with many hosts.
+        for certificate in (await client.fetch_json(_Certificates, "certs")).certificates[:1]:
+            state = attrs.evolve(state, identity=certificate.spiffe_id, roots=certificate.bundle_pem)
+        served = [*certificates_of_proxy((await client.request("GET", "certs")).body, state.name, namespace, now)]
+    with suppress(ServiceError):
+        orders = (await client.request("GET", PAGE)).body
+        served += certificates_of_orders(orders, report or CertificateReport(), state.name, now)
+    return attrs.evolve(state, served=tuple(served))
 
 
 async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float) -> Machine:

@@ -1,5 +1,6 @@
-"""Judges the certificates that the proxies of the mesh serve to clients: those in Secrets, and those in files of their machines.
+"""Judges the certificates that the proxies of the mesh serve to clients: those in Secrets, in files, and from ACME.
 
+The control plane knows what a proxy should serve, and the proxy reports where it does not (``protocol/messages/certs.py``).
 ``meshd check``, ``meshd proxy-status`` and the console show the result. ``meshd analyze`` uses the same rules
 (``certs/tls/served.py``). The certificates are judged for each request, because they expire without
 any change of the configuration.
@@ -7,138 +8,184 @@ any change of the configuration.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import NamedTuple
 
 import attrs
 
 from meshd.certs.tls.served import (
+    EXPIRY_WARNING_PERIOD,
     CertificateFault,
     CertificateProblem,
     ServedCertificate,
     expiry_of,
     problems_of_certificate,
 )
+from meshd.certs.x509.parser import certificates_of
 from meshd.errors import IdentityError
-from meshd.protocol.messages.certs import FileCertificate
+from meshd.protocol.messages.certs import ReportedCertificate
+from meshd.protocol.messages.health import ERROR, OK, WARNING
 from meshd.protocol.messages.proxy import CertificateStatus, SecretResponse
-from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
-from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, FILE_CERTIFICATE, Snapshot
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, FILE_CERTIFICATE
+from meshd.protocol.snapshot.servers import ServerCertificates
+from meshd.text import first_names
 
 MAX_LISTED_CERTIFICATES = 1000
-"""The highest number of certificates in a response."""
+"""The highest number of certificates in a response. All are judged, and the worst ones are listed."""
 MAX_LISTED_PROXIES = 100
 """The highest number of names of proxies for each certificate."""
 
+AUTOMATIC = "the automatic certificate of "
+"""The beginning of a name for operators."""
+PROXY_HINT = "correct the cause; if it is not in the configuration, read the log of the proxy, and restart it"
+FILES_HINT = "correct the files before the next start of the proxy"
+_NO_REPORT = ReportedCertificate("")
+_DATES = ("expires", "renewal")
 
-@attrs.frozen
-class ServerCertificates:
-    """The certificates of one server: their names in the snapshot, and the hosts of the server (empty: all)."""
-
-    names: tuple[str, ...]
-    hosts: tuple[str, ...] = ()
-
-
-def server_certificates(*halves: Snapshot) -> tuple[ServerCertificates, ...]:
-    """Return the certificates that the listeners of a configuration serve, except that of the workload."""
-    by_names: dict[tuple[str, ...], set[str]] = {}
-    for listener in (each for half in halves for each in half.listeners):
-        for chain in listener.every_chain:
-            if chain.tls is None or chain.tls.certificate == WORKLOAD:
-                continue
-            if chain.tls.certificate.startswith(ACME_CHALLENGE):
-                # Only the authority sees this certificate, and only for some seconds.
-                continue
-            named = (chain.tls.certificate, *chain.tls.certificates)
-            names = tuple(single for each in named for single in single_secrets(each))
-            by_names.setdefault(names, set()).update(chain.match.server_names or ("*",))
-    return tuple(ServerCertificates(names, tuple(sorted(hosts))) for names, hosts in by_names.items())
+Order = Mapping[str, str]
+"""A row of ``meshd cert list``."""
 
 
 @attrs.frozen
 class ServingProxy:
-    """A registered proxy with the certificates of its listeners."""
+    """A registered proxy with the certificates of its listeners. Proxies that are equal are judged only once."""
 
-    name: str
+    name: str = attrs.field(eq=False)
     """As ``proxy-status`` shows it."""
     servers: tuple[ServerCertificates, ...]
     secret: Callable[[str], SecretResponse | None] = attrs.field(eq=False)
     """Returns a secret by its name in the snapshot."""
     place: Callable[[str], str] = attrs.field(eq=False)
     """Returns the name of a secret for operators."""
-    files: tuple[FileCertificate, ...] = ()
-    """Its last report. Older releases send none."""
+    reported: tuple[ReportedCertificate, ...] = ()
+    """Its last report. Older releases send none, or one only about files."""
+    namespace: str = ""
+    """It decides the results of ``secret`` and ``place``."""
+    delivered: frozenset[str] = frozenset()
+    """The secrets that its configuration lets it fetch."""
 
 
-@attrs.frozen
+@attrs.frozen(cache_hash=True)
 class NamedCertificate:
-    """One certificate of a server, with the name for operators. ``problem``: what the proxy itself reports."""
+    """One certificate of a server, with the name for operators, and with what the proxy itself reports."""
 
     name: str
     certificate: ServedCertificate
     problem: str = ""
-    missing: bool = False
+    warning: str = ""
+    routed: tuple[str, ...] = ()
+    """As in ``ServerCertificates``."""
 
 
-def certificate_statuses(proxies: Iterable[ServingProxy], now: float) -> tuple[CertificateStatus, ...]:
-    """Return the state of each served certificate, the worst first.
+class _Found(NamedTuple):
+    name: str
+    chain: str
+    key: str
+    report: ReportedCertificate
 
-    Args:
-        proxies: The connected proxies.
-        now: Seconds since the epoch.
-    """
-    served: dict[NamedCertificate, list[str]] = {}
-    for proxy in proxies:
-        for each in _served_certificates(proxy):
-            if each in served or len(served) < MAX_LISTED_CERTIFICATES:
-                served.setdefault(each, []).append(proxy.name)
-    statuses = (
-        status_of_certificate(each, tuple(sorted(set(names)))[:MAX_LISTED_PROXIES], now)
-        for each, names in served.items()
+
+class _Verdict(NamedTuple):
+    status: CertificateStatus
+    since: float
+    until: float
+
+
+@attrs.define(eq=False)
+class CertificateJudge:
+    """Keeps each result until the certificate changes or one of its dates arrives, because reading it is slow."""
+
+    _verdicts: dict[NamedCertificate, _Verdict] = attrs.field(factory=dict, init=False)
+
+    def statuses(
+        self, proxies: Iterable[ServingProxy], now: float, orders: Sequence[Order] = ()
+    ) -> tuple[CertificateStatus, ...]:
+        """Return the state of each served certificate, the worst first.
+
+        Args:
+            proxies: The connected proxies.
+            now: Seconds since the epoch.
+            orders: The automatic certificates of the control plane.
+        """
+        equal: dict[ServingProxy, list[str]] = {}
+        for proxy in proxies:
+            equal.setdefault(proxy, []).append(proxy.name)
+        before, self._verdicts = self._verdicts, {}
+        statuses: list[CertificateStatus] = []
+        for proxy, names in equal.items():
+            listed = tuple(sorted(set(names)))[:MAX_LISTED_PROXIES]
+            statuses += automatic_statuses(proxy, listed, orders, now)
+            for each in _served_certificates(proxy):
+                verdict = self._verdicts.get(each) or before.get(each)
+                if verdict is None or not verdict.since <= now < verdict.until:
+                    verdict = _Verdict(status_of_certificate(each, (), now), now, _next_date(each, now))
+                self._verdicts[each] = verdict
+                statuses += _at_proxies(verdict.status, listed)
+        return merge_statuses(statuses)
+
+
+def merge_statuses(statuses: Iterable[CertificateStatus]) -> tuple[CertificateStatus, ...]:
+    """Join the statuses that differ only in their proxies, and sort the worst first."""
+    merged: dict[tuple[object, ...], CertificateStatus] = {}
+    for each in statuses:
+        key = each.name, each.state, each.hosts, each.expiry, each.problem
+        if (earlier := merged.setdefault(key, each)) is not each:
+            proxies = tuple(sorted({*earlier.proxies, *each.proxies}))
+            merged[key] = attrs.evolve(each, proxies=proxies[:MAX_LISTED_PROXIES])
+    return tuple(
+        sorted(merged.values(), key=lambda each: ((ERROR, WARNING, OK).index(each.state), each.expiry, each.name))
     )
-    return tuple(sorted(statuses, key=certificate_order))
 
 
-def certificate_order(status: CertificateStatus) -> tuple[int, float, str]:
-    """The key that sorts the worst certificate first."""
-    return ("error", "warning", "ok").index(status.state), status.expiry, status.name
+def _at_proxies(status: CertificateStatus, proxies: tuple[str, ...]) -> Iterator[CertificateStatus]:
+    """Each proxy has files of its own."""
+    if status.name.startswith(FILE_CERTIFICATE):
+        yield from (attrs.evolve(status, name=name_of_file(status.name, each), proxies=(each,)) for each in proxies)
+    elif status.fix == PROXY_HINT:
+        yield attrs.evolve(status, proxies=proxies, problem=f"{status.problem} (at {first_names(proxies, 1)})")
+    else:
+        yield attrs.evolve(status, proxies=proxies)
+
+
+def _next_date(served: NamedCertificate, now: float) -> float:
+    with suppress(IdentityError, ValueError):
+        dates = (
+            date
+            for _, each in certificates_of(served.certificate.chain)
+            for date in (each.not_before, each.not_after - EXPIRY_WARNING_PERIOD, each.not_after)
+        )
+        return min((date for date in dates if date >= now), default=math.inf)
+    return math.inf
 
 
 def _served_certificates(proxy: ServingProxy) -> Iterator[NamedCertificate]:
-    files = {each.name: each for each in proxy.files}
+    """The certificates in Secrets and files."""
+    reported = {each.name: each for each in proxy.reported}
     for server in proxy.servers:
-        served = [
-            _file_certificate(name, files[name], proxy.name)
-            if name.startswith(FILE_CERTIFICATE)
-            else _secret_certificate(name, proxy)
-            for name in server.names
-            # An older proxy does not report its files, so nothing is known about them.
-            if not name.startswith(FILE_CERTIFICATE) or name in files
-        ]
-        chains = tuple(each.certificate.chain for each in served)
-        for index, each in enumerate(served):
+        found = [each for name in server.names if (each := _find(name, proxy, reported.get(name, _NO_REPORT)))]
+        chains = tuple(each.chain for each in found)
+        for index, (name, chain, key, report) in enumerate(found):
             # The first one is responsible for the hosts for which none of them is valid.
-            others = (*chains[:index], *chains[index + 1 :])
-            certificate = attrs.evolve(each.certificate, hosts=() if index else server.hosts, others=others)
-            yield attrs.evolve(each, certificate=certificate)
+            has_hosts = not index and len(found) == len(server.names)
+            hosts, routed = (server.hosts, server.routed) if has_hosts else ((), ())
+            certificate = ServedCertificate(
+                chain=chain, key=key, hosts=hosts, others=chains[:index] + chains[index + 1 :]
+            )
+            yield NamedCertificate(name, certificate, report.problem, report.warning, routed)
 
 
-def _secret_certificate(name: str, proxy: ServingProxy) -> NamedCertificate:
-    secret = proxy.secret(name)
+def _find(name: str, proxy: ServingProxy, report: ReportedCertificate) -> _Found | None:
+    if name.startswith(FILE_CERTIFICATE):
+        # Nothing is known about a file that an older proxy does not report, or that did not fit into the report.
+        return _Found(name, report.chain, "", report) if report.chain or report.problem else None
     if name.startswith(ACME_CERTIFICATE):
-        place = f"the automatic certificate of {name.removeprefix(ACME_CERTIFICATE)}"
-        if secret is None:
-            problem = "there is none yet; `meshd cert list` shows the reason"
-            return NamedCertificate(place, ServedCertificate(chain=""), problem, missing=True)
-        return NamedCertificate(place, ServedCertificate(chain=secret.certificate, key=secret.key))
-    place = f"Secret {proxy.place(name)}"
+        return None
+    secret, place = proxy.secret(name), f"Secret {proxy.place(name)}"
     if secret is None or not secret.certificate:
-        return NamedCertificate(place, ServedCertificate(chain=""), missing=True)
-    return NamedCertificate(place, ServedCertificate(chain=secret.certificate, key=secret.key))
-
-
-def _file_certificate(name: str, report: FileCertificate, proxy: str) -> NamedCertificate:
-    certificate = ServedCertificate(chain=report.chain)
-    return NamedCertificate(name_of_file(name, proxy), certificate, report.problem, not report.chain)
+        return _Found(place, "", "", _NO_REPORT)
+    return _Found(place, secret.certificate, secret.key, report)
 
 
 def name_of_file(name: str, proxy: str) -> str:
@@ -148,24 +195,67 @@ def name_of_file(name: str, proxy: str) -> str:
 
 def status_of_certificate(served: NamedCertificate, proxies: tuple[str, ...], now: float) -> CertificateStatus:
     """Return the state of one certificate, with its most important problem."""
-    hosts = served.certificate.hosts
-    if served.missing:
-        reason = served.problem or "there is no certificate in it, so TLS handshakes fail"
-        return CertificateStatus(served.name, "error", proxies, hosts, problem=reason)
-    problems = problems_of_certificate(served.certificate, now)
-    if served.problem and not any(each.fatal for each in problems):
-        # The proxy has the key, and knows whether it belongs to the certificate.
-        key_problem = CertificateProblem(CertificateFault.OTHER_KEY, served.problem, "")
-        problems = (key_problem, *problems)
-    if not problems:
-        return CertificateStatus(served.name, "ok", proxies, hosts, _expiry(served))
-    worst = problems[0]
-    state = "error" if worst.fatal else "warning"
-    return CertificateStatus(served.name, state, proxies, hosts, _expiry(served), worst.message, worst.hint)
-
-
-def _expiry(served: NamedCertificate) -> float:
+    certificate = served.certificate
+    if not certificate.chain:
+        problem = served.problem or "there is no certificate in it, so TLS handshakes fail"
+        fix = PROXY_HINT if served.problem else "create it with tls.crt and tls.key, in the namespace of the gateway"
+        return CertificateStatus(served.name, ERROR, proxies, certificate.hosts, 0.0, problem, fix)
+    state, problem, fix = next(_problems(served, problems_of_certificate(certificate, now)), (OK, "", ""))
     try:
-        return expiry_of(served.certificate.chain)
+        expiry = expiry_of(certificate.chain)
     except IdentityError:
-        return 0.0
+        expiry = 0.0
+    return CertificateStatus(served.name, state, proxies, certificate.hosts, expiry, problem, fix)
+
+
+def _problems(served: NamedCertificate, found: Sequence[CertificateProblem]) -> Iterator[tuple[str, str, str]]:
+    """The state, the text and the fix of each problem, the most important first."""
+    yield from ((ERROR, each.message, each.hint) for each in found if each.fatal)
+    if served.problem:
+        yield ERROR, served.problem, PROXY_HINT
+    yield from ((ERROR, each.message, each.hint) for each in found if each.fault is CertificateFault.OTHER_HOST)
+    if served.warning:
+        yield WARNING, f"the proxy still serves the previous files: {served.warning}", FILES_HINT
+    if served.routed:
+        # The clients of these hosts may use only plain HTTP.
+        for each in problems_of_certificate(attrs.evolve(served.certificate, key="", hosts=served.routed), None):
+            if each.fault is CertificateFault.OTHER_HOST:
+                yield WARNING, each.message, each.hint
+    yield from ((WARNING, each.message, each.hint) for each in found)
+
+
+def automatic_statuses(
+    proxy: ServingProxy, proxies: tuple[str, ...], orders: Iterable[Order], now: float
+) -> Iterator[CertificateStatus]:
+    """Yield the state of each certificate that the control plane orders for a proxy. ``proxies``: all that are equal."""
+    by_host = {each["host"]: each for each in orders}
+    problems = {each.name: each.problem for each in proxy.reported}
+    for name in (name for each in proxy.servers for name in each.names if name.startswith(ACME_CERTIFICATE)):
+        host = name.removeprefix(ACME_CERTIFICATE)
+        status = status_of_order(by_host.get(host, {"host": host}), proxies, now, problems.get(name, ""))
+        if status.state != ERROR and status.expiry and name not in proxy.delivered:
+            problem = "the control plane has it, but the configuration of the gateway does not, so TLS handshakes fail"
+            fix = "change any resource, so that the control plane publishes again, and send `meshd bug-report`"
+            status = attrs.evolve(status, state=ERROR, problem=problem, fix=fix)
+        yield status
+
+
+def status_of_order(order: Order, proxies: tuple[str, ...], now: float, reported: str = "") -> CertificateStatus:
+    """Return the state of an automatic certificate. ``reported``: why the proxies do not serve it."""
+    expiry, renewal = (datetime.fromisoformat(order[key]).timestamp() if order.get(key) else 0.0 for key in _DATES)
+    error, state, fix = order.get("error", ""), ERROR, order.get("cause") or "`meshd cert list` shows the order"
+    if not expiry and error:
+        problem = f"there is none: {error}"
+    elif not expiry:
+        state, problem, fix = WARNING, "there is none yet, because the order is in progress", ""
+    elif expiry < now:
+        problem = f"it has expired (at {order['expires']}){error and f', and the renewal failed: {error}'}"
+    elif reported:
+        problem, fix = f"{reported} (at {first_names(proxies, 1)})", PROXY_HINT
+    elif error:
+        state, problem = WARNING, f"the renewal failed: {error}"
+    elif renewal and now > (renewal + expiry) / 2:
+        state, problem = WARNING, f"it expires soon (at {order['expires']}), and was not renewed"
+    else:
+        state, problem, fix = OK, "", ""
+    return CertificateStatus(f"{AUTOMATIC}{order['host']}", state, proxies, (order["host"],), expiry, problem, fix)

@@ -15,7 +15,7 @@ from meshd.config.model.hosts import matches_workload_name, service_host
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.protocol.messages.certs import FileCertificates
+from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import OUTAGES, RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
@@ -89,8 +89,10 @@ class Node:
     """The ejected endpoints in its last report."""
     problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
-    files: FileCertificates = FileCertificates()
-    """The certificates that it serves from files of its machine, from its last report."""
+    certificates: CertificateReport = CertificateReport()
+    """The certificates that it serves from files of its machine, and those that it cannot serve, from its last report."""
+    link_problem: str = ""
+    """Its last error with a control plane, from its last report."""
     counts_calls: bool = False
     """Whether it reports the kinds of its calls (``protocol/messages/calls.py``)."""
     reported_at: float = 0.0
@@ -236,7 +238,8 @@ def starting_proxies(nodes: Iterable[Node], now: float) -> tuple[StartingNode, .
 
 def stuck_proxies(nodes: Iterable[Node], now: float) -> tuple[StuckNode, ...]:
     """Return the proxies that have been behind without progress for longer than a change takes (trio's clock)."""
-    return tuple(StuckNode(*node.row_key) for node in nodes if now - node.behind_since >= RESTART_PERIOD)
+    stuck = (node for node in nodes if now - node.behind_since >= RESTART_PERIOD)
+    return tuple(StuckNode(*node.row_key, node.link_problem) for node in stuck)
 
 
 def sync_status(status: PollStatus, version: str) -> str:

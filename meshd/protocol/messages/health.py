@@ -11,7 +11,8 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_PROCESS
+from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_LISTENER, OWN_PROCESS
+from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
 
 OK, WARNING, ERROR = "ok", "warning", "error"
@@ -55,6 +56,7 @@ OUTAGES: Final = {
     NEEDED_SERVICE: (Check.DEPENDENCIES, ERROR, "cannot use a service that decides about requests", REPAIR_SERVICE),
     OPTIONAL_SERVICE: (Check.DEPENDENCIES, WARNING, "cannot use a service, and continue without it", REPAIR_SERVICE),
     OWN_PROCESS: (Check.PROXIES, ERROR, "have a process that does not serve", "read the logs of the proxies"),
+    OWN_LISTENER: (Check.PROXIES, ERROR, "have a closed listener", "read their logs, and restart them"),
 }
 """The line for each kind of outage that proxies report. These problems are not about the configuration."""
 
@@ -106,6 +108,26 @@ def report(part: str, state: str, text: str, problems: Iterable[str], hint: str)
     """Yield a line if there are problems. Empty texts are no problems."""
     if details := tuple(filter(None, problems)):
         yield Line(part, state, text, first_details(details), hint)
+
+
+def check_served_certificates(certificates: Sequence[CertificateStatus], more: int = 0) -> Iterator[Line]:
+    """Check the certificates for clients outside the mesh. ``more``: the number of others, of which none is worse."""
+    total = format_count(len(certificates) + more, "certificate")
+    for state, subject in (
+        (ERROR, "clients outside the mesh refuse"),
+        (WARNING, "some clients outside the mesh refuse, now or soon,"),
+    ):
+        in_state = [each for each in certificates if each.state == state]
+        count = (
+            f"at least {len(in_state)}" if more and certificates and certificates[-1].state == state else len(in_state)
+        )
+        details = (": ".join(filter(None, (each.name, each.problem, each.fix))) for each in in_state)
+        yield from report(
+            PROXIES, state, f"{subject} {count} of {total}", details, "`meshd proxy-status` shows the proxies"
+        )
+    if certificates and all(each.state == OK for each in certificates):
+        success_text = "is valid" if len(certificates) + more == 1 else "are all valid"
+        yield Line(PROXIES, OK, f"{total} for clients outside the mesh {success_text}")
 
 
 RECENT_PERIOD: Final = 60.0

@@ -348,6 +348,9 @@ class StartingNode(NamedNode):
 class StuckNode(NamedNode):
     """A node that lacks its newest configuration, and has applied none for some time."""
 
+    problem: str = ""
+    """Its last error with a control plane."""
+
 
 @attrs.frozen
 class CertificateStatus:
@@ -394,6 +397,8 @@ class NodesResponse:
     incomplete: tuple[str, ...] = ()
     """Why other control planes have not reported their nodes."""
     stuck: tuple[StuckNode, ...] = ()
+    more_certificates: int = 0
+    """The number of those that did not fit into ``certificates``."""
 
 
 @attrs.frozen

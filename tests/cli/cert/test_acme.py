@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 
-from meshd.cli.cert.acme import error_explanation, rows_of_page, statuses_of_page
+from meshd.cli.cert.acme import error_explanation, rows_of_page
+from meshd.cli.check.certs import certificates_of_orders
+from meshd.protocol.messages.certs import CertificateReport
 
 EXPIRES = "2027-03-21T13:58:42Z"
 FAILED = {"error": "no route", "cause": "open port 443", "next_attempt": "2026-12-21T14:00:00Z"}
@@ -21,7 +23,10 @@ def test_states() -> None:
         {"host": "c", **FAILED},
         {"host": "d", "state": "ordering"},
     )
-    states = [(each.state, each.problem, each.fix) for each in statuses_of_page(found, "gateway")]
+    states = [
+        (each.state, each.problem, each.fix)
+        for each in certificates_of_orders(found, CertificateReport(), "gateway", 1.8e9)
+    ]
     assert states == [
         ("ok", "", ""),
         ("warning", "the renewal failed: no route", "open port 443"),

@@ -7,11 +7,11 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.app.check.proxies import check_proxies, check_served_certificates
+from meshd.app.check.proxies import check_proxies
 from meshd.app.check.rows import status_rows
 from meshd.cli.check.machine import check_findings, check_proxy_readiness
 from meshd.cli.check.mesh import check_root_certificates
-from meshd.protocol.messages.health import ERROR, OK, WARNING
+from meshd.protocol.messages.health import ERROR, OK, WARNING, check_served_certificates
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import (
     AbsentNode,
@@ -184,6 +184,7 @@ def test_certificates_for_clients_outside_the_mesh() -> None:
             ("Secret edge/soon: it expires soon",),
         ),
     ]
+    assert [line.text[32:] for line in check_served_certificates((bad, bad), 5)] == ["at least 2 of 7 certificates"]
     gateway = attrs.evolve(WELL, name="gw", namespace="edge")
     rows = status_rows(NodesResponse((gateway, OTHER), certificates=(bad, soon, good)))
     assert [row["served_certificates"] for row in rows] == [["Secret edge/old: it has expired"], []]

@@ -26,16 +26,16 @@ from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.graph import CALLS_HEADER
-from meshd.protocol.messages.proxy import Registration, read, write
+from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OWN_LISTENER
+from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, Registration, read, write
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
-from meshd.protocol.snapshot.root import FILE_CERTIFICATE
 from meshd.proxy.agent.runner import Agent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentStatus
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
+from meshd.text import mask_unprintable
 
 if TYPE_CHECKING:
-    from meshd.app.proxy.certs.report import FileCertificateReport
     from meshd.app.proxy.program import Proxy
     from meshd.app.proxy.reports import EjectedEndpoints
     from meshd.protocol.messages.graph import TrafficRow
@@ -59,7 +59,6 @@ class ControlFeed:
     _problems: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
     """Errors in parts of resources."""
     _hosts: UnknownHosts | None = attrs.field(default=None, init=False)
-    _certificates: FileCertificateReport | None = attrs.field(default=None, init=False)
     _call_sender: CallKindSender | None = attrs.field(default=None, init=False)
     """Sends the kinds of calls, if the control plane wants them."""
 
@@ -115,9 +114,11 @@ class ControlFeed:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
         capabilities = () if self._proxy.settings.envoy else CAPABILITY_HEADERS
-        headers = (*ejected, *capabilities, *self._file_certificates())
+        reporter, status = self._proxy.certificate_reporter, self.agent.status
+        link = ((LINK_PROBLEM_HEADER, _header_text(status.problem)),) if status.problem else ()
+        headers = (*ejected, *capabilities, *link, *(() if reporter is None else reporter.headers))
         problems = [
-            *self._agent_problems(),
+            *self._own_problems(status),
             *((resource, problem) for (resource, _), problem in self._problems.items()),
         ]
         if not problems:
@@ -133,9 +134,10 @@ class ControlFeed:
         rows = (ReportedProblem(one_line(resource), one_line(problem)) for resource, problem in problems)
         return (*headers, (PROBLEMS_HEADER, write(ProblemReport(tuple(islice(rows, MAX_PROBLEMS))))))
 
-    def _agent_problems(self) -> Iterator[tuple[str, str]]:
-        """The problems of the agent that its connection to the control plane does not show."""
-        status = self.agent.status
+    def _own_problems(self, status: AgentStatus) -> Iterator[tuple[str, str]]:
+        """The problems of the proxy that its connection to the control plane does not show."""
+        if problem := self._proxy.listener_problem:
+            yield OWN_LISTENER, problem
         expires_soon = status.certificate == Freshness.ALARM
         if not (expires_soon or status.state_problem):
             return
@@ -145,19 +147,6 @@ class ControlFeed:
             yield OWN_CERTIFICATE, status.renewal_problem
         if status.state_problem:
             yield OWN_STATE, status.state_problem
-
-    def _file_certificates(self) -> tuple[tuple[bytes, bytes], ...]:
-        """The certificates that the proxy serves from files of its machine."""
-        engine = self._proxy.engine
-        if engine is None or (live := engine.config) is None:
-            return ()
-        if not any(each.name.startswith(FILE_CERTIFICATE) for each in live.snapshot.secrets):
-            return ()
-        if self._certificates is None:
-            from meshd.app.proxy.certs.report import FileCertificateReport
-
-            self._certificates = FileCertificateReport(engine.deps.tls)
-        return self._certificates.headers(live.snapshot)
 
     def _count_kinds(self, names: bytes) -> CallKindSender | None:
         """Begin or end to count the kinds of calls. ``names``: what the control plane wants, b"" for nothing.
@@ -205,6 +194,10 @@ class ControlFeed:
 
     async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         return await self.agent.pool.request_leases(allowance, reports)
+
+
+def _header_text(text: str) -> bytes:
+    return mask_unprintable(text[:MAX_REASON_LENGTH]).strip().encode("ascii", "replace")
 
 
 def _has_no_service(row: TrafficRow) -> bool:

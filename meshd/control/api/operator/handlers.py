@@ -10,12 +10,12 @@ import trio
 
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.localities import CLUSTER
-from meshd.config.model.secrets import split_secret_name
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.bans import BanApi
 from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
+from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.requests import Handler, Refusal, Request, Response, Routes, uncached_response
-from meshd.control.api.served_certs import ServingProxy, certificate_statuses
+from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJudge
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.status import (
@@ -113,6 +113,7 @@ class OperatorApiHandlers:
     ) -> None:
         self._context = context
         self._version_of = version_of
+        self._judge = CertificateJudge()
         self.quotas = QuotaUsageApi(context.counters, context.record)
         self.changes = _change_api(context, version_of)
         explain = partial(handle_explain_request, context)
@@ -164,7 +165,11 @@ class OperatorApiHandlers:
 
     def nodes_response(self) -> NodesResponse:
         """Return all proxies as rows of ``proxy-status``."""
-        nodes, agents = self._context.nodes, self._context.machines()
+        context = self._context
+        nodes, agents = context.nodes, context.machines()
+        certificates = self._judge.statuses(
+            serving_proxies(context, nodes), context.wall_clock(), context.ordered.rows()
+        )
         return NodesResponse(
             (*nodes.rows(self._version_of), *agents),
             tuple(self._lagging_nodes()),
@@ -174,20 +179,11 @@ class OperatorApiHandlers:
             nodes.silent.rows,
             tuple(self._cluster_nodes()),
             (*nodes.absent(), *absent_agents(agents, self._context.wall_clock())),
-            certificate_statuses(self._serving(), self._context.wall_clock()),
+            certificates[:MAX_LISTED_CERTIFICATES],
+            more_certificates=len(certificates[MAX_LISTED_CERTIFICATES:]),
             starting=starting_proxies(nodes, trio.current_time()),
             stuck=stuck_proxies(nodes, trio.current_time()),
         )
-
-    def _serving(self) -> Iterator[ServingProxy]:
-        """Yield the proxies that serve certificates of Secrets or files."""
-        absent = {(each.name, each.namespace, each.service_account) for each in self._context.nodes.absent()}
-        for node in self._context.nodes:
-            published = None if node.row_key in absent else self._context.publisher.usable(node.scope)
-            if published is not None and published.servers:
-                secrets = partial(self._context.secrets, node.scope)
-                secret_name = partial(_secret_name, node.workload.namespace)
-                yield ServingProxy(node.full_name, published.servers, secrets, secret_name, node.files.rows)
 
     def _lagging_nodes(self) -> Iterator[LaggingNode]:
         for node in self._context.nodes:
@@ -273,11 +269,6 @@ class OperatorApiHandlers:
 
         await self._context.authority.agreement.settle(revoke)
         return await self._tokens(request, operator)
-
-
-def _secret_name(namespace: str, name: str) -> str:
-    """Return the namespace and name of a Secret for operators."""
-    return "/".join(split_secret_name(name, namespace) or (name,))
 
 
 def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeApi | None:

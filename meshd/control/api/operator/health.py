@@ -24,6 +24,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.control.api.context import ApiContext
 from meshd.control.api.handshakes import RootMismatches
 from meshd.control.api.operator.capture import CaptureCheck
+from meshd.control.api.operator.serving import serving_proxies
+from meshd.control.api.served_certs import automatic_statuses, merge_statuses
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import FUTURE_ROOT_HINT
 from meshd.control.ca.federation import FederatedDomains
@@ -50,6 +52,7 @@ from meshd.protocol.messages.health import (
     HealthResponse,
     Line,
     check_requests,
+    check_served_certificates,
     first_details,
     label,
     report,
@@ -263,13 +266,25 @@ class Health:
                 context.wall_clock(), lines, tuple(self._reported_messages()), restarted=restarted, changed=changed
             )
         problems = (attrs.evolve(line, details=()) for line in local_lines if line.state != OK)
-        outages = check_outages(node for node in self._connected() if node.key.spiffe_id == identity)
+        own_nodes = [node for node in self._connected() if node.key.spiffe_id == identity]
+        outages = (*check_outages(own_nodes), *label(Check.SERVED_CERTIFICATES, self._check_orders(own_nodes)))
         silent = tuple(
             each.node.name
             for each in context.nodes.silent.rows
             if identity.endswith(f"/ns/{each.node.namespace}/sa/{each.node.service_account}")
         )
         return HealthResponse(context.wall_clock(), (*problems, *outages, *traffic), silent=silent, restarted=restarted)
+
+    def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
+        """The machine of a gateway judges its other certificates itself."""
+        context = self.context
+        return check_served_certificates(
+            merge_statuses(
+                status
+                for proxy in serving_proxies(context, nodes)
+                for status in automatic_statuses(proxy, (proxy.name,), context.ordered.rows(), context.wall_clock())
+            )
+        )
 
     def _check_ca(self) -> Iterator[Line]:
         authority = self.context.authority

@@ -10,11 +10,11 @@ from typing import TypeVar
 
 import attrs
 
-from meshd.control.api.served_certs import MAX_LISTED_PROXIES, certificate_order
+from meshd.control.api.served_certs import merge_statuses
 from meshd.control.store.api import MAX_LISTED_WAITING
 from meshd.protocol.messages.health import CONTROL, OK, PROXIES, HealthResponse, Line
 from meshd.protocol.messages.operator import WaitResponse
-from meshd.protocol.messages.proxy import CertificateStatus, ForgetResponse, NamedNode, NodesResponse
+from meshd.protocol.messages.proxy import ForgetResponse, NamedNode, NodesResponse
 from meshd.protocol.messages.recorder import RecallResponse, TapResponse
 
 Row = TypeVar("Row", bound=NamedNode)
@@ -50,16 +50,9 @@ def merge_nodes(responses: Sequence[NodesResponse]) -> NodesResponse:
         stuck=rows(each.stuck for each in responses),
         silent=tuple({_key(row.node): row for row in silent if _key(row.node) not in best}.values()),
         gone=tuple(dict.fromkeys(host for each in responses for host in each.gone)),
-        certificates=_merge_certificates(row for each in responses for row in each.certificates),
+        certificates=merge_statuses(row for each in responses for row in each.certificates),
+        more_certificates=max(each.more_certificates for each in responses),
     )
-
-
-def _merge_certificates(rows: Iterable[CertificateStatus]) -> tuple[CertificateStatus, ...]:
-    proxies: dict[CertificateStatus, set[str]] = {}
-    for row in rows:
-        proxies.setdefault(attrs.evolve(row, proxies=()), set()).update(row.proxies)
-    merged = (attrs.evolve(row, proxies=tuple(sorted(names))[:MAX_LISTED_PROXIES]) for row, names in proxies.items())
-    return tuple(sorted(merged, key=certificate_order))
 
 
 def merge_health(local_response: HealthResponse, peers: Mapping[str, HealthResponse]) -> HealthResponse:

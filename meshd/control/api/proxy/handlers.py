@@ -27,8 +27,9 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.http.headers import Headers
-from meshd.protocol.messages.certs import CERTIFICATES_HEADER, FileCertificates
+from meshd.protocol.messages.certs import CERTIFICATES_HEADER, CertificateReport
 from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
+from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER
 from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     FORMAT_HEADER,
@@ -55,6 +56,7 @@ from meshd.protocol.messages.reports import (
     UNREACHABLE_HEADER,
     FailedLinks,
     ProblemReport,
+    one_line,
 )
 from meshd.protocol.snapshot.decoder import MAX_INLINE_SIZE, NEWS_HEADER, PACKS_HEADER
 from meshd.protocol.snapshot.formats import FORMAT
@@ -350,10 +352,11 @@ class ProxyApi:
         """Store the additional reports of a proxy."""
         self._nodes.set_packs(node, packs=headers.get(PACKS_HEADER) is not None)
         node.counts_calls = headers.get(CALLS_HEADER) is not None
-        certificates = _read_report(headers, CERTIFICATES_HEADER, FileCertificates())
+        certificates = _read_report(headers, CERTIFICATES_HEADER, CertificateReport())
         ejections = _read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
         node.problems = _read_report(headers, PROBLEMS_HEADER, ProblemReport())
-        node.files, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
+        node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
+        node.link_problem = one_line((headers.get(LINK_PROBLEM_HEADER) or b"").decode("ascii", "replace"))
 
     def _current(self, scope: ProxyAttributes) -> PublishedConfig:
         try:

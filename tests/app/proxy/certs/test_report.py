@@ -1,22 +1,23 @@
-"""A proxy reports the certificates that it serves from files, without their keys."""
+"""A proxy reports the certificates that it serves from files, and all that it cannot serve, without their keys."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.app.pem import read_pem
 from meshd.app.proxy.certs.files import FileSecrets
-from meshd.app.proxy.certs.report import REFRESH_INTERVAL, FileCertificateReport
+from meshd.app.proxy.certs.report import REFRESH_INTERVAL, CertificateReporter
+from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.certs.tls.contexts import TlsContexts
-from meshd.protocol.messages.certs import CERTIFICATES_HEADER, MAX_CHAINS_LENGTH, FileCertificates
+from meshd.protocol.messages.certs import CERTIFICATES_HEADER, MAX_CHAINS_LENGTH, CertificateReport
 from meshd.protocol.messages.proxy import read
-from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
@@ -27,20 +28,35 @@ CA = make_ca("Example Root", not_before=NOW - 1e6, not_after=NOW + 1e8)
 
 
 def snapshot(*certificates: str) -> Snapshot:
-    chains = tuple(FilterChain(each, tls=DownstreamTls(each)) for each in certificates)
+    match = FilterChainMatch(server_names=("shop.example.com",))
+    chains = tuple(FilterChain(each, match, DownstreamTls(each)) for each in certificates)
     return Snapshot("1", listeners=(Listener("door", 443, Direction.INBOUND, chains),))
 
 
-def report_of(headers: tuple[tuple[bytes, bytes], ...]) -> FileCertificates:
+def report_of(headers: tuple[tuple[bytes, bytes], ...]) -> CertificateReport:
     ((name, value),) = headers
     assert name == CERTIFICATES_HEADER
     assert len(value) < 2 * MAX_CHAINS_LENGTH
-    return read(FileCertificates, value)
+    return read(CertificateReport, value)
 
 
-def tls() -> MeshTls:
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=lambda: NOW)
-    return MeshTls(lambda: TlsKeys(contexts, IdentityHolder(None), FileSecrets({}), read_pem))
+def issue(host: str = "shop.example.com", seconds: float = 1e7):
+    return CA.issue(dns=(host,), not_before=NOW - 1000, not_after=NOW + seconds)
+
+
+async def start(nursery: trio.Nursery, given: Snapshot, **secrets) -> CertificateReporter:
+    def clock() -> float:
+        return NOW + trio.current_time()
+
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+    materials = FileSecrets(
+        {name: SecretMaterial(name, "1", each.chain_pem, each.key_pem) for name, each in secrets.items()}
+    )
+    reporter = CertificateReporter(MeshTls(lambda: TlsKeys(contexts, IdentityHolder(None), materials, read_pem)), clock)
+    reporter.adopt(given)
+    nursery.start_soon(reporter.run)
+    await reporter.refresh()
+    return reporter
 
 
 def put(directory: Path, name: str, chain: str, key: str) -> str:
@@ -49,30 +65,40 @@ def put(directory: Path, name: str, chain: str, key: str) -> str:
     return f"file-cert:{directory}/{name}.crt~{directory}/{name}.key"
 
 
-async def test_each_certificate_is_reported_once_with_its_problem(tmp_path: Path, autojump_clock: MockClock) -> None:
-    one, two = (CA.issue(dns=("shop.example.com",), not_before=NOW - 1000, not_after=NOW + 1e7) for _ in range(2))
-    good, bad = put(tmp_path, "good", one.chain_pem, one.key_pem), put(tmp_path, "bad", one.chain_pem, two.key_pem)
-    missing = f"file-cert:{tmp_path}/missing.crt~{tmp_path}/missing.key"
-    report = FileCertificateReport(tls())
-    given = snapshot(good, good, bad, missing, "kubernetes://other", "default")
-    rows = {each.name: each for each in report_of(report.headers(given)).rows}
-    assert list(rows) == [good, bad, missing]
+async def test_each_certificate_is_reported_once_with_its_problem(tmp_path: Path, nursery, autojump_clock) -> None:
+    one, two = issue(), issue()
+    good = put(tmp_path, "good", one.chain_pem + one.key_pem, one.key_pem)
+    bad, missing = put(tmp_path, "bad", one.chain_pem, two.key_pem), f"file-cert:{tmp_path}/no.crt~{tmp_path}/no.key"
+    reporter = await start(nursery, snapshot(good, good, bad, missing, "secret", "default"), secret=one)
+    rows = {each.name: each for each in report_of(reporter.headers).rows}
+    assert list(rows) == [missing, bad, good]
     assert (rows[good].chain, rows[good].problem) == (one.chain_pem, "")
     assert "private key does not match" in rows[bad].problem
     assert (rows[missing].chain, bool(rows[missing].problem)) == ("", True)
-    assert "PRIVATE KEY" not in str(rows)
+    assert "PRIVATE KEY" not in str((rows, reporter.report))
 
-    assert report.headers(given) is report.headers(given), "polls may be frequent"
-    put(tmp_path, "bad", two.chain_pem, two.key_pem)
-    await trio.sleep(REFRESH_INTERVAL)
-    assert {each.name: each.problem for each in report_of(report.headers(given)).rows}[bad] == ""
+    (tmp_path / "bad.key").write_text(f"{one.key_pem}\n")
+    await trio.sleep(REFRESH_INTERVAL + 1)
+    assert {each.name: each.problem for each in report_of(reporter.headers).rows}[bad] == ""
+
+
+async def test_a_secret_is_reported_only_if_the_proxy_cannot_serve_it(nursery, autojump_clock) -> None:
+    reporter = await start(nursery, snapshot("short", "acme:ordered.example.com", "default"), short=issue(seconds=20))
+    assert reporter.headers == ()
+    reporter.adopt(attrs.evolve(snapshot("short", "acme:lost"), secrets=(SecretRef("acme:lost", "1"),)))
+    await trio.sleep(21 + REFRESH_INTERVAL)
+    lost, short = report_of(reporter.headers).rows
+    assert ("not received" in lost.problem, "expired" in short.problem, short.chain) == (True, True, "")
 
 
 @pytest.mark.slow
-async def test_there_is_no_header_without_files_and_never_a_too_large_one(tmp_path: Path) -> None:
-    assert FileCertificateReport(tls()).headers(snapshot("kubernetes://other", "default")) == ()
-    made = CA.issue(dns=("shop.example.com",), not_before=NOW - 1000, not_after=NOW + 1e7)
-    long = made.chain_pem * 10
-    names = [put(tmp_path, f"shop-{number}", long, made.key_pem) for number in range(40)]
-    found = report_of(FileCertificateReport(tls()).headers(snapshot(*names)))
-    assert (len(found.rows), found.more) == (32, 8)
+async def test_a_report_is_never_too_large_and_begins_with_the_worst(tmp_path: Path, nursery, autojump_clock) -> None:
+    made = [*[issue()] * 37, issue(seconds=1000), issue("other.example.com"), issue(seconds=-1)]
+    names = [put(tmp_path, f"shop-{number}", each.chain_pem * 5, each.key_pem) for number, each in enumerate(made)]
+    reporter = await start(nursery, snapshot(*names))
+    for found in (report_of(reporter.headers), reporter.report):
+        assert [each.name for each in found.rows[:3]] == names[:-4:-1]
+        assert (len(found.rows) + found.more, all(each.chain for each in found.rows)) == (40, True)
+    assert reporter.report.rows[1].hosts == ("shop.example.com",)
+    reporter = await start(nursery, snapshot(*(f"{each}-missing" for each in names)))
+    assert (len(report_of(reporter.headers).rows), report_of(reporter.headers).more) == (32, 8)
