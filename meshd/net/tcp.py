@@ -43,7 +43,7 @@ import attrs
 import trio
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
-from meshd.errors import ConnectionLost, describe_os_error
+from meshd.errors import ConnectionLost, MeshdError, describe_os_error
 from meshd.net.abc import Connection, ReceiveInterrupted, TlsInfo
 from meshd.net.address import Address
 from meshd.net.keepalive import has_timed_out, shorten_keepalive, time_until_probe
@@ -51,6 +51,7 @@ from meshd.net.linger import call_when_delivered, wait_delivered
 from meshd.net.linux import is_unacknowledged, original_destination, unacknowledged_size
 from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
 from meshd.net.send_buffer import SendBuffer
+from meshd.net.timers import Timer
 from meshd.net.wakeup import NO_VALUE
 from meshd.units import KIB, MIB, SECONDS
 
@@ -116,7 +117,6 @@ class SocketConnection:
         "_has_hung_up",
         "_lost",
         "_outgoing",
-        "_poller",
         "_put_back",
         "_readable",
         "_reader",
@@ -128,6 +128,7 @@ class SocketConnection:
         "local",
         "on_hangup",
         "peer",
+        "poller",
         "tls",
     )
 
@@ -140,7 +141,7 @@ class SocketConnection:
         self.on_hangup: Callable[[], None] | None = None
         self._sock = sock
         self._recv: Callable[[int], bytes] = sock.recv
-        self._poller = poller
+        self.poller = poller
         self._rearm = None if poller.edge_triggered else poller.rearm
         self._outgoing = SendBuffer(sock, poller, self)
         self._put_back = b""
@@ -174,20 +175,27 @@ class SocketConnection:
 
     async def feed(self, consumer: _Consumer) -> None:
         """See ``receive_while``."""
-        while True:
-            has_all = consumer.read()
-            if consumer.is_finished:
-                return
-            if not has_all:
-                await trio.lowlevel.checkpoint()
-                continue
-            if self._reader is not None:
-                raise trio.BusyResourceError("another task is receiving from this connection")
-            self._reader, self._consumer = current_task(), consumer
-            try:
-                await wait_task_rescheduled(self._abort_receive)
-            finally:
-                self._consumer = None
+        if self._reader is not None or self._consumer is not None:
+            raise trio.BusyResourceError("another task is receiving from this connection")
+        self._consumer = consumer
+        try:
+            while True:
+                has_all = consumer.read()
+                if consumer.is_finished:
+                    return
+                if has_all:
+                    self._reader = current_task()
+                    await wait_task_rescheduled(self._abort_receive)
+                else:
+                    await trio.lowlevel.checkpoint()
+        finally:
+            self._consumer = None
+
+    def stop_feeding(self) -> None:
+        """End the running ``feed``."""
+        if self._consumer is not None:
+            self._consumer.is_finished = True
+            self._wake_reader()
 
     def receive_nowait(self) -> bytes | None:
         if self._put_back:
@@ -361,7 +369,7 @@ class SocketConnection:
         Cancellation: closed immediately.
         """
         # A cancel scope would need a tenth of the processor time of a short connection.
-        timer = self._poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered)
+        timer = self.poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered)
         try:
             if self._error is None and self._reader is None and not self._outgoing.busy:
                 await self.send_eof()
@@ -378,10 +386,11 @@ class SocketConnection:
         finally:
             timer.cancel()
             self.close()
-        await trio.lowlevel.checkpoint()
+        # A whole checkpoint would cost each connection another round of Trio's loop.
+        await trio.lowlevel.checkpoint_if_cancelled()
 
     def _close_when_delivered(self) -> None:
-        call_when_delivered(self, self._poller.timers, self.close)
+        call_when_delivered(self, self.poller.timers, self.close)
 
     async def _drain(self) -> None:
         left = DRAIN_BYTES
@@ -390,7 +399,7 @@ class SocketConnection:
 
     def _close_with(self, error: Exception) -> None:
         self._error = error
-        self._poller.unregister(self._sock)
+        self.poller.unregister(self._sock)
         self._sock.close()
         self._put_back = b""
         # Without this reference, the connection needs no garbage collection.
@@ -496,6 +505,63 @@ async def receive_while(connection: Connection, consume: Callable[[bytes], bool]
         finally:
             # The traceback refers to the consumer. Without this reference, both need no garbage collection.
             consumer.error = None
+
+
+class _Collector:
+    """One call of ``receive_briefly``."""
+
+    __slots__ = ("_is_incomplete", "_sock", "data", "timer")
+
+    def __init__(self, sock: SocketConnection, data: bytes, is_incomplete: Callable[[bytes], bool]) -> None:
+        self._sock = sock
+        self._is_incomplete = is_incomplete
+        self.data = data
+        self.timer: Timer | None = None
+
+    def add(self, piece: bytes) -> bool:
+        self.data += piece
+        if not piece or not self._is_incomplete(self.data):
+            return False
+        self.start_timer()
+        return True
+
+    def start_timer(self) -> None:
+        if self.timer is None:
+            self.timer = self._sock.poller.after_brief_wait(self._sock.stop_feeding)
+
+
+async def receive_briefly(
+    connection: Connection, is_incomplete: Callable[[bytes], bool], begun: bytes | None = None
+) -> bytes:
+    """Receive the parts of a message that a peer writes one after the other, with one step of the task.
+
+    The wait ends ``BRIEF_WAIT`` after the first part. A connection in memory does not wait for further parts.
+
+    Args:
+        connection: No other code may read it.
+        is_incomplete: A quick function. It tells whether more should follow the data so far.
+        begun: The data that has arrived, if the caller has already seen a first part.
+
+    Returns:
+        All data, including ``begun``. The next ``receive`` reports an end or a failure after the first part.
+
+    Cancellation: the data is lost.
+    """
+    sock = socket_of(connection)
+    if sock is None:
+        return await connection.receive() if begun is None else begun
+    collector = _Collector(sock, begun or b"", is_incomplete)
+    if begun is not None:
+        collector.start_timer()
+    try:
+        await receive_while(connection, collector.add, wakes_tasks=not sock.poller.sleeps_in_clock)
+    except MeshdError:
+        if collector.timer is None or sock.is_closed:
+            raise
+    finally:
+        if collector.timer is not None:
+            collector.timer.cancel()
+    return collector.data
 
 
 PIPE_SIZE: Final = 1 * MIB

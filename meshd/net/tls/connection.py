@@ -211,8 +211,7 @@ class TlsConnection:
         """
         if not self.transport.holds(len(data) + MAX_OVERHEAD_SIZE):
             return 0
-        self._write(data)
-        self.transport.send_nowait(self._outgoing.read())
+        self.transport.send_nowait(self.encrypt(data))
         return len(data)
 
     def holds(self, size: int) -> bool:
@@ -221,8 +220,7 @@ class TlsConnection:
     async def send(self, data: bytes) -> None:
         """See ``Connection.send``. Data is encrypted and sent in pieces of ``SEND_CHUNK``."""
         if len(data) <= SEND_CHUNK:
-            self._write(data)
-            wire = self._outgoing.read()
+            wire = self.encrypt(data)
             sent = self.transport.send_nowait(wire)
             if sent < len(wire):
                 await self.transport.send(wire[sent:])
@@ -232,6 +230,11 @@ class TlsConnection:
             self._write(unsent[:SEND_CHUNK])
             unsent = unsent[SEND_CHUNK:]
             await self.transport.send(self._outgoing.read())
+
+    def encrypt(self, data: bytes | memoryview) -> bytes:
+        """The records for this data. The caller must send them on ``transport`` before other data."""
+        self._write(data)
+        return self._outgoing.read()
 
     def _write(self, data: bytes | memoryview) -> None:
         if self._error is not None:

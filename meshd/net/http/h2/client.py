@@ -208,7 +208,8 @@ class H2ClientConnection(Side):
         """Run until the connection ends. Actions of the server never raise an exception here."""
         self.engine.start(window_budget)
         try:
-            await self.engine.run()
+            async with trio.open_nursery() as writer_nursery:
+                await self.engine.run(writer_nursery)
         finally:
             self._closing = True
             self._ready.set()

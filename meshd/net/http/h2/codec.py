@@ -120,7 +120,7 @@ class H2Codec:
         """The data for the peer. Each byte is returned once."""
         state = self._state
         out = state.out
-        data = out[0] if len(out) == 1 else b"".join(out)
+        data = b"".join(out)
         out.clear()
         state.pending = 0
         return data
@@ -229,10 +229,12 @@ class H2Codec:
             state.put(frame_header(DATA, last, stream_id, size))
             state.put(data)
             return
+        view = memoryview(data)
         for offset in range(0, size, max_size):
-            piece = data[offset : offset + max_size]
+            piece = view[offset : offset + max_size]
             state.put(frame_header(DATA, last if offset + max_size >= size else 0, stream_id, len(piece)))
-            state.put(piece)
+            state.out.append(piece)
+        state.pending += size
 
     def _end_sending(self, stream_id: int, stream: Stream) -> None:
         stream.sending = False

@@ -1,10 +1,11 @@
 """Runs an HTTP/2 connection: the tasks that read and write it, the task pool for its streams, and keep-alive PINGs.
 
 Theory of operation. The *reader* passes received data to the codec, and the events of the codec to the streams. Code
-that created output calls ``flush``. If the connection accepts data without waiting, ``flush`` sends it immediately,
-and the connection combines the data of several streams into one write (``net/poller.py``).
-Otherwise ``flush`` wakes the *writer*, which sends everything that is in the output by then. Only one of them sends
-at a time, so the frames keep the order of the codec.
+that created output calls ``flush``. If the connection accepts data without waiting, ``flush`` sends it itself, and
+the data of several streams becomes one write at the end of the round (``net/poller.py``). With TLS, the output waits
+for this moment before it is encrypted, because every record costs time.
+Otherwise ``flush`` wakes the *writer*, which sends everything that is in the output by then. Most connections never
+need it, so its task starts then. Only one of them sends at a time, so the frames keep the order of the codec.
 
 A stream that sends waits while the windows of the peer or the output are full. If only its own window is full, its
 own WINDOW_UPDATE wakes it. For the shared limits, streams wait in a queue, and a stream that leaves room wakes the
@@ -24,7 +25,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar, cast
 
 import trio
 from trio.lowlevel import Abort, current_task, reschedule, wait_task_rescheduled
@@ -36,9 +37,12 @@ from meshd.net.http.h2.frames import NO_ERROR, H2Error
 from meshd.net.http.h2.state import Event
 from meshd.net.http.h2.windows import Distance
 from meshd.net.http.limits import HttpLimits, WindowBudget
-from meshd.net.tcp import receive_while
+from meshd.net.tcp import CHUNK, receive_while, socket_of
 from meshd.net.timers import Timer, Timers
 from meshd.net.wakeup import NO_VALUE
+
+if TYPE_CHECKING:
+    from meshd.net.tls.connection import TlsConnection
 
 
 def _allow_cancellation(_: object) -> Abort:
@@ -87,6 +91,9 @@ Work = TypeVar("Work")
 
 MAX_IDLE_TASKS: Final = 64
 """Maximum number of tasks that wait for work."""
+REUSE_AFTER: Final = 100
+"""Number of streams of a connection after which its tasks wait for more. An unused waiting task costs another step,
+and a browser needs fewer streams for most pages."""
 
 
 class _PooledTask(Generic[Work]):
@@ -118,11 +125,13 @@ class TaskPool(Generic[Work]):
     Args:
         nursery: Runs the tasks. It may only be cancelled as a whole.
         execute: Executes one piece of work. Its exceptions go to the nursery.
+        reuse_after: Number of pieces of work before tasks are reused.
     """
 
-    __slots__ = ("_execute", "_idle", "_is_dismissed", "_nursery")
+    __slots__ = ("_execute", "_idle", "_is_dismissed", "_nursery", "_until_reuse")
 
-    def __init__(self, nursery: trio.Nursery, execute: Callable[[Work], Awaitable[None]]) -> None:
+    def __init__(self, nursery: trio.Nursery, execute: Callable[[Work], Awaitable[None]], reuse_after: int = 0) -> None:
+        self._until_reuse = reuse_after
         self._nursery = nursery
         self._execute = execute
         self._idle: list[_PooledTask[Work]] = []
@@ -135,7 +144,7 @@ class TaskPool(Generic[Work]):
             pooled.work = work
             pooled.wake()
         else:
-            self._nursery.start_soon(self._run_task, _PooledTask(work))
+            self._nursery.start_soon(self._run_task, _PooledTask(work), name="HTTP/2 stream")
 
     async def _run_task(self, pooled: _PooledTask[Work]) -> None:
         pooled.task = current_task()
@@ -144,7 +153,9 @@ class TaskPool(Generic[Work]):
             await self._execute(work)
             # A waiting task must not keep references to old work.
             work = None
-            if not self._is_dismissed and len(self._idle) < MAX_IDLE_TASKS:
+            if self._until_reuse:
+                self._until_reuse -= 1
+            elif not self._is_dismissed and len(self._idle) < MAX_IDLE_TASKS:
                 self._idle.append(pooled)
                 await wait_task_rescheduled(self._abort_wait)
                 work = pooled.take_work()
@@ -167,9 +178,6 @@ class TaskPool(Generic[Work]):
         self.release_idle()
 
 
-MAX_UNBATCHED_STREAMS: Final = 2
-"""With TLS, every send creates a record. Above this number of streams, it is cheaper to wake the writer, which combines
-their output."""
 CHECK_INTERVAL: Final = 60.0
 """Seconds between two checks of the deadlines of a connection, unless a limit is shorter."""
 CLOSE_TIMEOUT: Final = 1.0
@@ -261,7 +269,15 @@ class H2Engine:
         self._rest = b""
         self._error: Exception | None = None
         self._writing = False
-        self._secure = connection.tls is not None
+        self._nursery: trio.Nursery | None = None
+        self._writer: trio.CancelScope | None = None
+        """The scope of the writer, while its task exists."""
+        sock = socket_of(connection)
+        self._tls = None if sock is None or sock is connection else cast("TlsConnection", connection)
+        self._delayed_sends = None if sock is None or self._tls is None else sock.poller.delayed_sends
+        self._is_delayed = False
+        self._encrypted_rest = b""
+        """Records that the socket did not accept immediately. They precede ``_rest``."""
         self._drained = Waiter()
         self._reading = trio.CancelScope()
         self._queue: dict[int, Stream] = {}
@@ -285,20 +301,28 @@ class H2Engine:
         self.codec.start(None if window_budget is None else Distance(self.limits, window_budget, self._now))
         self.flush()
 
-    async def run(self) -> None:
-        """Read and write until the connection ends. Actions of the peer never raise an exception here."""
+    async def run(self, nursery: trio.Nursery) -> None:
+        """Read and write until the connection ends. Actions of the peer never raise an exception here.
+
+        ``nursery`` runs the writer, which handles all errors that the peer can cause. It must surround this call, so
+        that a bug in the writer ends the connection.
+        """
         self._timer = self._timers.after(self._check_interval, self._check_deadlines)
+        self._nursery = nursery
         try:
-            # The writer and the reader handle all errors that the peer can cause. A bug in one ends the other and the
-            # connection.
-            async with trio.open_nursery() as engine_nursery:
-                engine_nursery.start_soon(self._write)
-                with self._reading:
-                    await self._read()
-                self.finish()
-                if self._failed:
-                    engine_nursery.cancel_scope.deadline = trio.current_time() + CLOSE_TIMEOUT
+            if self._writing:
+                self._wake_writer()
+            with self._reading:
+                await self._read()
+            self.finish()
+            if self._failed and self._writer is not None:
+                self._writer.deadline = trio.current_time() + CLOSE_TIMEOUT
+            while self._writer is not None:
+                await self._drained.wait()
         finally:
+            self._nursery = None
+            if self._writer is not None:
+                self._writer.cancel()
             self.closed = True
             self._stop_timer()
             # Without these references, the side needs no garbage collection.
@@ -309,16 +333,34 @@ class H2Engine:
         if self._timer is not None:
             self._timer.cancel()
 
+    def _wake_writer(self) -> None:
+        if self._writer is not None:
+            self._output.wake()
+        elif self._nursery is not None:
+            self._writer = trio.CancelScope()
+            self._nursery.start_soon(self._run_writer, self._writer, name="HTTP/2 writer")
+
+    async def _run_writer(self, scope: trio.CancelScope) -> None:
+        with scope:
+            await self._write()
+        # No other writer may follow.
+        self._writer = self._nursery = None
+        self._drained.wake()
+
     async def _write(self) -> None:
         try:
             while not self.closed:
                 if self._error is not None:
                     raise self._error
                 self._writing = True
+                records, self._encrypted_rest = self._encrypted_rest, b""
                 data, self._rest = self._rest + self.codec.take_output(), b""
-                if data:
+                if data or records:
                     self._send_deadline = self._now() + self.send_timeout
-                    await self.connection.send(data)
+                    if records and self._tls is not None:
+                        await self._tls.transport.send(records)
+                    if data:
+                        await self.connection.send(data)
                     self._send_deadline = math.inf
                     self._drained.wake()
                     self.pass_room_on()
@@ -371,27 +413,56 @@ class H2Engine:
 
     def flush(self) -> None:
         """Send the output, if there is any. Never waits, and never raises an exception because of the peer."""
-        if not self.codec.pending:
+        pending, delayed_sends = self.codec.pending, self._delayed_sends
+        if not pending or self._writing or self.closed:
             return
-        if not (self._writing or self.closed or (self._secure and len(self.streams) > MAX_UNBATCHED_STREAMS)):
-            data = self.codec.take_output()
-            try:
-                sent = self.connection.send_nowait(data)
-            except (MeshdError, trio.ClosedResourceError) as error:
-                # The writer reports the failure, because the caller may be in the middle of an operation.
-                self._error = error
-            else:
-                if sent == len(data):
-                    return
-                self._rest = data[sent:]
+        is_small = pending < min(CHUNK, self._send_buffer)
+        if is_small and delayed_sends is not None and delayed_sends.open and not self._finishing:
+            if not self._is_delayed:
+                self._is_delayed = True
+                delayed_sends.add(self._send_delayed)
+        elif not self._send_nowait():
+            self._wake_writer()
+
+    def _send_delayed(self) -> None:
+        self._is_delayed = False
+        if self.codec.pending and not (self._writing or self.closed or self._send_nowait()):
+            # Not called directly, because Trio may be about to wait.
+            trio.lowlevel.current_trio_token().run_sync_soon(self._wake_writer)
+
+    def _send_nowait(self) -> bool:
+        """Send the output. Returns False if the writer must continue."""
+        data, tls = self.codec.take_output(), self._tls
+        try:
+            sent = self.connection.send_nowait(data) if tls is None else self._send_records(tls, data)
+        except (MeshdError, trio.ClosedResourceError) as error:
+            # The writer reports the failure, because the caller may be in the middle of an operation.
+            self._error = error
+        else:
+            if sent == len(data) and not self._encrypted_rest:
+                return True
+            self._rest = data[sent:]
         self._writing = True
-        self._output.wake()
+        return False
+
+    def _send_records(self, tls: TlsConnection, data: bytes) -> int:
+        """Encrypt and send until the socket is full. Returns the number of encrypted bytes."""
+        view, size = memoryview(data), 0
+        while size < len(data) and not self._encrypted_rest:
+            # A small rest is not worth a write of its own.
+            end = len(data) if len(data) - size < CHUNK + CHUNK // 4 else size + CHUNK
+            records, size = tls.encrypt(view[size:end]), end
+            sent = tls.transport.send_nowait(records)
+            self._encrypted_rest = records[sent:]
+        return size
 
     def finish(self) -> None:
         """End when all output was sent. Idempotent."""
         self._finishing = True
         self._reading.cancel()
-        self._output.wake()
+        self.flush()
+        if self._writing or self._writer is not None:
+            self._wake_writer()
 
     def fail(self, error: Exception) -> None:
         """End immediately. Idempotent."""

@@ -22,7 +22,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, Stream
 from meshd.net.abc import Connection
 from meshd.net.http.abc import ClientStream, Expectation
 from meshd.net.http.body import EMPTY_BODY, Encoder, LengthEncoder, NoBody, NoBodyEncoder, PlainEncoder
-from meshd.net.http.h2.connection import H2Engine, Side, TaskPool
+from meshd.net.http.h2.connection import REUSE_AFTER, H2Engine, Side, TaskPool
 from meshd.net.http.h2.frames import (
     CANCEL,
     ENHANCE_YOUR_CALM,
@@ -335,11 +335,11 @@ class H2ServerConnection(Side):
             # The nursery of the handlers. ``_serve`` catches all their failures. When the connection ends, the handlers
             # are informed and end too.
             async with trio.open_nursery() as handler_nursery:
-                self._pool = TaskPool(handler_nursery, self._serve)
+                self._pool = TaskPool(handler_nursery, self._serve, REUSE_AFTER)
                 if service.drain.ending:
                     self._end_after_grace()
                 try:
-                    await engine.run()
+                    await engine.run(handler_nursery)
                 finally:
                     self._pool.dismiss()
                     self._pool = None

@@ -122,7 +122,7 @@ class H2State:
         self._update_at = max(DEFAULT_WINDOW, limits.h2_connection_window) // 2
         self._stream_update_at = min(DEFAULT_WINDOW, limits.h2_stream_window) // 2
         self._idle_frames = 0
-        self.out: list[bytes] = []
+        self.out: list[bytes | memoryview] = []
         self.pending = 0
 
     def put(self, data: bytes) -> None:

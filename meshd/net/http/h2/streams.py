@@ -302,7 +302,8 @@ class H2StreamBase(ABC):
                     self.write_deadline = math.inf
                     self.check()
                     continue
-                piece = data[offset : offset + room]
+                # Compiled code would also copy a slice of everything.
+                piece = data if size <= room and not offset else data[offset : offset + room]
                 offset += len(piece)
                 self.send_ended = end and offset == size
                 codec.send_data(self.stream_id, piece, end=self.send_ended)
