@@ -19,6 +19,7 @@ from meshd.protocol.messages.health import (
     check_served_certificates,
     first_details,
     label,
+    report,
 )
 from meshd.protocol.messages.problems import NOT_PROBED
 from meshd.protocol.messages.proxy import NodesResponse
@@ -57,6 +58,10 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()
         yield from label(Check.PROXIES, check_proxies(rows, nodes.gone, now, updating=updating))
+    if complete and not (changed or expected or nodes.incomplete):
+        text = "some Gateways select no running gateway, so their ports are closed"
+        hint = "start `meshd gateway` with these labels, or correct the selector"
+        yield from label(Check.PROXIES, report(PROXIES, WARNING, text, nodes.unserved, hint))
     yield from label(Check.SERVED_CERTIFICATES, check_served_certificates(nodes.certificates, nodes.more_certificates))
 
 

@@ -399,6 +399,8 @@ class NodesResponse:
     stuck: tuple[StuckNode, ...] = ()
     more_certificates: int = 0
     """The number of those that did not fit into ``certificates``."""
+    unserved: tuple[str, ...] = ()
+    """The Gateways that select no proxy, with their selectors."""
 
 
 @attrs.frozen

@@ -9,6 +9,7 @@ disk.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
@@ -108,6 +109,8 @@ class Poller:
         self.refused = ""
         self.refused_reason = ""
         self.secrets: Mapping[str, SecretMaterial] = {}
+        self.downloading_since = math.inf
+        """trio's clock: when the present download began."""
         self.report_headers: ReportHeaders = tuple
         self.saved: Snapshot | None = None
         """The configuration from the disk, until it or a newer one is applied."""
@@ -202,6 +205,7 @@ class Poller:
             changed = self._is_changed(reply, version, versions)
             if version == saved:
                 self.use_saved(is_current=True)
+            self.downloading_since = trio.current_time()
             with trio.fail_after(limits.fetch_timeout):
                 if changed:
                     await self._update(channel, manifest, version, included, packs)
@@ -209,6 +213,8 @@ class Poller:
                     await self._packs.repair(channel)
         except trio.TooSlowError as error:
             raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
+        finally:
+            self.downloading_since = math.inf
         # The saved configuration is still unused only if the proxy has refused the current one.
         self.use_saved()
         self._epoch, self._generation = _read_epoch_and_generation(reply)

@@ -57,6 +57,8 @@ log = logging.getLogger(__name__)
 
 ADDRESS_INTERVAL = 2.0
 """Seconds between two checks of the machine's address. A check asks only the kernel."""
+SLOW_DOWNLOAD = 15.0
+"""Seconds after which the control plane learns that a download has not ended."""
 COUNTER_FAILBACK_DELAY = 30.0
 """Seconds until a proxy returns to the control plane that counts shared limits. Until then, some proxies may use
 another one."""
@@ -135,6 +137,14 @@ class Agent:
             state=self._state_directory,
             state_problem=self._keystore.problem if self._keystore is not None else "",
             renewal_problem=self._enrolment.problem,
+        )
+
+    @property
+    def link_problem(self) -> str:
+        """Why the proxy may lack its newest configuration; "" if no reason is known."""
+        seconds = trio.current_time() - self._poller.downloading_since
+        return self._contact.problem or (
+            f"the download has not ended after {seconds:.0f} s" if seconds > SLOW_DOWNLOAD else ""
         )
 
     @property

@@ -53,7 +53,9 @@ COVERAGE = {
     ),
     Check.ROOTS: "here",
     Check.TRUST_DOMAINS: "nothing is lost before the next refresh, whose failure is reported: the last roots stay in force",
-    Check.SERVED_CERTIFICATES: "nothing is lost without an ACME authority until a certificate is near its end, which is reported",
+    Check.SERVED_CERTIFICATES: (
+        "test_serving.py and test_gateways.py. Nothing is lost without an ACME authority until a certificate is near its end"
+    ),
     Check.REQUESTS: "DNS and applications fail together with their requests: tests/control/api/operator/test_health.py",
     Check.WEBHOOKS: "they need only the API server, which is the store",
     **dict.fromkeys(

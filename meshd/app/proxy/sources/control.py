@@ -31,7 +31,7 @@ from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, Registration, read,
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.proxy.agent.runner import Agent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentStatus
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
 from meshd.text import mask_unprintable
 
@@ -114,11 +114,11 @@ class ControlFeed:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
         capabilities = () if self._proxy.settings.envoy else CAPABILITY_HEADERS
-        reporter, status = self._proxy.certificate_reporter, self.agent.status
-        link = ((LINK_PROBLEM_HEADER, _header_text(status.problem)),) if status.problem else ()
+        reporter, link_problem = self._proxy.certificate_reporter, self.agent.link_problem
+        link = ((LINK_PROBLEM_HEADER, _header_text(link_problem)),) if link_problem else ()
         headers = (*ejected, *capabilities, *link, *(() if reporter is None else reporter.headers))
         problems = [
-            *self._own_problems(status),
+            *self._own_problems(),
             *((resource, problem) for (resource, _), problem in self._problems.items()),
         ]
         if not problems:
@@ -134,10 +134,11 @@ class ControlFeed:
         rows = (ReportedProblem(one_line(resource), one_line(problem)) for resource, problem in problems)
         return (*headers, (PROBLEMS_HEADER, write(ProblemReport(tuple(islice(rows, MAX_PROBLEMS))))))
 
-    def _own_problems(self, status: AgentStatus) -> Iterator[tuple[str, str]]:
+    def _own_problems(self) -> Iterator[tuple[str, str]]:
         """The problems of the proxy that its connection to the control plane does not show."""
         if problem := self._proxy.listener_problem:
             yield OWN_LISTENER, problem
+        status = self.agent.status
         expires_soon = status.certificate == Freshness.ALARM
         if not (expires_soon or status.state_problem):
             return

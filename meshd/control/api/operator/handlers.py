@@ -13,7 +13,7 @@ from meshd.config.model.discovery.localities import CLUSTER
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.bans import BanApi
 from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
-from meshd.control.api.operator.serving import serving_proxies
+from meshd.control.api.operator.serving import serving_proxies, unserved_gateways
 from meshd.control.api.requests import Handler, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJudge
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
@@ -181,6 +181,7 @@ class OperatorApiHandlers:
             (*nodes.absent(), *absent_agents(agents, self._context.wall_clock())),
             certificates[:MAX_LISTED_CERTIFICATES],
             more_certificates=len(certificates[MAX_LISTED_CERTIFICATES:]),
+            unserved=unserved_gateways(context),
             starting=starting_proxies(nodes, trio.current_time()),
             stuck=stuck_proxies(nodes, trio.current_time()),
         )

@@ -1,4 +1,4 @@
-"""Collects what the connected proxies should serve and what they report, for ``control/api/served_certs.py``."""
+"""Collects what the proxies should serve, and which of them do, for ``meshd check``."""
 
 from __future__ import annotations
 
@@ -7,10 +7,16 @@ from functools import partial
 
 import trio
 
+from meshd.config.kinds.fields import grouped
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GATEWAY
 from meshd.config.model.secrets import split_secret_name
 from meshd.control.api.context import ApiContext
 from meshd.control.api.served_certs import ServingProxy
 from meshd.control.registry.status import Node, absence_reason
+from meshd.text import first_names
 
 
 def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[ServingProxy]:
@@ -31,6 +37,29 @@ def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[Serv
                 namespace=namespace,
                 delivered=frozenset(published.secrets),
             )
+
+
+def unserved_gateways(context: ApiContext) -> tuple[str, ...]:
+    """Describe the Gateways that select no proxy, so that nothing listens at their ports."""
+    mesh = context.publisher.mesh
+    if not isinstance(mesh, Mesh):
+        return ()
+    proxies = [dict(node.scope.labels) for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY]
+    names = {labels[GATEWAY_NAME] for labels in proxies if GATEWAY_NAME in labels}
+    by_selector = grouped(
+        (each.resource.selector, str(each))
+        for each in mesh.gateways
+        if GATEWAY_SERVICE not in each.annotations and each.annotations.get(GATEWAY_NAME) not in names
+    )
+    # The gateway in a pod may belong to another mesh.
+    pods = (each.labels for each in context.nodes.documents if each.kind == "Pod")
+    unserved = [each for each in by_selector if not any(selects(each.items(), labels) for labels in proxies)]
+    for labels in pods if unserved else ():
+        unserved = [each for each in unserved if not selects(each.items(), labels)]
+    return tuple(
+        f"{first_names(sorted(set(by_selector[each])), 1)}: {' '.join(map('='.join, sorted(each.items()))) or 'any labels'}"
+        for each in unserved
+    )
 
 
 def _secret_name(namespace: str, name: str) -> str:
