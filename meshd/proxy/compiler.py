@@ -204,7 +204,7 @@ def compile_snapshot_observers(
 ) -> Observers:
     """The functions that process the finished exchanges of a configuration."""
     record = deps.recorder.reader(snapshot.version)
-    if record is not None and services is not None:
+    if record is not None:
         record = Reader(partial(_record_exchanges, deps.recorder, recorded))
     context = ObserverContext(
         snapshot.telemetry,

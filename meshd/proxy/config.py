@@ -165,7 +165,7 @@ class Services(Protocol):
 
 @attrs.define(eq=False)
 class RecordedVersion:
-    """The version in the records of requests. It follows ``CompiledSnapshot.change_packs``."""
+    """The version in the records of requests. It follows ``CompiledSnapshot.change_version``."""
 
     version: str
 
@@ -227,8 +227,8 @@ class CompiledSnapshot:
     _names: Names | None = None
     _wrong_port_reasons: dict[Address, str] = attrs.Factory(dict)
 
-    def change_packs(self, snapshot: Snapshot) -> None:
-        """Continue with a snapshot that differs only in services that are not in use."""
+    def change_version(self, snapshot: Snapshot) -> None:
+        """Continue with a snapshot that differs only in secrets, or in services that are not in use."""
         self.snapshot, self.recorded.version = snapshot, snapshot.version
         self._names, self._wrong_port_reasons = None, {}
 

@@ -72,8 +72,8 @@ class PreparedSnapshot:
     """The services in use from packs, and their next catalog."""
     loaded: tuple[ClusterEndpoints, ...] | None = ()
     """See ``Upstreams.adopt``."""
-    only_packs: Snapshot | None = None
-    """The snapshot, if only services that are not in use have changed. ``config`` is then the current one."""
+    equivalent: Snapshot | None = None
+    """The snapshot, if only secrets, or services that are not in use, have changed. ``config`` is then the current one."""
 
 
 class Engine:
@@ -104,7 +104,7 @@ class Engine:
                 lambda: [each for acceptor in self.acceptors for each in acceptor.drain_signal.blocked()]
             ),
         )
-        self.certificate_check = CertificateCheck(deps.tls)
+        self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock)
         """Runs in ``run``. With another data plane, that one must run it."""
         self._filter_state = FilterStateStore()
         self._services: LoadedServices | None = None
@@ -125,6 +125,12 @@ class Engine:
         """
         if self.deps.limits.connect:
             snapshot = with_shared_tcp_ports(snapshot)
+        if (
+            not snapshot.packs
+            and (config := self.config) is not None
+            and _differ_only_in_secrets(snapshot, config.snapshot)
+        ):
+            return PreparedSnapshot(config, Sockets({}, {}), {}, equivalent=snapshot)
         services, catalog = None, None
         loaded: tuple[ClusterEndpoints, ...] | None = ()
         with ExitStack() as undo:
@@ -141,7 +147,7 @@ class Engine:
                     and services is before
                     and _differ_only_in_packs(snapshot, config.snapshot)
                 ):
-                    return PreparedSnapshot(config, Sockets({}, {}), {}, services, catalog, only_packs=snapshot)
+                    return PreparedSnapshot(config, Sockets({}, {}), {}, services, catalog, equivalent=snapshot)
                 loaded = None
                 if services is not before:
                     undo.callback(services.kept.release)
@@ -158,14 +164,17 @@ class Engine:
 
     def commit(self, prepared: PreparedSnapshot) -> None:
         """Switch to the prepared snapshot immediately. Removed parts drain in the background."""
-        if prepared.only_packs is None:
+        if prepared.equivalent is None:
             self._switch(prepared)
         else:
             # Finished exchanges are recorded with the old version.
             self.deps.backlog.catch_up()
             self._use_services(prepared)
-            prepared.config.change_packs(prepared.only_packs)
-            self._active.current.change_packs(prepared.only_packs)
+            has_other_secrets = prepared.equivalent.secrets != prepared.config.snapshot.secrets
+            prepared.config.change_version(prepared.equivalent)
+            self._active.current.change_version(prepared.equivalent)
+            if has_other_secrets:
+                self._check_certificates(prepared.config)
         _log.info(
             "configuration applied",
             extra={
@@ -217,6 +226,8 @@ class Engine:
         if config.services is not None:
             clusters = (each.cluster for each in config.upstreams.values())
             snapshot = attrs.evolve(snapshot, clusters=(_MESH_CLUSTER, *filter(_uses_operator_certificates, clusters)))
+        if snapshot.secrets:
+            self.deps.tls.reserve(len(snapshot.secrets))
         self.certificate_check.submit(snapshot)
 
     # Services in packs.
@@ -405,7 +416,15 @@ class Engine:
 
 
 def _differ_only_in_packs(snapshot: Snapshot, before: Snapshot) -> bool:
-    return attrs.evolve(snapshot, version=before.version, packs=before.packs) == before
+    return attrs.evolve(snapshot, version=before.version, packs=before.packs, secrets=before.secrets) == before
+
+
+def _differ_only_in_secrets(snapshot: Snapshot, before: Snapshot) -> bool:
+    """Handshakes and filters find secrets by name, so a renewed one needs no compilation."""
+    return (
+        snapshot.secrets != before.secrets
+        and attrs.evolve(snapshot, version=before.version, secrets=before.secrets) == before
+    )
 
 
 def _uses_operator_certificates(cluster: Cluster) -> bool:

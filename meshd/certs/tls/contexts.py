@@ -52,8 +52,8 @@ CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 SECURITY_LEVEL = "@SECLEVEL=2"
 """OpenSSL: no RSA or DH below 2,048 bits, no SHA-1 signatures."""
 MAX_CACHED_CONTEXTS = 256
-"""The number of cached contexts for credentials and host names. Beyond it, the oldest is removed and built again when
-necessary."""
+"""The number of cached contexts for credentials and host names, besides one for each secret. Beyond it, the oldest is
+removed and built again when necessary."""
 
 _VERSIONS = {
     "": ssl.TLSVersion.TLSv1_2,
@@ -96,6 +96,8 @@ class TlsContexts:
     def __init__(self, source: IdentitySource, *, wall_clock: Callable[[], float]) -> None:
         self._source = source
         self.wall_clock = wall_clock
+        self.reserved = 0
+        """The number of secrets in the configuration."""
         self._built_for: Identity | None = None
         self._mesh_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
         self._other_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
@@ -218,7 +220,8 @@ class TlsContexts:
 
     def cached(self, key: tuple[object, ...], build: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
         """Return the cached context for this key, or create it with ``build``."""
-        return self._other_contexts.get(key) or put_newest(self._other_contexts, key, build(), MAX_CACHED_CONTEXTS)
+        contexts = self._other_contexts
+        return contexts.get(key) or put_newest(contexts, key, build(), MAX_CACHED_CONTEXTS + self.reserved)
 
 
 def mesh_context(

@@ -192,6 +192,19 @@ def fault_of_leaf(pem: str, now: float) -> str:
     return ""
 
 
+def first_expiry(chain: str) -> float:
+    """When the first certificate of a chain expires, in seconds since the epoch; 0 if there is none.
+
+    A root does not count, because clients use their own copy.
+    """
+    try:
+        certificates = [fields for _, fields in certificates_of(chain)]
+    except (IdentityError, ValueError):
+        return 0.0
+    below_root = [each for each in certificates if each.subject != each.issuer] or certificates
+    return min((each.not_after for each in below_root), default=0.0)
+
+
 def fault_of_roots(pem: str, now: float, *, pinned: bool = False) -> str:
     """Return why none of these roots can be used, "" if one can.
 

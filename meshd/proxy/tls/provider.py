@@ -11,15 +11,18 @@ work, and a renewed certificate is used without a new configuration.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
+import attrs
 import trio
 
 from meshd.net.abc import Connection
-from meshd.protocol.snapshot.cluster import Endpoint, UpstreamTls
+from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import Snapshot
 
 if TYPE_CHECKING:
@@ -42,6 +45,10 @@ class TlsProvider(Protocol):
 
     def pending(self, certificate: str) -> str:
         """Why the present files of a certificate are not in use, although earlier ones are; "" if they are."""
+        ...
+
+    def reserve(self, secrets: int) -> None:
+        """Keep the contexts of this many secrets, so that handshakes do not load them again."""
         ...
 
     def examine(self, tls: DownstreamTls | UpstreamTls) -> str:
@@ -127,6 +134,9 @@ class MeshTls:
     def pending(self, certificate: str) -> str:
         return self._keys.pending(certificate)
 
+    def reserve(self, secrets: int) -> None:
+        self._keys.contexts.reserved = secrets
+
     def examine(self, tls: DownstreamTls | UpstreamTls) -> str:
         from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings
 
@@ -170,13 +180,32 @@ class MeshTls:
             close_revoked_connections(self._keys, tuple(self._connections), self._bundles)
 
 
-class CertificateCheck:
-    """Created and run by the engine, which passes each new configuration to it."""
+@attrs.define
+class _Verdict:
+    """The result of the last check of one TLS setting."""
 
-    def __init__(self, tls: TlsProvider) -> None:
+    origin: str
+    """The first place that uses the setting."""
+    secrets: tuple[str, ...]
+    versions: list[str] | None = None
+    """The versions of ``secrets`` at the check."""
+    problem: str = ""
+    expiry: float = math.inf
+
+
+class CertificateCheck:
+    """Created and run by the engine, which passes each new configuration to it.
+
+    OpenSSL needs 3 ms to load a certificate, and a gateway may have thousands. So a certificate is loaded again only
+    if it has changed or expired.
+    """
+
+    def __init__(self, tls: TlsProvider, wall_clock: Callable[[], float]) -> None:
         self._tls = tls
-        self._next: Snapshot | None = None
+        self._wall_clock = wall_clock
+        self._next = self._last = Snapshot()
         self._changed = trio.Event()
+        self._verdicts: dict[DownstreamTls | UpstreamTls, _Verdict] = {}
         self._warned: frozenset[tuple[str, str]] = frozenset()
 
     def submit(self, snapshot: Snapshot) -> None:
@@ -189,31 +218,62 @@ class CertificateCheck:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
-            assert self._next is not None
             await self._examine(self._next)
 
     async def _examine(self, snapshot: Snapshot) -> None:
+        self._follow(snapshot)
+        known, now = {each.name: each.version for each in snapshot.secrets}, self._wall_clock()
         problems: set[tuple[str, str]] = set()
-        for origin, tls in _settings(snapshot):
-            # A gateway may have thousands of certificates, so other tasks must run in between.
-            await trio.lowlevel.checkpoint()
-            problem = self._tls.examine(tls)
-            if problem and (origin, problem) not in problems | self._warned:
-                _log.warning("%s: TLS cannot work: %s", origin, problem)
-            if problem:
-                problems.add((origin, problem))
+        for tls, verdict in self._verdicts.items():
+            # Files have no version.
+            versions = [known.get(name) or self._tls.chain(name) for name in verdict.secrets]
+            may_be_repaired = verdict.problem and not all(map(known.get, verdict.secrets))
+            if versions != verdict.versions or not versions or may_be_repaired or verdict.expiry < now:
+                await trio.lowlevel.checkpoint()
+                verdict.versions, verdict.problem = versions, self._tls.examine(tls)
+                verdict.expiry = math.inf if verdict.problem else self._first_expiry(verdict.secrets)
+            if verdict.problem and (problem := (verdict.origin, verdict.problem)) not in problems:
+                problems.add(problem)
+                if problem not in self._warned:
+                    _log.warning("%s: TLS cannot work: %s", *problem)
         self._warned = frozenset(problems)
+
+    def _follow(self, snapshot: Snapshot) -> None:
+        """Keep a verdict for exactly the settings of this snapshot."""
+        last, self._last = self._last, snapshot
+        if (snapshot.listeners, snapshot.clusters) == (last.listeners, last.clusters):
+            return
+        before, self._verdicts = self._verdicts, {}
+        for origin, tls in _settings(snapshot):
+            if tls not in self._verdicts:
+                verdict = self._verdicts[tls] = before.get(tls) or _Verdict(origin, _secrets_of(tls))
+                verdict.origin = origin
+
+    def _first_expiry(self, secrets: tuple[str, ...]) -> float:
+        chains = list(filter(None, map(self._tls.chain, secrets)))
+        if not chains:
+            return math.inf
+        # Most sidecars have no such certificates.
+        from meshd.certs.x509.parser import first_expiry
+
+        return min(first_expiry(each) or math.inf for each in chains)
 
 
 def _settings(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | UpstreamTls]]:
-    """Each certificate once, with the first place that uses it."""
-    seen: set[DownstreamTls | UpstreamTls] = set()
+    """The settings that may have certificates of the operator, each with the place that uses it."""
     for listener in snapshot.listeners:
         for chain in listener.every_chain:
-            if chain.tls is not None and chain.tls not in seen:
-                seen.add(chain.tls)
+            if chain.tls is not None:
                 yield f"listener {listener.name}, {chain.tls.certificate}", chain.tls
     for cluster in snapshot.clusters:
-        if cluster.tls is not None and cluster.tls not in seen:
-            seen.add(cluster.tls)
+        if cluster.tls is not None and cluster.tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
             yield f"{cluster.rules[0] if cluster.rules else cluster.name}", cluster.tls
+
+
+def _secrets_of(tls: DownstreamTls | UpstreamTls) -> tuple[str, ...]:
+    """The names of the secrets that a setting uses. A cluster with files has none, and is always checked."""
+    if isinstance(tls, DownstreamTls):
+        names = (tls.certificate, *tls.certificates, tls.validation, tls.revocations)
+    else:
+        names = (tls.credential, tls.validation)
+    return tuple(single for name in names if name not in {"", WORKLOAD, MESH_ROOTS} for single in single_secrets(name))

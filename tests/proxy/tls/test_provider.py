@@ -7,10 +7,12 @@ import logging
 import attrs
 import trio.testing
 
+from meshd.certs.tls import contexts, servers
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.support.builders.snapshots import cluster, forward, gateway, route
-from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, IdentityHolder, issue, proxy_tls
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChainMatch
+from meshd.protocol.snapshot.root import SecretRef
+from tests.support.builders.snapshots import cluster, forward, gateway, gateway_to, route
+from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, IdentityHolder, issue, proxy_tls, web_secret
 from tests.support.mesh.engine import RunningProxy
 
 
@@ -47,3 +49,42 @@ async def test_each_fault_is_said_once(nursery, autojump_clock, tmp_path, caplog
         proxy.apply(attrs.evolve(snapshot, version="2"))
         await trio.testing.wait_all_tasks_blocked()
         assert warnings(caplog) == logged
+
+
+async def test_a_change_loads_only_changed_and_expired_certificates(nursery, autojump_clock, monkeypatch, caplog):
+    monkeypatch.setattr(contexts, "MAX_CACHED_CONTEXTS", 1)
+    secrets, loaded, load = {name: web_secret(name) for name in "abc"}, [], contexts.load_credential
+    for module in (contexts, servers):
+        monkeypatch.setattr(module, "load_credential", lambda *given: (loaded.append(given[1]), load(*given)))
+    first = gateway_to("10.0.0.1:80")
+    (listener,) = first.listeners
+    chains = tuple(
+        attrs.evolve(
+            listener.chains[0], name=name, match=FilterChainMatch(server_names=(name,)), tls=DownstreamTls(name)
+        )
+        for name in secrets
+    )
+    tls = proxy_tls(IdentityHolder(None), secrets)
+    proxy = await RunningProxy.start(nursery, tls=tls)
+
+    async def loads(*used):
+        loaded.clear()
+        refs = tuple(SecretRef(name, each.certificate_pem + each.key_pem) for name, each in secrets.items())
+        proxy.apply(attrs.evolve(first, listeners=(attrs.evolve(listener, chains=used),), secrets=refs))
+        await trio.testing.wait_all_tasks_blocked()
+        return len(loaded)
+
+    assert (await loads(*chains[:2]), await loads(*chains)) == (2, 1)
+    secrets["b"] = attrs.evolve(secrets["b"], key_pem=secrets["a"].key_pem)
+    assert (await loads(*chains), await loads(*chains)) == (1, 0)
+    assert ["does not match" in each for each in warnings(caplog)] == [True]
+    secrets["b"], compiled = web_secret("b"), proxy.engine.config
+    assert await loads(*chains) == 1
+    assert proxy.engine.config is compiled, "a renewal needs no compilation"
+    loaded.clear()
+    for each in 2 * [*secrets.values()]:
+        servers.gateway_server(tls._keys.contexts, contexts.Credential(each.certificate_pem, each.key_pem))
+    assert len(loaded) == 3, "each certificate keeps its context"
+    await trio.sleep(2 * 86400)
+    assert (await loads(*chains), await loads(*chains)) == (3, 0)
+    assert sum("expired" in each for each in warnings(caplog)) == 3

@@ -58,6 +58,8 @@ class NoTls:
     def examine(self, tls: object) -> str:
         return ""
 
+    def reserve(self, secrets: int) -> None: ...
+
     def close_revoked(self) -> None: ...
 
     async def accept(self, connection: object, tls: object, server_name: str) -> None:

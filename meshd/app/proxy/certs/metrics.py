@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from meshd.certs.x509.parser import certificates_of
-from meshd.errors import IdentityError
+from meshd.certs.x509.parser import first_expiry
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, FILE_CERTIFICATE
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -20,6 +19,7 @@ class ServedCertificateMetrics:
     def __init__(self, registry: Registry, chain_of: Callable[[str], str]) -> None:
         """``chain_of`` returns the PEM text for the name of a certificate, or ""."""
         self._chain_of = chain_of
+        self._names: Sequence[str] = ()
         self._expiry = registry.gauge(
             "meshd_served_certificate_expiry_timestamp_seconds",
             "When a certificate for clients outside the mesh expires, in seconds since the epoch. 0 if it is missing.",
@@ -28,6 +28,9 @@ class ServedCertificateMetrics:
 
     def adopt(self, names: Sequence[str]) -> None:
         """The proxy now serves the certificates with these names (``Snapshot.served_certificates``)."""
+        if names == self._names:
+            return
+        self._names = names
         # Only the authority sees the certificate of a challenge, and only for some seconds.
         served = {display_name(each): each for each in names if not each.startswith(ACME_CHALLENGE)}
         self._expiry.forget(lambda labels: labels[0] not in served)
@@ -43,16 +46,3 @@ def display_name(name: str) -> str:
     if name.startswith(FILE_CERTIFICATE):
         return name.removeprefix(FILE_CERTIFICATE).partition("~")[0]
     return name.removeprefix(ACME_CERTIFICATE).rpartition("://")[2]
-
-
-def first_expiry(chain: str) -> float:
-    """When the first certificate of a chain expires, in seconds since the epoch; 0 if there is none.
-
-    A root does not count, because clients use their own copy.
-    """
-    try:
-        certificates = [fields for _, fields in certificates_of(chain)]
-    except (IdentityError, ValueError):
-        return 0.0
-    below_root = [each for each in certificates if each.subject != each.issuer] or certificates
-    return min((each.not_after for each in below_root), default=0.0)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.app.proxy.certs.metrics import ServedCertificateMetrics, display_name, first_expiry
+from meshd.app.proxy.certs.metrics import ServedCertificateMetrics, display_name
+from meshd.certs.x509.parser import first_expiry
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
