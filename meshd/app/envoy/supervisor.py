@@ -36,7 +36,7 @@ from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.patches import EnvoyPatcher
 from meshd.app.envoy.process import EnvoyManager
 from meshd.app.envoy.serving import EnvoyServing
-from meshd.app.envoy.translation import SnapshotTranslator, envoy_limits, secrets_for
+from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sources.abc import Feed
@@ -130,6 +130,7 @@ class EnvoyDataPlane:
         ).labels()
         self.count = settings.workers
         self._snapshot: Snapshot | None = None
+        self._secrets = SecretTranslator()
         self._unpatched: Resources | None = None
         self._identity: Identity | None = None
         self._was_ready = False
@@ -170,7 +171,7 @@ class EnvoyDataPlane:
         snapshot, resources = self._snapshot, self._unpatched
         assert snapshot is not None
         assert resources is not None
-        secrets = secrets_for(snapshot, self._identity, self._feed.secrets)
+        secrets = self._secrets.translate(snapshot, self._identity, self._feed.secrets)
         self._manager.want(self._patcher.apply(resources, snapshot), secrets)
 
     def _retry_without_patches(self) -> None:

@@ -72,6 +72,7 @@ class SnapshotTranslator:
     translator: Translator = attrs.field(factory=Translator, init=False)
     _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
     _unsupported: set[str] = attrs.field(factory=set, init=False)
+    _last: tuple[tuple[object, ...], Resources] | None = attrs.field(default=None, init=False)
 
     def translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], identity: Identity | None) -> Resources:
         """All resources that Envoy may request, except secrets.
@@ -79,6 +80,13 @@ class SnapshotTranslator:
         Raises:
             ConfigError: the snapshot has a security setting that Envoy does not support.
         """
+        # A renewed certificate changes none of these resources.
+        inputs = (attrs.evolve(snapshot, version="", secrets=()), dict(addresses), self._peers_of(identity))
+        if self._last is None or self._last[0] != inputs:
+            self._last = inputs, self._translate(snapshot, addresses)
+        return attrs.evolve(self._last[1], version=snapshot.version)
+
+    def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
         if self.limits.connect:
             snapshot = with_shared_tcp_ports(snapshot)
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
@@ -98,7 +106,7 @@ class SnapshotTranslator:
             ipv6=_has_ipv6(),
             node=snapshot.telemetry.node,
             environment=os.environ,
-            peers=self._peers_of(identity),
+            peers=self._peers,
         )
         bound = {name: (_ip_literal(address.host), address.port) for name, address in addresses.items()}
         return self.translator.translate(snapshot, bound, context)
@@ -130,21 +138,40 @@ class SnapshotTranslator:
             logger.info("Envoy does not support: %s", feature)
 
 
-def secrets_for(
-    snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial]
-) -> dict[Key, Resource]:
-    """The secrets of a snapshot, if they are available."""
-    resources: dict[Key, Resource] = {}
-    for name in secrets_of(snapshot):
-        try:
-            envoy_secret = secret(name, identity, materials, trust_domains=names_of_mesh(snapshot))
-        except (ConfigError, IdentityError) as error:
-            logger.warning("a secret is not valid: %s", error, extra={"secret": name})
-            envoy_secret = None
-        # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
-        if envoy_secret is not None:
-            resources["secrets", name] = discovery_response("secrets", [encode_resource("secrets", envoy_secret)])
-    return resources
+@attrs.define(eq=False)
+class SecretTranslator:
+    """Translates the secrets of one snapshot after another. Unchanged certificates are not translated again."""
+
+    _certificates: dict[str, tuple[SecretMaterial, Resource | None]] = attrs.field(factory=dict, init=False)
+
+    def translate(
+        self, snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial]
+    ) -> dict[Key, Resource]:
+        """The secrets of a snapshot, if they are available."""
+        resources: dict[Key, Resource] = {}
+        domains, before, self._certificates = names_of_mesh(snapshot), self._certificates, {}
+        for name in secrets_of(snapshot):
+            # Only a certificate has the name of its material, and it depends on nothing else.
+            material, cached = materials.get(name), before.get(name)
+            is_unchanged = cached is not None and cached[0] == material
+            resource = cached[1] if cached and is_unchanged else _secret_resource(name, identity, materials, domains)
+            if material is not None:
+                self._certificates[name] = material, resource
+            # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
+            if resource is not None:
+                resources["secrets", name] = resource
+        return resources
+
+
+def _secret_resource(
+    name: str, identity: Identity | None, materials: Mapping[str, SecretMaterial], trust_domains: tuple[str, ...]
+) -> Resource | None:
+    try:
+        envoy_secret = secret(name, identity, materials, trust_domains=trust_domains)
+    except (ConfigError, IdentityError) as error:
+        logger.warning("a secret is not valid: %s", error, extra={"secret": name})
+        return None
+    return None if envoy_secret is None else discovery_response("secrets", [encode_resource("secrets", envoy_secret)])
 
 
 def _has_ipv6() -> bool:

@@ -7,14 +7,16 @@ Envoy exits if it gets none (``source/common/filesystem/inotify``). Also, privat
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Final
 
 import attrs
 
-from meshd.protocol.snapshot.cluster import Cluster, Peer
+from meshd.protocol.snapshot.cluster import Cluster, Hashing, Peer
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import RouteTable
+from meshd.proxy.envoy.routes.servers import ServerNames
 from meshd.proxy.envoy.sans import AcceptedIdentities
 from meshd.proxy.envoy.values import Json, ReportOmission
 from meshd.units import SECONDS
@@ -122,3 +124,13 @@ class TranslationContext:
     """The trusted domains and the bans."""
     caches: Mapping[str, Json] = attrs.field(factory=dict)
     """The DNS cache of clusters for unknown hosts (``proxy/envoy/filters/forward_proxy.py``)."""
+
+    @cached_property
+    def hashing(self) -> Mapping[str, Hashing]:
+        """The hash settings of clusters, by their names."""
+        return {name: each.hashing for name, each in self.clusters.items() if each.hashing}
+
+    @cached_property
+    def servers(self) -> Mapping[str, ServerNames]:
+        """The server names of each listener."""
+        return {each.name: ServerNames(each) for each in self.listeners}

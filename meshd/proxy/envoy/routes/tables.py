@@ -20,6 +20,7 @@ does.
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
@@ -27,7 +28,7 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, other_owner, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, select_chain
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
@@ -51,6 +52,7 @@ from meshd.proxy.envoy.routes.hosts import (
     virtual_host,
     without_domains,
 )
+from meshd.proxy.envoy.routes.servers import ServerNames
 from meshd.proxy.envoy.values import Json, ReportOmission, duration, non_empty
 
 Tunnels = Mapping[str, TcpProxy | None]
@@ -329,8 +331,6 @@ def port_of(table: RouteTable) -> int:
 # The route configuration of a filter chain, and its creation from the snapshot's tables.
 
 EXPLICIT: Final = "explicit-proxy"
-ANY_NAME: Final = "meshd-stands-for-any-name"
-"""A replacement for a domain's ``*``, to find the virtual host of its hosts."""
 
 
 @attrs.frozen
@@ -346,8 +346,8 @@ class Routing:
     """
     port: int = 0
     """The port to which an explicit proxy is bound."""
-    server: tuple[Listener, FilterChain] | None = None
-    """The server whose hosts are served, if there are hosts of other servers."""
+    server: tuple[str, FilterChain] | None = None
+    """The listener and the server whose hosts are served, if there are hosts of other servers."""
 
     def make(self, context: TranslationContext) -> Json:
         """Envoy's ``RouteConfiguration``.
@@ -355,7 +355,7 @@ class Routing:
         Raises:
             ConfigError: Envoy does not support a setting that changes the result of requests.
         """
-        http, hashing = self.http, {name: each.hashing for name, each in context.clusters.items() if each.hashing}
+        http, hashing = self.http, context.hashing
         if http.route_by_port:
             listeners = context.listeners if context.limits.connect else ()
             result = explicit_proxy(
@@ -384,7 +384,8 @@ class Routing:
         else:
             result = route_configuration(context.tables[http.route_table], context.omit, hashing=hashing)
         if self.server is not None:
-            result["virtual_hosts"] = [*_hosts_of_server(result["virtual_hosts"], *self.server)]
+            listener, chain = self.server
+            result["virtual_hosts"] = [*_hosts_of_server(result["virtual_hosts"], context.servers[listener], chain)]
         return result | {"name": self.name} | non_empty(typed_per_filter_config=table_filters(self.filters))
 
 
@@ -400,21 +401,18 @@ def routing(
         refuse_misdirected and listener.direction is Direction.GATEWAY and chain.tls is not None and has_other_servers
     ):
         return Routing(name, http, http.filters)
-    position = next(index for index, each in enumerate(listener.every_chain) if each is chain)
-    return Routing(f"{name}@{listener.name}/{position}", http, http.filters, server=(listener, chain))
+    # The name must not depend on other chains, because Envoy drains the connections of a changed chain.
+    own = hashlib.sha256(repr((chain.name, chain.match)).encode()).hexdigest()[:12]
+    return Routing(f"{name}@{listener.name}/{own}", http, http.filters, server=(listener.name, chain))
 
 
-def _hosts_of_server(virtual_hosts: list[Json], listener: Listener, chain: FilterChain) -> Iterator[Json]:
+def _hosts_of_server(virtual_hosts: list[Json], servers: ServerNames, chain: FilterChain) -> Iterator[Json]:
     """Virtual hosts without domains of other servers, and one for those."""
-    domains = [domain for host in virtual_hosts for domain in host["domains"]]
-    names = [name for other in listener.every_chain for name in other.match.server_names]
-    of_other_servers = {each for each in (*domains, *names, "*") if _belongs_to_other_server(listener, chain, each)}
+    routed = [domain for host in virtual_hosts if host.get("routes") for domain in host["domains"]]
+    unrouted = [domain for host in virtual_hosts if not host.get("routes") for domain in host["domains"]]
+    of_other_servers = servers.refused(chain, routed, unrouted)
     yield from without_domains(virtual_hosts, of_other_servers)
     if of_other_servers:
         refusal = {"status": 421, "body": {"inline_string": "Misdirected Request"}}
         route = {"name": "misdirected", "match": {"prefix": "/"}, "direct_response": refusal}
         yield {"name": "misdirected", "domains": sorted(of_other_servers), "routes": [route]}
-
-
-def _belongs_to_other_server(listener: Listener, chain: FilterChain, domain: str) -> bool:
-    return other_owner(listener, chain, domain.replace("*", ANY_NAME)) is not None
