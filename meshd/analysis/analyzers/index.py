@@ -13,14 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
 from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import GroupIndex, Resources
-from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
+from meshd.config.compiler.policies.authn import PeerAuthenticationIndex, effective_mtls_mode
 from meshd.config.kinds.fields import Labels, Map, UntypedResource, grouped
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.networking.destination_rule import ClientTLSSettings, DestinationRule, TrafficPolicy
@@ -34,7 +34,7 @@ from meshd.config.kinds.networking.virtual_service import (
     VirtualService,
 )
 from meshd.config.kinds.problems import with_paths
-from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
+from meshd.config.kinds.security import MutualTLSMode
 from meshd.config.model import hosts
 from meshd.config.model.discovery.kubernetes import DEFAULT_GATEWAY, TEMPLATES, KnownWorkload, known_workload
 from meshd.config.model.discovery.membership import Target
@@ -467,32 +467,12 @@ class WorkloadLookup:
                 ports += [Target(service, port, target_port_number(port)) for port in service.ports]
         return ports
 
-    def _policies(self) -> dict[tuple[str, str, str], list[tuple[int, NamedResource[PeerAuthentication]]]]:
-        """PeerAuthentications with their rank, by namespace and one label of their selector ("" for those without)."""
-        policies: dict[tuple[str, str, str], list[tuple[int, NamedResource[PeerAuthentication]]]] = {}
-        for rank, policy in enumerate(self._mesh.peer_authentications):
-            selector = policy.resource.selector
-            pairs = list(selector.matchLabels.items()) if selector is not None else []
-            pair = min(
-                pairs, key=lambda each: len(policies.get((policy.namespace, each[0], each[1]), ())), default=("", "")
-            )
-            policies.setdefault((policy.namespace, *pair), []).append((rank, policy))
-        return policies
-
-    def _peer_authentications(
-        self, namespace: str, labels: SortedLabels
-    ) -> tuple[NamedResource[PeerAuthentication], ...]:
-        """The PeerAuthentications that may apply to a workload, oldest first."""
-        namespaces = dict.fromkeys((self._mesh.root_namespace, namespace))
-        keys = [(each_namespace, *pair) for each_namespace in namespaces for pair in (("", ""), *labels)]
-        policies = self._resources.derived(self._policies)
-        matching = (each for key in keys for each in policies.get(key, ()))
-        return tuple(policy for _, policy in sorted(matching, key=itemgetter(0)))
+    def _policies(self) -> PeerAuthenticationIndex:
+        return PeerAuthenticationIndex.of(self._mesh.peer_authentications)
 
     def effective_mode(self, namespace: str, labels: SortedLabels, port: int) -> EffectiveMtlsMode:
         """The mTLS mode of a workload's port, with the PeerAuthentication that sets it."""
-        candidates = self._peer_authentications(namespace, labels)
-        policies = peer_authentications_for(candidates, namespace, self._mesh.root_namespace)
+        policies = self._resources.derived(self._policies).find(namespace, labels, self._mesh.root_namespace)
         return effective_mtls_mode(policies, namespace, labels, port)
 
     def mode(self, namespace: str, labels: SortedLabels, port: int) -> MutualTLSMode:

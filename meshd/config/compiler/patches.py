@@ -22,6 +22,7 @@ from meshd.config.compiler.providers import service_cluster
 from meshd.config.compiler.tls import secret_refs
 from meshd.config.compiler.view import ProxyView
 from meshd.config.extensions.abc import ServiceCluster
+from meshd.config.kinds.fields import grouped
 from meshd.config.model.patches.effects import (
     DISABLED,
     AddedCluster,
@@ -395,9 +396,13 @@ class _Patcher:
         ]
         if not patches and not (inserted and self._direction is Direction.OUTBOUND):
             return table
-        hosts = []
+        hosts, by_host = [], grouped((_routes(each).virtual_host, index) for index, each in enumerate(patches))
         for host in _separate_hosts(table.virtual_hosts, patches, ports):
-            host_patches = [each for each in patches if refusals.matches_host(_routes(each), host, ports, exactly=True)]
+            names = {"", *refusals.names_of_host(host, ports, exactly=True)}
+            candidates = (patches[index] for index in sorted(each for name in names for each in by_host.get(name, ())))
+            host_patches = [
+                each for each in candidates if refusals.matches_host(_routes(each), host, ports, exactly=True)
+            ]
             new = _apply_changes(host, _effects(host_patches))
             routes = tuple(self._route(each, host_patches, inserted, table.name, host.name) for each in new.routes)
             hosts.append(new if routes == new.routes else attrs.evolve(new, routes=routes))

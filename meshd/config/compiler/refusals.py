@@ -293,10 +293,15 @@ def matches_table(routes: Routes, name: str, ports: set[int]) -> bool:
     )
 
 
-def matches_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
-    """Whether the conditions for hosts match. Without ``exactly``, the name of each merged host counts."""
+def names_of_host(host: VirtualHost, ports: set[int], *, exactly: bool) -> set[str]:
+    """The names by which a patch can select a virtual host. Without ``exactly``, the name of each merged host counts."""
     domains = host.domains[:1] if exactly and not host.service else host.domains
-    host_names = {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
+    return {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
+
+
+def matches_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
+    """Whether the conditions for hosts match."""
+    host_names = names_of_host(host, ports, exactly=exactly)
     with_ports = {f"{domain}:{port}" for domain in host.domains for port in ports}
     return routes.virtual_host in {"", *host_names} and routes.domain.lower() in {"", *host.domains, *with_ports}
 

@@ -8,7 +8,7 @@ proxy that the mesh's rules use, so that proxies with equal views share one comp
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property, partial
 from typing import Final
 
@@ -233,7 +233,6 @@ class ProxyView:
     external_hosts: list[VirtualHost] | None = attrs.field(default=None, init=False)
     """The result of ``external_virtual_hosts``."""
     _destination_rules: dict[str, tuple[NamedResource[DestinationRule], ...]] = attrs.field(factory=dict, init=False)
-    _policies: dict[str, tuple[authn.Policy, ...]] = attrs.field(factory=dict, init=False)
     _localities: dict[str, tuple[tuple[str, ProxyLocalitySettings], ...]] = attrs.field(factory=dict, init=False)
     _plaintext_reasons: dict[str, str] = attrs.field(factory=dict, init=False)
 
@@ -514,7 +513,7 @@ class ProxyView:
     def _plaintext_reason(self, service: Service) -> str:
         """Why no workload of a service can accept the mesh's mTLS; "" if one can."""
         namespace = service.namespace
-        policies = self.policies(namespace)
+        policies = self._policies_of_others(namespace)
         if service.source is Source.CLIENT:
             return self.flow.call(plaintext_reason, policies, namespace, backends_of(self.mesh, service))
         reason = self._plaintext_reasons.get(namespace)
@@ -543,19 +542,30 @@ class ProxyView:
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
         knows_unready = knows_unready_endpoints(self.scope)
         caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
-        return self.flow.call(compile_endpoints, service, backends, subsets, self.policies(service.namespace), caller)
+        labels = (pair for _, group in backends for backend in group for pair in backend.labels.items())
+        policies = self._policies_of_others(service.namespace, labels)
+        return self.flow.call(compile_endpoints, service, backends, subsets, policies, caller)
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:
         """The PeerAuthentications that may apply to a workload of a namespace."""
-        policies = self._policies.get(namespace)
-        if policies is None:
-            root = self.mesh.root_namespace
-            policies = authn.peer_authentications_for(self.mesh.peer_authentications, namespace, root)
-            if any(map(authn.disables_mtls, policies)):
-                waypoints = self.mesh.waypoints
-                if waypoints is not None and waypoints.is_ambient(namespace, {}):
-                    policies = tuple(map(authn.without_disable, policies))
-            self._policies[namespace] = policies
+        policies = authn.peer_authentications_for(self.mesh.peer_authentications, namespace, self.mesh.root_namespace)
+        return self._for_ambient(policies, namespace)
+
+    def _policies_of_others(self, namespace: str, labels: Iterable[tuple[str, str]] = ()) -> tuple[authn.Policy, ...]:
+        """The same for workloads with these labels. Each service needs them, so they come from an index."""
+        if not self.mesh.peer_authentications:
+            return ()
+        return self._for_ambient(self._policy_index.find(namespace, labels, self.mesh.root_namespace), namespace)
+
+    @cached_property
+    def _policy_index(self) -> authn.PeerAuthenticationIndex:
+        return authn.PeerAuthenticationIndex.of(self.mesh.peer_authentications)
+
+    def _for_ambient(self, policies: tuple[authn.Policy, ...], namespace: str) -> tuple[authn.Policy, ...]:
+        if any(map(authn.disables_mtls, policies)):
+            waypoints = self.mesh.waypoints
+            if waypoints is not None and waypoints.is_ambient(namespace, {}):
+                return tuple(map(authn.without_disable, policies))
         return policies
 
 

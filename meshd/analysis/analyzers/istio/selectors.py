@@ -109,7 +109,9 @@ def _check_namespaces(context: AnalyzerContext, document: Document) -> Iterator[
         return  # The namespaces are unknown.
     for source_path, source in policy_sources(document.resource):
         for path, name in field_values(source, source_path, "namespaces", "notNamespaces"):
-            if not any(_matches_namespace(name, namespace) for namespace in context.namespaces):
+            if name not in context.namespaces and not any(
+                _matches_namespace(name, each) for each in context.namespaces
+            ):
                 message = f'there is no namespace "{name}", so no caller matches it'
                 yield NOT_FOUND.problem(
                     path, message, at_value=True, missing=MissingTarget(MissingKind.NAMESPACE, name)

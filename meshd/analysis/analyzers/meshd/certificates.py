@@ -558,9 +558,8 @@ def ca_reference_fault(context: AnalyzerContext, kind: str, namespace: str, name
     """The problem with CA certificates in a ConfigMap or a Secret; "" if there is none, or if this is unknown."""
     if kind not in {"ConfigMap", "Secret"}:
         return ""
-    resource = next(
-        (each.resource for each in context.kind(kind) if (each.namespace, each.name) == (namespace, name)), None
-    )
+    document = context.by_key.get(Key(CORE, kind, namespace, name))
+    resource = None if document is None else document.resource
     if resource is None:
         return f"there is no {kind} {namespace}/{name}" if knows_kind_in(context, kind, namespace) else ""
     secret = Secret(stringData=resource.data) if isinstance(resource, ConfigMap) else resource

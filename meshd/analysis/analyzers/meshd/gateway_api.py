@@ -5,11 +5,12 @@ The findings contain what a controller would later write into the status of thes
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, ListenerSet
 from meshd.config.kinds.gateway_api.references import (
     BackendObjectReference,
@@ -77,9 +78,11 @@ FOREIGN_GATEWAY: Final = Code(
 ROUTE_KINDS: Final[tuple[type, ...]] = (HTTPRoute, GRPCRoute, TLSRoute, TCPRoute)
 
 
-def _served_listeners(context: AnalyzerContext) -> tuple[GatewayListener, ...]:
+def _served_listeners(context: AnalyzerContext) -> Mapping[Key, Sequence[GatewayListener]]:
+    """The listeners by the object that contains them."""
     kinds = {kind.__name__: context.all(kind) for kind in (Gateway, ListenerSet, GatewayClass, ReferenceGrant)}
-    return listeners_of(kinds, context.kind("Namespace"), context.by(_routes_by_namespace).all_keys())
+    listeners = listeners_of(kinds, context.kind("Namespace"), context.by(_routes_by_namespace).all_keys())
+    return grouped((each.owner.key, each) for each in listeners)
 
 
 def _routes_by_namespace(document: Document) -> Iterable[Hashable]:
@@ -90,20 +93,18 @@ def _routes_by_namespace(document: Document) -> Iterable[Hashable]:
 @for_each(*ROUTE_KINDS)
 def check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Checks each parent and each backend of a route."""
-    yield from _check_parents(context, document, context.derived(_served_listeners))
+    yield from _check_parents(context, document)
     uses_defaults = document.resource.useDefaultGateways is DefaultScope.ALL
     at_gateway = uses_defaults or any(is_gateway_parent(parent) for parent in document.resource.parentRefs)
     yield from _check_backends(context, document, Backends(context.derived(_grants), enforced=at_gateway))
 
 
-def _check_parents(
-    context: AnalyzerContext, document: Document, listeners: tuple[GatewayListener, ...]
-) -> Iterator[Problem]:
+def _check_parents(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     for index, parent in enumerate(document.resource.parentRefs):
         namespace = parent.namespace or document.namespace
         reason = ""
         if is_gateway_parent(parent):
-            reason = _unattached_reason(context, document, parent, listeners)
+            reason = _unattached_reason(context, document, parent)
         elif is_service_parent(parent) and parent.kind == "Service" and _knows_services(context, namespace):
             host = service_host(parent.name, namespace)
             if host not in context.mesh.by_host:
@@ -119,9 +120,7 @@ def _check_parents(
             )
 
 
-def _unattached_reason(
-    context: AnalyzerContext, document: Document, parent: ParentReference, listeners: tuple[GatewayListener, ...]
-) -> str:
+def _unattached_reason(context: AnalyzerContext, document: Document, parent: ParentReference) -> str:
     """Why a route matches no listener of a Gateway or ListenerSet; "" if it matches one, or if this is unknown."""
     key = Key(GATEWAY_API, parent.kind, parent.namespace or document.namespace, parent.name)
     if key not in context.by_key:
@@ -130,7 +129,7 @@ def _unattached_reason(
         return f"there is no {key}" if has_others and key not in context.unreadable_keys else ""
     if parent.kind == "Gateway" and context.by_key[key].resource.gatewayClassName == WAYPOINT_CLASS:
         return f"{key} is a waypoint, which takes only routes whose parent is a Service or a ServiceEntry, as in Istio"
-    listeners_of_parent = [listener for listener in listeners if listener.owner.key == key]
+    listeners_of_parent = context.derived(_served_listeners).get(key, ())
     accepting = [listener for listener in listeners_of_parent if listener.takes(document, parent)]
     hostnames = getattr(document.resource, "hostnames", ())
     if not listeners_of_parent or any(any(listener.hosts_of(hostnames)) for listener in accepting):
@@ -214,7 +213,7 @@ def _knows_services(context: AnalyzerContext, namespace: str) -> bool:
 def check_listeners(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Gateways and listeners that no gateway serves."""
     classes = {document.name: document.resource for document in context.all(GatewayClass)}
-    served = {(listener.owner.key, listener.index) for listener in context.derived(_served_listeners)}
+    served = {(key, each.index) for key, listeners in context.derived(_served_listeners).items() for each in listeners}
     for document in context.all(Gateway):
         yield from findings_of(document, _check_gateway(context, document, classes, served))
     for document in context.all(ListenerSet):

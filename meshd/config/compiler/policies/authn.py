@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from operator import itemgetter
 from typing import Any, Final
 
 import attrs
@@ -51,6 +52,29 @@ def peer_authentications_for(
     root = tuple(each for each in listed if each.namespace == root_namespace and not selector_labels(each.resource))
     in_namespace = tuple(each for each in listed if each.namespace == namespace != root_namespace)
     return root + in_namespace
+
+
+@attrs.frozen
+class PeerAuthenticationIndex:
+    """PeerAuthentications with their rank, by namespace and one label of their selector ("" for those without)."""
+
+    _by_label: dict[tuple[str, str, str], list[tuple[int, Policy]]]
+
+    @classmethod
+    def of(cls, policies: Iterable[Policy]) -> PeerAuthenticationIndex:
+        """The index of policies, the oldest first."""
+        by_label: dict[tuple[str, str, str], list[tuple[int, Policy]]] = {}
+        for rank, policy in enumerate(policies):
+            keys = [(policy.namespace, *pair) for pair in selector_labels(policy.resource).items()]
+            key = min(keys, key=lambda each: len(by_label.get(each, ())), default=(policy.namespace, "", ""))
+            by_label.setdefault(key, []).append((rank, policy))
+        return cls(by_label)
+
+    def find(self, namespace: str, labels: Iterable[tuple[str, str]], root_namespace: str) -> tuple[Policy, ...]:
+        """``peer_authentications_for``, without most of the policies that cannot select workloads with these labels."""
+        keys = {(root_namespace, "", ""), (namespace, "", ""), *((namespace, *pair) for pair in labels)}
+        ranked = sorted((each for key in keys for each in self._by_label.get(key, ())), key=itemgetter(0))
+        return peer_authentications_for((policy for _, policy in ranked), namespace, root_namespace)
 
 
 def disables_mtls(policy: Policy) -> bool:

@@ -27,16 +27,21 @@ from meshd.config.yaml.document import Document, Key
 
 
 class Grants:
-    """The ReferenceGrants by namespace. Immutable."""
+    """The ReferenceGrants by their namespace and that of the referrer. Immutable."""
 
     def __init__(self, documents: Iterable[Document] = ()) -> None:
-        self._grants = grouped((document.namespace, document.resource) for document in documents)
+        self._grants = grouped(
+            ((document.namespace, namespace), document.resource)
+            for document in documents
+            for namespace in {each.namespace for each in document.resource.from_}
+        )
 
     def permit(self, referrer: Key, target: Key) -> bool:
         """Whether a reference is permitted; within a namespace, all references are."""
         if referrer.namespace == target.namespace:
             return True
-        return any(_covers(grant, referrer, target) for grant in self._grants.get(target.namespace, ()))
+        grants = self._grants.get((target.namespace, referrer.namespace), ())
+        return any(_covers(grant, referrer, target) for grant in grants)
 
 
 def _covers(grant: ReferenceGrant, referrer: Key, target: Key) -> bool:

@@ -20,6 +20,7 @@ from meshd.config.model.gateway_api.listeners import GatewayListener, attachable
 from meshd.config.model.gateway_api.routes import (
     EntryHosts,
     HostRules,
+    ListenerIndex,
     gateway_http_rules,
     gateway_tcp_virtual_services,
     isolated_hosts,
@@ -71,7 +72,7 @@ def translate(
     grants = lists.single("grants", Grants, parents["ReferenceGrant"])
     entries = _entry_hosts(routes, others.get("ServiceEntry", ()))
     in_mesh = (entries, Backends(grants, enforced=False), config.defaultVirtualServiceExportTo)
-    at_gateways = (listeners, Backends(grants, enforced=True))
+    at_gateways = (lists.single("listener index", ListenerIndex, listeners), Backends(grants, enforced=True))
     internal = chain(*lists.map("sidecar rules", sidecar_http_rules, requests, *in_mesh))
     published = [*chain(*lists.map("gateway rules", gateway_http_rules, requests, *at_gateways))]
     return ConversionResult(

@@ -8,11 +8,12 @@ Each listener becomes a Gateway of its own, so that a route can be attached to o
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import itemgetter
 from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Labels, Map
+from meshd.config.kinds.fields import Labels, Map, grouped
 from meshd.config.kinds.gateway_api.gateway import (
     AllowedListeners,
     AllowedRoutes,
@@ -35,7 +36,7 @@ from meshd.config.model.gateway_api.annotations import (
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, decided_own_proxies
 from meshd.config.model.gateway_api.tls import backend_certificate, tls_of
-from meshd.config.model.hosts import covers, is_wildcard, overlaps, service_host
+from meshd.config.model.hosts import NameIndex, is_wildcard, overlaps, service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Key
 
@@ -91,8 +92,8 @@ class GatewayListener:
     namespaces: frozenset[str] | None
     """The namespaces whose routes it accepts; None for all."""
     tls: ServerTLSSettings | None
-    other_hosts: tuple[str, ...]
-    """The hosts of other listeners of this Gateway and port whose connections are distinguished by host."""
+    port_hosts: NameIndex[str]
+    """The hosts of all listeners of this Gateway and port whose connections are distinguished by host."""
     certificate: str = ""
     """The certificate that its proxies send to backends."""
     usable: bool = True
@@ -141,14 +142,12 @@ class GatewayListener:
     def _belongs_to_other(self, host: str) -> bool:
         if not is_wildcard(self.host):
             return False
-        return any(
-            len(each) >= len(self.host) and each != self.host and covers(each, host) for each in self.other_hosts
-        )
+        return any(len(each) >= len(self.host) and each != self.host for each in self.port_hosts.covering(host))
 
     @property
     def is_isolated(self) -> bool:
         """Whether a less specific listener would otherwise get the requests for its hosts."""
-        return any(covers(each, self.host) for each in self.other_hosts)
+        return any(each != self.host for each in self.port_hosts.covering(self.host))
 
     def build(self) -> NamedResource[Gateway]:
         """The Gateway that it becomes."""
@@ -186,12 +185,12 @@ def attachable_listeners(
         grants: The ReferenceGrants.
     """
     controllers = {each.name: each.resource for each in classes}
+    sets_of = grouped((gateway_of_listener_set(each), each) for each in sets)
     listeners: list[GatewayListener] = []
     for document in gateways:
         if serves_gateway_class(document.resource, controllers):
-            listeners += _gateway_listeners(
-                document, merge_listener_sets(document, sets, namespaces).accepted, namespaces, grants
-            )
+            merged = merge_listener_sets(document, sets_of.get((document.namespace, document.name), ()), namespaces)
+            listeners += _gateway_listeners(document, merged.accepted, namespaces, grants)
     return tuple(listeners)
 
 
@@ -247,11 +246,18 @@ def merge_listener_sets(
     )
     accepted: list[tuple[Document, int]] = []
     conflicts: dict[tuple[Key, int], str] = {}
+    # Only the first listener of each protocol, and the one with the same host, can be the first in conflict.
+    by_protocol: dict[int, dict[str, tuple[int, Listener]]] = {}
+    by_host: dict[tuple[int, str], list[tuple[int, Listener]]] = {}
     for owner in (gateway, *allowed):
         for index, listener in enumerate(owner.resource.listeners):
-            before = (holder.resource.listeners[position] for holder, position in accepted)
-            conflicting = next((each for each in before if listeners_conflict(each, listener)), None)
+            protocols = by_protocol.setdefault(listener.port, {})
+            same_host = by_host.setdefault((listener.port, listener.hostname or "*"), [])
+            before = sorted((*protocols.values(), *same_host), key=itemgetter(0))
+            conflicting = next((each for _, each in before if listeners_conflict(each, listener)), None)
             if conflicting is None:
+                protocols.setdefault(listener.protocol, (len(accepted), listener))
+                same_host.append((len(accepted), listener))
                 accepted.append((owner, index))
             else:
                 same_protocol = (
@@ -271,9 +277,9 @@ def listeners_conflict(first: Listener, other: Listener) -> bool:
     return protocols <= PROTOCOLS_WITH_HOST | PROTOCOLS_WITHOUT_HOST or len(protocols) == 1
 
 
-def _can_share_port(first: Listener, other: Listener) -> bool:
-    """Whether listeners can share a port: those of the same protocol, and all with TLS."""
-    return first.protocol == other.protocol or {first.protocol, other.protocol} == {"HTTPS", "TLS"}
+def _shared_port(listener: Listener) -> tuple[int, str]:
+    """The same value for listeners that share a port: those of the same protocol, and all with TLS."""
+    return listener.port, "TLS" if listener.protocol == "HTTPS" else listener.protocol
 
 
 def _gateway_listeners(
@@ -281,19 +287,18 @@ def _gateway_listeners(
 ) -> Iterator[GatewayListener]:
     certificate = backend_certificate(gateway, grants)
     listeners: list[Listener] = [owner.resource.listeners[index] for owner, index in accepted]
-    for position, ((owner, index), listener) in enumerate(zip(accepted, listeners, strict=True)):
+    hosts = grouped((_shared_port(each), each.hostname or "*") for each in listeners)
+    port_hosts = {port: NameIndex((host, host) for host in each) for port, each in hosts.items()}
+    for (owner, index), listener in zip(accepted, listeners, strict=True):
         has_tls = listener.protocol in {"HTTPS", "TLS"}
         if has_tls and listener.tls is None:
             continue
         tls = tls_of(listener, owner, gateway, grants) if has_tls else None
         usable = listener.protocol in ROUTE_KINDS_BY_PROTOCOL and not (has_tls and tls is None)
-        other_hosts = tuple(
-            each.hostname or "*"
-            for other, each in enumerate(listeners)
-            if other != position and each.port == listener.port and _can_share_port(each, listener)
-        )
         allowed = _allowed_namespaces(listener.allowedRoutes, owner.namespace, namespaces)
-        yield GatewayListener(gateway, owner, index, allowed, tls, other_hosts, certificate, usable)
+        yield GatewayListener(
+            gateway, owner, index, allowed, tls, port_hosts[_shared_port(listener)], certificate, usable
+        )
 
 
 def _allowed_namespaces(

@@ -82,16 +82,26 @@ def parent_key(route: Document, parent: ParentReference) -> Key:
     return Key(parent.group, parent.kind, parent.namespace or route.namespace, parent.name)
 
 
-def attached_listeners(route: Document, listeners: Iterable[GatewayListener]) -> tuple[GatewayListener, ...]:
-    """The listeners that a route is attached to, each once."""
-    parents = grouped((parent_key(route, each), each) for each in route.resource.parentRefs)
-    uses_defaults = route.resource.useDefaultGateways is DefaultScope.ALL
-    return tuple(
-        listener
-        for listener in listeners
-        if any(listener.takes(route, parent) for parent in parents.get(listener.owner.key, ()))
-        or (uses_defaults and is_default_gateway(listener.owner) and listener.allows(route))
-    )
+class ListenerIndex:
+    """Finds the listeners of routes. Immutable."""
+
+    def __init__(self, listeners: Sequence[GatewayListener]) -> None:
+        self._listeners = listeners
+        self._by_owner = grouped((each.owner.key, index) for index, each in enumerate(listeners))
+        self._defaults = [index for index, each in enumerate(listeners) if is_default_gateway(each.owner)]
+
+    def attached(self, route: Document) -> list[GatewayListener]:
+        """The listeners that a route is attached to, each once."""
+        listeners = self._listeners
+        found = {
+            index
+            for parent in route.resource.parentRefs
+            for index in self._by_owner.get(parent_key(route, parent), ())
+            if listeners[index].takes(route, parent)
+        }
+        if route.resource.useDefaultGateways is DefaultScope.ALL:
+            found.update(index for index in self._defaults if listeners[index].allows(route))
+        return [listeners[index] for index in sorted(found)]
 
 
 def is_default_gateway(gateway: Document) -> bool:
@@ -99,9 +109,9 @@ def is_default_gateway(gateway: Document) -> bool:
     return gateway.kind == "Gateway" and gateway.resource.defaultScope is DefaultScope.ALL
 
 
-def gateway_http_rules(route: Document, listeners: Iterable[GatewayListener], backends: Backends) -> list[HostRules]:
+def gateway_http_rules(route: Document, listeners: ListenerIndex, backends: Backends) -> list[HostRules]:
     """The rules of an HTTPRoute or a GRPCRoute for each listener and host."""
-    attached = attached_listeners(route, listeners)
+    attached = listeners.attached(route)
     rules = http_rules(route, backends) if attached else ()
     return [
         HostRules(route, host, listener.bound, rules)
@@ -122,10 +132,10 @@ def isolated_hosts(listeners: Iterable[GatewayListener], served: Sequence[HostRu
 
 
 def gateway_tcp_virtual_services(
-    route: Document, listeners: Iterable[GatewayListener], backends: Backends
+    route: Document, listeners: ListenerIndex, backends: Backends
 ) -> list[NamedResource[VirtualService]]:
     """The VirtualServices of gateways for a TLSRoute or a TCPRoute."""
-    specs = (_gateway_tcp_service(route, listener, backends) for listener in attached_listeners(route, listeners))
+    specs = (_gateway_tcp_service(route, listener, backends) for listener in listeners.attached(route))
     return [NamedResource.of(route, spec, gateway_api=True) for spec in specs if spec is not None]
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from typing import Any, Final
 
 import attrs
@@ -26,6 +27,7 @@ from meshd.config.model.nginx.syntax import is_pattern, to_re2
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.config.yaml.document import Path
+from meshd.protocol.snapshot.nginx import ClientCertificate
 
 ANY_HOST: Final = "*"
 MAX_ENDING_SIZE: Final = 256
@@ -69,7 +71,29 @@ class Host:
     locations: dict[tuple[str, bool], Location] = attrs.field(factory=dict)
     """By the path, and whether it is exact."""
 
-    @property
+    # Each path needs these values, and a host may have thousands of Ingresses.
+
+    @cached_property
+    def has_tls(self) -> bool:
+        """Whether one of its Ingresses has ``spec.tls``."""
+        return any(look_up_list(each.annotations.document.resource.get("spec", "tls")) for each in self.ingresses)
+
+    @cached_property
+    def wants_passthrough(self) -> bool:
+        """Whether one of its Ingresses has ``ssl-passthrough``."""
+        return "*" not in self.name and any(each.passthrough for each in self.ingresses)
+
+    @cached_property
+    def satisfies_all(self) -> bool:
+        """An annotation has priority over the directive of a server, so that all its checks apply."""
+        return any(each.annotations.peek("satisfy") == "all" for each in self.ingresses)
+
+    @cached_property
+    def client_certificate(self) -> ClientCertificate | None:
+        """The check of the oldest Ingress that verifies clients."""
+        return next((each.location.client_certificate for each in self.ingresses if each.authorities), None)
+
+    @cached_property
     def snippet_owner(self) -> Settings | None:
         """The Ingress whose ``server-snippet`` counts."""
         return next((each for each in self.ingresses if each.server_snippet is not None), None)

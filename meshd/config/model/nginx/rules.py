@@ -35,7 +35,7 @@ from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import outbound_cluster
-from meshd.protocol.snapshot.nginx import AuthRequest, ClientCertificate, ErrorBackend, NginxLocation
+from meshd.protocol.snapshot.nginx import AuthRequest, ErrorBackend, NginxLocation
 from meshd.protocol.snapshot.pcre import match_path, needs_pcre
 from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.protocol.snapshot.route import WeightedCluster
@@ -204,7 +204,7 @@ class HostRules:
             self._controller.location,
             resource=resource,
             pattern=snippet_location.path if snippet_location.modifier == "~" else "",
-            client_certificate=_client_certificate(host),
+            client_certificate=host.client_certificate,
             hsts="",
         )
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_FILES)
@@ -261,15 +261,14 @@ class HostRules:
 
     def _specification(self, host: Host, location: Location) -> NginxLocation:
         settings, annotated, controller = location.settings, location.settings.location, self._controller
-        secured = any(map(tls_entries, host.ingresses))
         cookie_path = settings.cookie_path or ("/" if location.is_regex else location.path)
         cookie_path = cookie_path if re.fullmatch(r"[!-:<-~]+", cookie_path) else "/"
         found = attrs.evolve(
             annotated,
             pattern=f"(?i){location.path}" if location.is_regex else "",
             rewrite=annotated.rewrite if location.rewrites else "",
-            client_certificate=_client_certificate(host),
-            https_only=annotated.https_only or (settings.ssl_redirect and secured),
+            client_certificate=host.client_certificate,
+            https_only=annotated.https_only or (settings.ssl_redirect and host.has_tls),
             auth=self._auth(host, settings),
             request_headers=tuple(
                 (name, _with_service(value, location))
@@ -297,7 +296,7 @@ class HostRules:
         blocks = Blocks(inner, server, self._controller, path.settings if path else None)
         found = inherit(location, blocks, {"server_name": host.name, **(_constants(path) if path else {})})
         return (
-            attrs.evolve(found, satisfy_any=location.satisfy_any) if found.satisfy_any and _has_satisfy(host) else found
+            attrs.evolve(found, satisfy_any=location.satisfy_any) if found.satisfy_any and host.satisfies_all else found
         )
 
     def _subset(self, backend: Backend) -> str:
@@ -385,8 +384,7 @@ class HostRules:
 def passthrough_destination(host: Host) -> Destination | None:
     """The backend that gets the TLS connections of a host with ``ssl-passthrough``."""
     root = host.locations.get(("/", False))
-    wanted = "*" not in host.name and any(each.passthrough for each in host.ingresses)
-    return root.destination if wanted and root is not None else None
+    return root.destination if host.wants_passthrough and root is not None else None
 
 
 def tls_entries(settings: Settings) -> list[TlsEntry]:
@@ -404,15 +402,6 @@ def _with_extended_syntax(rule: Rule) -> Rule:
         for each in rule.additions.filters
     )
     return attrs.evolve(rule, additions=attrs.evolve(rule.additions, filters=tuple(filters)))
-
-
-def _client_certificate(host: Host) -> ClientCertificate | None:
-    return next((each.location.client_certificate for each in host.ingresses if each.authorities), None)
-
-
-def _has_satisfy(host: Host) -> bool:
-    """An annotation has priority over the directive of a server, so that all its checks apply."""
-    return any(each.annotations.peek("satisfy") == "all" for each in host.ingresses)
 
 
 def _cluster(destination: Destination, subset: str) -> str:

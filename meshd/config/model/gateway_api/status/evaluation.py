@@ -315,7 +315,16 @@ class _Evaluator:
         self._gateways = gateways
         self._others = others
         self._labels = {each.name: each.labels for each in others.get("Namespace", ())}
-        self._sets = kinds.get("ListenerSet", ())
+        self._sets = grouped((gateway_of_listener_set(each), each) for each in kinds.get("ListenerSet", ()))
+        self._conflicts = {
+            name: merge_listener_sets(each, self._sets.get(name, ()), self._labels).conflicts
+            for name, each in gateways.items()
+        }
+        self._other_keys = {
+            (each.kind, each.namespace, each.name)
+            for kind in ("ConfigMap", "ServiceEntry")
+            for each in others.get(kind, ())
+        }
         self._grants = Grants(kinds.get("ReferenceGrant", ()))
         self._listeners_by_parent: dict[Key, list[GatewayListener]] = {}
         for listener in parents_of(kinds, others.get("Namespace", ())):
@@ -325,6 +334,11 @@ class _Evaluator:
             if owner.kind != "ListenerSet" or (listener.usable and fault is None):
                 self._listeners_by_parent.setdefault(owner.key, []).append(listener)
         self._routes = [each for kind in ROUTE_KINDS for each in kinds.get(kind, ())]
+        self._routes_by_parent = grouped(
+            (key, route)
+            for route in self._routes
+            for key in {parent_key(route, each) for each in route.resource.parentRefs}
+        )
         self._references = References(mesh.by_host, self._grants)
 
     def gateway(self, document: Document) -> ResourceStatus:
@@ -343,12 +357,10 @@ class _Evaluator:
             ),
             proxies.addresses,
             tuple(each.status for each in listeners),
-            listener_sets=sum(self._is_accepted_set(each, document) for each in self._sets),
+            listener_sets=sum(map(self._is_accepted_set, self._sets.get((document.namespace, document.name), ()))),
         )
 
-    def _is_accepted_set(self, listener_set: Document, gateway: Document) -> bool:
-        if gateway_of_listener_set(listener_set) != (gateway.namespace, gateway.name):
-            return False
+    def _is_accepted_set(self, listener_set: Document) -> bool:
         status = self.listener_set(listener_set)
         return status is not None and any(each.type == "Accepted" and each.holds for each in status.conditions)
 
@@ -390,12 +402,15 @@ class _Evaluator:
         return rejected_condition(NOT_VALID, "none of its listeners can be served")
 
     def _is_config_map(self, reference: LocalObjectReference, namespace: str) -> bool:
-        known = ((each.namespace, each.name) for each in self._others.get("ConfigMap", ()))
-        return (reference.group, reference.kind) == ("", "ConfigMap") and (namespace, reference.name) in known
+        return (reference.group, reference.kind) == ("", "ConfigMap") and (
+            "ConfigMap",
+            namespace,
+            reference.name,
+        ) in self._other_keys
 
     def _listeners(self, owner: Document, gateway: Document) -> list[ListenerResult]:
         listeners = {each.index: each for each in self._listeners_by_parent.get(owner.key, ())}
-        conflicts = merge_listener_sets(gateway, self._sets, self._labels).conflicts
+        conflicts, routes = self._conflicts[gateway.namespace, gateway.name], self._routes_by_parent.get(owner.key, ())
         served = self._proxies.of(gateway).running
         return [
             evaluate_listener(
@@ -404,7 +419,7 @@ class _Evaluator:
                 conflict=conflicts.get((owner.key, index), ""),
                 in_listener_set=owner is not gateway,
                 served=served,
-                routes=sum(self._is_attached(route, listeners.get(index)) for route in self._routes),
+                routes=sum(self._is_attached(route, listeners.get(index)) for route in routes),
             )
             for index, listener in enumerate(owner.resource.listeners)
         ]
@@ -459,9 +474,9 @@ class _Evaluator:
         """The status for one parent; None if the parent does not belong to meshd."""
         namespace = parent.namespace or route.namespace
         if is_service_parent(parent):
-            entries = ((each.namespace, each.name) for each in self._others.get("ServiceEntry", ()))
             host = service_host(parent.name, namespace)
-            if (namespace, parent.name) in entries if parent.kind == "ServiceEntry" else host in self._mesh.by_host:
+            is_entry = (parent.kind, namespace, parent.name) in self._other_keys
+            if is_entry if parent.kind == "ServiceEntry" else host in self._mesh.by_host:
                 return Condition("Accepted", "Accepted", "the sidecars of callers apply it")
             return rejected_condition(NO_PARENT, f"there is no {parent.kind} {namespace}/{parent.name}")
         listeners = self._listeners_by_parent.get(parent_key(route, parent), ())
