@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
+from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
-from meshd.analysis.analyzers.registry import analyze
 from meshd.app.findings import FindingLog, error_lines
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.proxy.sources.abc import Apply, NoIdentity
@@ -135,6 +135,7 @@ class StaticFeed:
     _findings: FindingLog = attrs.field(factory=FindingLog, init=False)
     _initial: dict[str, EffectiveSourceSet] = attrs.field(factory=dict, init=False)
     _mesh_builder: MeshBuilder = attrs.field(factory=MeshBuilder, init=False)
+    _analysis: IncrementalAnalysis = attrs.field(factory=IncrementalAnalysis, init=False)
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _version: str = attrs.field(default="", init=False)
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
@@ -251,17 +252,17 @@ class StaticFeed:
             logger.error("%s", self._apply_error)  # noqa: TRY400 - no bug
 
     def _update(self, merged: MergeResult, change: Change) -> None:
-        if change:
-            self._cross_findings = analyze(
-                documents_for_envoy(merged.documents) if self.scope.envoy else merged.documents
-            )
+        mesh = self._mesh_builder.build(merged.documents)
+        if change and self.scope.envoy:
+            self._cross_findings = self._analysis.update(documents_for_envoy(merged.documents))
+        elif change:
+            self._cross_findings = self._analysis.update(merged.documents, published=mesh)
         self._all_findings, self._apply_error = (*merged.findings, *self._cross_findings), ""
         self._source_findings = merged.findings
         self._findings.update(self._all_findings)
         if change is not Change.CONTENT:
             return
-        before, mesh = self._secrets.mesh, self._mesh_builder.build(merged.documents)
-        snapshot = compile_snapshot(mesh, self.scope, self._flow)
+        before, snapshot = self._secrets.mesh, compile_snapshot(mesh, self.scope, self._flow)
         # A snapshot is prepared with its secrets. If it is rejected, the old secrets must return.
         self._secrets.mesh = mesh
         if snapshot.version != self._version:
