@@ -55,8 +55,8 @@ _ENTRY: Final = Struct("5d")
 NOTE_TABLE_SIZE: Final = (NOTES_PER_WORKER + PROBE_LENGTH) * _ENTRY.size
 """Bytes per worker."""
 
-SLOTS: Final = 16384
-"""Numbers per worker: 128 KB. Counters without a slot have a separate limit in each worker."""
+SLOTS: Final = 65536
+"""Numbers per worker: 512 KB, of which only the used pages need memory. Counters without a slot have a separate limit in each worker."""
 ASSIGNED_SLOTS: Final = SLOTS // 2
 """The supervisor assigns the slots below this one. The workers take the others for the clusters that they load from packs."""
 TOTAL_SLOT: Final = 0
