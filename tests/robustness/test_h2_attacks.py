@@ -88,7 +88,7 @@ ATTACKS = [
     H2Request("absolute path", h2_fields(path=b"http://b.example/x")),
     H2Request("path with space", h2_fields(path=b"/x y")),
     H2Request("path with fragment", h2_fields(path=b"/x#y")),
-    H2Request("path with eight bits", h2_fields(path=b"/\xc3\xa9")),
+    H2Request("path with eight bits", h2_fields(path=b"/\xc3\xa9"), reached=(b"/%C3%A9",)),
     H2Request("path with NUL", h2_fields(path=b"/x%00")),
     H2Request("star for POST", h2_fields(path=b"*")),
     H2Request("method with space", h2_fields(method=b"GET /smuggled")),

@@ -43,8 +43,6 @@ CHUNKED = b"transfer-encoding: chunked"
 ANSWERS = [
     Answer("garbage", b"\x00\x01\x02\x03" * 100),
     Answer("http 0.9", b"<html>hello</html>\r\n\r\n"),
-    Answer("http 2.0", head(line=b"HTTP/2.0 200 OK")),
-    Answer("http 1.2", head(line=b"HTTP/1.2 200 OK")),
     Answer("status 099", head(line=b"HTTP/1.1 099 No")),
     Answer("status 1000", head(line=b"HTTP/1.1 1000 No")),
     Answer("status 20", head(line=b"HTTP/1.1 20 No")),
@@ -58,15 +56,13 @@ ANSWERS = [
     Answer("length overflow", head(b"content-length: " + b"9" * 30, body=b"evil")),
     Answer("length and chunked", head(b"content-length: 4", CHUNKED, body=b"0\r\n\r\n" + EVIL)),
     Answer("coding of another kind", head(b"transfer-encoding: gzip", body=b"evil"), close=True),
-    Answer("chunked twice", head(CHUNKED, CHUNKED, body=b"0\r\n\r\n")),
-    Answer("bare LF", b"HTTP/1.1 200 OK\ncontent-length: 2\n\nok"),
     Answer("splitting by LF", head(b"x: a\nset-cookie: evil=1", b"content-length: 2", body=b"ok")),
+    Answer("splitting by two LF", head(b"x: a\n\nevil", b"content-length: 2", body=b"ok")),
     Answer("splitting by CR", head(b"x: a\rset-cookie: evil=1", b"content-length: 2", body=b"ok")),
     Answer("NUL", head(b"x: a\x00b", b"content-length: 2", body=b"ok")),
     Answer("folded length", head(b"content-length: 2\r\n 4", body=b"evil")),
     Answer("space before the second length's colon", head(b"content-length: 2", b"content-length : 4", body=b"evil")),
     Answer("no colon", head(b"hello", b"content-length: 2", body=b"ok")),
-    Answer("204 with a body", head(b"content-length: 4", line=b"HTTP/1.1 204 No", body=b"evil")),
     Answer("headers over limit", head(*[b"a%d: b" % n for n in range(200)], b"content-length: 2", body=b"ok")),
     Answer("a header of 100 KiB", head(b"a: " + b"b" * 100 * 1024, b"content-length: 2", body=b"ok")),
     Answer("a head without end", b"HTTP/1.1 200 OK\r\n" + b"a: b\r\n" * 50_000),
@@ -79,7 +75,6 @@ ANSWERS = [
     Answer("chunk data junk", head(CHUNKED, body=b"5\r\nhelloworld\r\n0\r\n\r\n"), None),
     Answer("chunk by LF", head(CHUNKED, body=b"5\nhello\n0\n\n"), None),
     Answer("chunks cut", head(CHUNKED, body=b"5\r\nhello\r\n"), None, close=True),
-    Answer("trailers with framing", head(CHUNKED, body=b"0\r\ncontent-length: 4\r\n\r\n"), None),
     # Complete, and something behind it: what is behind must reach nobody.
     Answer("a second answer", OK + EVIL, 200),
     Answer("a body to HEAD", head(b"content-length: 40", body=EVIL), 200, method=b"HEAD"),
@@ -87,6 +82,15 @@ ANSWERS = [
     Answer("a body to 204", head(line=b"HTTP/1.1 204 No") + EVIL, 204),
     Answer("junk after chunks", head(CHUNKED, body=b"2\r\nok\r\n0\r\n\r\n") + EVIL, 200),
     Answer("until close", head(body=b"ok"), 200, close=True),
+    # Repaired. The connection to the server is not used again, because a body may follow later.
+    Answer("http 2.0", head(b"content-length: 0", line=b"HTTP/2.0 200 OK"), 200),
+    Answer("http 1.2", head(b"content-length: 0", line=b"HTTP/1.2 200 OK"), 200),
+    Answer("chunked twice", head(CHUNKED, CHUNKED, body=b"0\r\n\r\n"), 200),
+    Answer("bare LF", b"HTTP/1.1 200 OK\ncontent-length: 2\n\nok", 200),
+    Answer("204 with a body", head(b"content-length: 4", line=b"HTTP/1.1 204 No", body=b"evil"), 204),
+    Answer("204 with a late body", head(b"content-length: 4", line=b"HTTP/1.1 204 No"), 204),
+    Answer("103 with a body", head(b"content-length: 40", line=b"HTTP/1.1 103 Early") + OK, 200),
+    Answer("trailers with framing", head(CHUNKED, body=b"0\r\ncontent-length: 4\r\n\r\nevil"), 200),
 ]  # fmt: skip
 
 

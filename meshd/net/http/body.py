@@ -16,9 +16,10 @@ from string import hexdigits
 from typing import Final, Protocol
 
 from meshd.errors import ConnectionLost, ProtocolError
+from meshd.net.http.h1.repair import repair_lines
 from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
-from meshd.net.http.validation import TOKEN, keeps_trailer, misplaced_trailer, refuse_trailers
+from meshd.net.http.validation import TOKEN, keeps_trailer, refuse_trailers
 
 
 class WholeBody:
@@ -303,10 +304,12 @@ class ChunkedDecoder:
         if end - offset > self._limits.max_trailers or lines > self._limits.max_headers:
             raise ProtocolError("the body has too many trailers", status=431, detail="http1.trailers_too_large")
         if blank < 0:
-            if _TRAILERS_START.fullmatch(data, offset) is None:
+            if self._is_request and _TRAILERS_START.fullmatch(data, offset) is None:
                 raise _framing_error("a trailer has a control character")
             return -1
         block = data[offset : blank + 4]
+        if not self._is_request and _TRAILERS.fullmatch(block) is None:
+            block = b"\r\n".join([*repair_lines(block[:-2]), b"", b""])
         if _TRAILERS.fullmatch(block) is None:
             raise _framing_error("a trailer is invalid")
         self.trailers = self._forwarded_trailers(Headers(block[:-2]))
@@ -316,9 +319,6 @@ class ChunkedDecoder:
     def _forwarded_trailers(self, received: Headers) -> Headers:
         trailers = Headers()
         for index, name in enumerate(received.names):
-            if name in (b"content-length", b"transfer-encoding"):
-                # Another parser could find another end of this message.
-                raise misplaced_trailer()
             if keeps_trailer(name, is_request=self._is_request):
                 trailers.put(name, received.lines[index])
         return trailers

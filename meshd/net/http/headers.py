@@ -277,6 +277,7 @@ class RequestHead:
     __slots__ = (
         "authority",
         "claims",
+        "dropped_upgrade",
         "expect_continue",
         "has_length",
         "headers",
@@ -316,6 +317,8 @@ class RequestHead:
         self.scheme = scheme
         self.version = version
         self.upgrade = upgrade
+        self.dropped_upgrade = b""
+        """The value of an Upgrade header that is not forwarded."""
         self.expect_continue = expect_continue
         self.secrets = secrets
 

@@ -1,8 +1,9 @@
 """Rejects HTTP/1 heads that are invalid or that two parsers could read differently (request smuggling). Pure.
 
 Request smuggling is possible when two parsers read the same message differently. Therefore everything that could be
-read in two ways is refused here, even if some parser accepts it. This module does not parse; it only refuses. Then
-``net/http/h1/parser.py`` reads the head with h11. HTTP/2 uses the same rules for targets and authorities.
+read in two ways is refused here, even if some parser accepts it. Targets and authorities with only one meaning get
+their regular form, and ``net/http/h1/repair.py`` does the same for responses. Then ``net/http/h1/parser.py`` reads the
+head with h11. HTTP/2 uses the same rules for targets and authorities.
 
 Source: RFC 9112 sections 2 to 6, RFC 9110 sections 5.5, 7.2 and 7.6.
 """
@@ -30,13 +31,16 @@ MAX_AUTHORITY_LENGTH: Final = 255 + len(":65535")
 
 _STRAY: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)|(?<!\r)\n")
 _STRAY_START: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n|\Z)|(?<!\r)\n")
-_REQUEST_LINE: Final = re.compile(rb"(" + TOKEN + rb"++) ([\x21-\x7e]++) HTTP/([0-9]\.[0-9])")
+_STRAY_RESPONSE_START: Final = re.compile(rb"\x00|\r(?!\n|\Z)")
+_BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]++")
+_REQUEST_LINE: Final = re.compile(rb"(" + TOKEN + rb"++) ([!-~\x80-\xff]++) HTTP/([0-9]\.[0-9])")
 _STATUS_LINE: Final = re.compile(rb"HTTP/([0-9]\.[0-9]) ([0-9]{3})(?: [\t\x20-\x7e\x80-\xff]*)?")
 _FIELD_NAME: Final = re.compile(TOKEN + rb"++")
 _AUTHORITY: Final = re.compile(rb"(?:[0-9A-Za-z._~-]++|\[[0-9A-Fa-f:.]++\])(?::([0-9]{1,5}))?")
 _METHOD: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Z]{1,32}+")
 _PATH: Final = re.compile(rb"/[!-\"$-~]*+")
 _ABSOLUTE: Final = re.compile(rb"(?i:(https?)://)([^/?#]*)([!-\"$-~]*)")
+_PROTOCOL: Final = re.compile(rb"(?!(?i:h2c?|http|tls)(?![A-Za-z]))[A-Za-z0-9._+-]{1,64}(?:/[A-Za-z0-9._+-]{1,64})?")
 _DIGITS: Final = re.compile(rb"[0-9]{1,%d}" % MAX_LENGTH_DIGITS)
 
 _FRAMING: Final = frozenset((b"host", b"content-length", b"transfer-encoding"))
@@ -48,8 +52,6 @@ _SENSITIVE: Final = re.compile(
 """Headers that ``Connection`` must not name, because a client could thereby make a proxy remove them."""
 _ALLOWED_IN_CONNECTION: Final = frozenset((b"te", b"trailer", b"transfer-encoding"))
 """The exceptions. They concern one connection anyway, and large content networks name the last one in every response."""
-_FOLD: Final = re.compile(rb"[\t ]*+\r\n[\t ]++")
-_SPACE_BEFORE_COLON: Final = re.compile(rb"((?:\A|\n)" + TOKEN + rb"++)[\t ]++:")
 _FRAMING_TRAILER: Final = re.compile(
     rb"(?:\A|\n)(?i:host|content-length|transfer-encoding|te|trailer|connection|keep-alive|proxy-connection|upgrade"
     rb"|expect|:[^:]*):"
@@ -98,27 +100,13 @@ def refuse_request(raw: bytes, *, accept_http_10: bool = False, underscores: boo
     if not hosts and version == b"1.1":
         raise ProtocolError("the request has no Host header", detail="missing_host_header")
     if hosts:
-        check_authority(hosts[0])
+        read_authority(hosts[0])
     split_target(method, target)
     _refuse_connection(fields)
-    if version == b"1.1" and any(value.lower() != b"100-continue" for value in fields.get(b"expect", ())):
-        raise ProtocolError(
-            "the request has an Expect header that is not supported", status=417, detail="http1.expectation_failed"
-        )
+    for value in fields.get(b"expect", ()) if version == b"1.1" else ():
+        expects_continue(value)
     if method == b"CONNECT" and _declares_body(fields):
         raise ProtocolError("the CONNECT request has a body", detail="http1.codec_error")
-
-
-def unfold_response(raw: bytes) -> bytes:
-    """Convert folded lines of a response head to single lines, and remove spaces before a colon.
-
-    In requests, both are refused. In responses, a proxy must correct them (RFC 9112 sections 5.1 and 5.2).
-    """
-    line, end, block = raw.partition(b"\r\n")
-    if block[:1] in (b" ", b"\t"):
-        # The status line itself is folded, which is refused later.
-        return raw
-    return line + end + _SPACE_BEFORE_COLON.sub(rb"\1:", _FOLD.sub(b" ", block))
 
 
 def refuse_response(raw: bytes) -> None:
@@ -146,11 +134,7 @@ def _refuse_response(raw: bytes) -> None:
         raise ProtocolError("the response has an HTTP version that was not requested", detail="http1.codec_error")
     if status < 100:
         raise ProtocolError("the status of the response is out of range", detail="http1.codec_error")
-    fields = _fields(lines[1:])
-    _refuse_ambiguous_length(fields, version)
-    if (status < 200 or status == 204) and _declares_body(fields):
-        raise ProtocolError("the response has a body, but none is allowed", detail="http1.body_disallowed")
-    _refuse_connection(fields)
+    _refuse_ambiguous_length(_fields(lines[1:]), version)
 
 
 def refuse_start(data: bytes, seen: int = 0) -> None:
@@ -164,6 +148,29 @@ def refuse_start(data: bytes, seen: int = 0) -> None:
         ProtocolError: the data contains a byte that is not allowed in a head.
     """
     _refuse_stray_bytes(data, _STRAY_START, max(0, seen - 1))
+
+
+def refuse_response_start(data: bytes, seen: int = 0) -> None:
+    """The same as ``refuse_start``, for a response, which may be repaired."""
+    if not b"HTTP/".startswith(data[:5]):
+        raise ProtocolError("the response has no valid status line", detail="http1.codec_error")
+    _refuse_stray_bytes(data, _STRAY_RESPONSE_START, max(0, seen - 1))
+
+
+def expects_continue(value: bytes) -> bool:
+    """Whether an Expect header asks for the status 100. HTTP defines no other expectation, so others are ignored.
+
+    Raises:
+        ProtocolError: with status 417: the value only contains this word, which some programs also take for it.
+    """
+    value = value.lower()
+    if value != b"100-continue" and b"100-continue" in value:
+        raise ProtocolError(
+            "the request has an Expect header with more than 100-continue",
+            status=417,
+            detail="http1.expectation_failed",
+        )
+    return value == b"100-continue"
 
 
 def check_method(method: bytes) -> None:
@@ -189,6 +196,19 @@ def check_authority(authority: bytes) -> None:
         raise ProtocolError("the host of the request is invalid", detail="invalid_authority")
 
 
+def read_authority(authority: bytes) -> bytes:
+    """The authority of a request, without an empty port (RFC 3986 section 6.2.3). Raises as ``check_authority``."""
+    if authority.endswith(b":") and not authority[:-1].rpartition(b"]")[2].count(b":"):
+        authority = authority[:-1]
+    check_authority(authority)
+    return authority
+
+
+def encode_beyond_ascii(text: bytes) -> bytes:
+    """Percent-encode the bytes beyond ASCII, as browsers do it in a URL. curl sends them as they were typed."""
+    return _BEYOND_ASCII.sub(lambda match: b"%" + match[0].hex("%").upper().encode(), text)
+
+
 def split_target(method: bytes, target: bytes, *, secure: bool = True) -> tuple[bytes, bytes | None]:
     """Split a request target (RFC 9112 section 3.2).
 
@@ -199,7 +219,7 @@ def split_target(method: bytes, target: bytes, *, secure: bool = True) -> tuple[
 
     Returns:
         The target in origin-form, ``*``, or b"" for CONNECT; and the authority if the target contains one (it overrides
-        Host), else None.
+        Host), else None. Bytes beyond ASCII are percent-encoded.
 
     Raises:
         ProtocolError: with status 400.
@@ -213,15 +233,24 @@ def split_target(method: bytes, target: bytes, *, secure: bool = True) -> tuple[
         return target, None
     if target == b"*" and method == b"OPTIONS":
         return target, None
+    if not target.isascii():
+        return split_target(method, encode_beyond_ascii(target), secure=secure)
     match = _ABSOLUTE.fullmatch(target)
     if match is None or (match[1].lower() == b"https" and not secure):
         detail = "path_normalization_failed" if b"#" in target else "http1.invalid_url"
         raise ProtocolError("the target of the request is invalid or not supported", detail=detail)
-    check_authority(match[2])
-    path = match[3]
+    authority, path = read_authority(match[2]), match[3]
     if not path:
-        return (b"*" if method == b"OPTIONS" else b"/"), match[2]
-    return (path if path.startswith(b"/") else b"/" + path), match[2]
+        return (b"*" if method == b"OPTIONS" else b"/"), authority
+    return (path if path.startswith(b"/") else b"/" + path), authority
+
+
+def may_upgrade(protocol: bytes) -> bool:
+    """Whether a value of Upgrade names one protocol that a configuration can allow.
+
+    A tunnel for HTTP or TLS would carry requests that no route and no policy has checked.
+    """
+    return _PROTOCOL.fullmatch(protocol) is not None
 
 
 def keeps_underscored(name: bytes, *, allowed: bool) -> bool:
@@ -299,17 +328,14 @@ def _refuse_stray_bytes(data: bytes, stray: re.Pattern[bytes], start: int = 0) -
 def _request_line(line: bytes, *, accept_http_10: bool) -> tuple[bytes, bytes, bytes]:
     match = _REQUEST_LINE.fullmatch(line)
     if match is None:
-        # curl and other clients send the URL without encoding it.
-        is_simple = line.isascii() and line.count(b" ") <= 2
+        has_space = line.count(b" ") > 2
         problem = (
-            "the request line is invalid"
-            if is_simple
-            else "the URL has a space or a letter that must be percent-encoded, such as %20"
+            "the URL has a space that must be percent-encoded as %20" if has_space else "the request line is invalid"
         )
         raise ProtocolError(problem, detail="http1.codec_error")
     method, target, version = match.groups()
     if version == b"1.0" and not accept_http_10:
-        raise ProtocolError("HTTP/1.0 is not allowed (ISTIO_META_HTTP10 allows it)", status=426, detail="low_version")
+        raise ProtocolError("this server needs HTTP/1.1", status=426, detail="low_version")
     if version not in (b"1.0", b"1.1"):
         raise ProtocolError(
             "the HTTP version of the request is not supported", status=505, detail="unsupported_version"
@@ -349,7 +375,7 @@ def _refuse_ambiguous_length(fields: dict[bytes, list[bytes]], version: bytes) -
             )
         if len(codings) > 1 or codings[0].lower() != b"chunked":
             raise ProtocolError(
-                "the message has a transfer coding other than chunked",
+                "the message has a transfer coding other than chunked, or several",
                 status=501,
                 detail="http1.invalid_transfer_encoding",
             )
@@ -362,14 +388,15 @@ def _refuse_ambiguous_length(fields: dict[bytes, list[bytes]], version: bytes) -
 def _refuse_connection(fields: dict[bytes, list[bytes]]) -> None:
     for value in fields.get(b"connection", ()):
         for option in list_members(value):
-            if _FIELD_NAME.fullmatch(option) is None:
-                raise ProtocolError(
-                    "the Connection header has an invalid option", detail="http1.connection_header_rejected"
-                )
-            if _SENSITIVE.fullmatch(option) and option not in _ALLOWED_IN_CONNECTION:
+            if is_protected(option):
                 raise ProtocolError(
                     "the Connection header names a protected header", detail="http1.connection_header_rejected"
                 )
+
+
+def is_protected(name: bytes) -> bool:
+    """Whether ``Connection`` cannot remove the header with this name in lower case."""
+    return _SENSITIVE.fullmatch(name) is not None and name not in _ALLOWED_IN_CONNECTION
 
 
 def list_members(value: bytes) -> list[bytes]:

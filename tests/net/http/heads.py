@@ -101,14 +101,18 @@ _STATUSES = (b"200 OK", b"204 No Content", b"304 Not Modified", b"100 Continue",
              b"099 X", b"20 X", b"200  two", b"200 caf\xe9", b"200\tOK", b"999 X", b"205 Reset", b"103 Early")  # fmt: skip
 BAD_RESPONSES = {
     "CL and TE": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
-    "two CL": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 5\r\n\r\n",
+    "two CL": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\n",
     "TE gzip": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
-    "204 with CL": b"HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n",
-    "204 with TE": b"HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n",
+    "CL list": b"HTTP/1.1 200 OK\r\nContent-Length: 5, 6\r\n\r\n",
+    "CL and an empty one": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length:\r\n\r\n",
+    "CL with an invalid name": b"HTTP/1.1 200 OK\r\nContent Length: 5\r\n\r\n",
+    "TE with a control character": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: \x0bchunked\r\n\r\n",
+    "TE with HTTP/1.0": b"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n",
+    "CR in an invalid line": b"HTTP/1.1 200 OK\r\nA b: c\rD: e\r\n\r\n",
     "status 1000": b"HTTP/1.1 1000 No\r\n\r\n",
     "status 099": b"HTTP/1.1 099 No\r\n\r\n",
     "status 20": b"HTTP/1.1 20 No\r\n\r\n",
-    "version 2.0": b"HTTP/2.0 200 OK\r\n\r\n",
+    "version 0.9": b"HTTP/0.9 200 OK\r\n\r\n",
     "ICY": b"ICY 200 OK\r\n\r\n",
     "bare LF": b"HTTP/1.1 200 OK\nA: b\r\n\r\n",
     "obs-fold of the first line": b"HTTP/1.1 200 OK\r\n c\r\nA: b\r\n\r\n",
@@ -116,7 +120,6 @@ BAD_RESPONSES = {
     "two CL, one with a space": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length : 6\r\n\r\n",
     "NUL in reason": b"HTTP/1.1 200 O\0K\r\n\r\n",
     "unasked 101": b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
-    "Connection names CL": b"HTTP/1.1 200 OK\r\nConnection: content-length\r\nContent-Length: 5\r\n\r\n",
 }
 
 
@@ -194,7 +197,7 @@ REFUSED = {
     "percent in host": (request(host=b"Host: a%2eb"), 400),
     "slash in host": (request(host=b"Host: a/b"), 400),
     "bad port": (request(host=b"Host: a:http"), 400),
-    "empty port": (request(host=b"Host: a:"), 400),
+    "empty second port": (request(host=b"Host: a:80:"), 400),
     "port too large": (request(host=b"Host: a:65536"), 400),
     "unclosed bracket": (request(host=b"Host: [::1"), 400),
     "host too long": (request(host=b"Host: " + b"a" * 300), 400),
@@ -204,7 +207,7 @@ REFUSED = {
     "control": (request(b"A: b\x01c"), 400),
     "DEL": (request(b"A: b\x7fc"), 400),
     "control in target": (request(first=b"GET /\x01 HTTP/1.1"), 400),
-    "UTF-8 in target": (request(first=b"GET /\xc3\xa9 HTTP/1.1"), 400),
+    "UTF-8 in the host of a target": (request(first=b"GET http://\xc3\xa9/ HTTP/1.1"), 400),
     "obs-fold": (request(b"A: b", b" c"), 400),
     "obs-fold first": (request(b" c", host=None), 400),
     "space before colon": (request(b"A : b"), 400),
@@ -265,6 +268,5 @@ REFUSED = {
         f"Connection names {each}": (request(f"Connection: {each}".encode()), 400)
         for each in ("authorization", "cookie", "content-type", "x-envoy-internal", "x-meshd-login", "x-real-ip")
     },
-    "Connection no token": (request(b"Connection: a b"), 400),
-    "Expect": (request(b"Expect: a-miracle"), 417),
+    "Expect": (request(b"Expect: y 100-continue"), 417),
 }

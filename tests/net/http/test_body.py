@@ -193,8 +193,8 @@ def test_bodies_without_framing_and_none() -> None:
     "wire",
     [
         b"\r\n",
-        b"0\r\na\0",
-        b"0\r\ncontent-length: 1\r\n\r\n",
+        b"0\r\na: \0\r\n\r\n",
+        b"0\r\nHTTP/1.1 200 OK\r\n\r\n",
         *(b"1;" + b"a" * LIMITS.max_chunk_line + end for end in (b"", b"\r\n")),
     ],
     ids=range(5),
@@ -202,6 +202,12 @@ def test_bodies_without_framing_and_none() -> None:
 def test_a_response_with_unclear_framing_is_refused(wire) -> None:
     with pytest.raises(ProtocolError):
         ChunkedDecoder(LIMITS, is_request=False).feed(wire)
+
+
+def test_trailers_of_a_response_are_repaired() -> None:
+    decoder = ChunkedDecoder(LIMITS, is_request=False)
+    decoder.feed(b"0\r\ncontent-length: 1\r\na b: c\r\nd : e\x01f\r\n\r\nrest")
+    assert (list(decoder.trailers.items()), decoder.rest) == ([(b"d", b"e f")], b"rest")
 
 
 def test_no_byte_is_sent_twice_or_belongs_to_another_message(decoder) -> None:

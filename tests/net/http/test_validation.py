@@ -22,10 +22,9 @@ def test_refused(raw: bytes, status: int) -> None:
     assert refused.value.detail
 
 
-@pytest.mark.parametrize("target", ["/käse", "/a b"])
-def test_what_was_typed_as_it_is_read_is_told_how_to_be_sent(target: str) -> None:
+def test_the_error_for_a_space_says_how_to_send_it() -> None:
     with pytest.raises(ProtocolError, match="must be percent-encoded"):
-        refuse_request(f"GET {target} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        refuse_request(b"GET /a b HTTP/1.1\r\nHost: a\r\n\r\n")
 
 
 @pytest.mark.parametrize(
@@ -42,6 +41,8 @@ def test_what_was_typed_as_it_is_read_is_told_how_to_be_sent(target: str) -> Non
         request(first=b"OPTIONS * HTTP/1.1"),
         request(b"Connection: close, X-Hop", b"X-Hop: 1"),
         request(b"Expect: 100-Continue", b"Content-Length: 5"),
+        request(b"Connection: keep alive"),
+        request(first="GET /é?é HTTP/1.1".encode()),
     ],
 )
 def test_let_pass(raw: bytes) -> None:
@@ -65,10 +66,17 @@ def test_absolute_form_wins_over_host() -> None:
         (b"CONNECT", b"a:443", (b"", b"a:443")),
         (b"CONNECT", b"[::1]:443", (b"", b"[::1]:443")),
         (b"GET", b"//a", (b"//a", None)),
+        (b"GET", "/käse?é=%c3".encode() + b"\x85", (b"/k%C3%A4se?%C3%A9=%c3%85", None)),
+        (b"GET", "http://a:/é".encode(), (b"/%C3%A9", b"a")),
     ],
 )
 def test_targets(method: bytes, target: bytes, expected: tuple[bytes, bytes | None]) -> None:
     assert split_target(method, target) == expected
+
+
+def test_an_unknown_expectation_and_an_empty_port_are_removed() -> None:
+    head, _ = parse_request_with_h11(request(b"Expect: a-miracle", b"Content-Length: 5", host=b"Host: [::1]:"))
+    assert (head.authority, head.expect_continue, len(head.headers)) == (b"[::1]", False, 0)
 
 
 def test_hop_by_hop_headers_are_cut_out() -> None:

@@ -1,4 +1,4 @@
-"""A real nginx, HAProxy or gRPC server on a free port of loopback."""
+"""A real nginx, HAProxy, Caddy or gRPC server on a free port of loopback."""
 
 from __future__ import annotations
 
@@ -78,6 +78,17 @@ def haproxy(home: Path, frontend: str, *, bind: str = "") -> Iterator[int]:
     config = home / "haproxy.cfg"
     config.write_text(HAPROXY.format(host=LOOPBACK, port=port, frontend=frontend, bind=bind))
     with listening([find("haproxy"), "-db", "-f", str(config)], port):
+        yield port
+
+
+@contextmanager
+def caddy(home: Path, site: str) -> Iterator[int]:
+    """Caddy with the directives of one site for all hosts, with HTTP/1.1 and HTTP/2 without TLS."""
+    port = free_port()
+    config = home / "Caddyfile"
+    config.write_text(f"{{\nadmin off\nservers {{\nprotocols h1 h2c\n}}\n}}\n:{port} {{\nbind {LOOPBACK}\n{site}\n}}\n")
+    directories = (f"XDG_CONFIG_HOME={home}", f"XDG_DATA_HOME={home}")
+    with listening(["env", *directories, find("caddy"), "run", "--config", str(config)], port):
         yield port
 
 

@@ -44,7 +44,7 @@ from meshd.net.http.h1.connection import H1Body, H1Transport, IncompleteHead, Le
 from meshd.net.http.h1.states import BEGUN, CLOSED, CUT, IDLE, SWITCHED
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit
-from meshd.net.http.validation import TOKEN, alphabet, consists_of, head_too_large
+from meshd.net.http.validation import TOKEN, alphabet, consists_of, head_too_large, refuse_response_start
 from meshd.net.tcp import SocketConnection
 
 _METHOD: Final = alphabet(TOKEN)
@@ -155,7 +155,7 @@ class ResponseHeadReader:
         """The response head at the beginning of ``data``, whatever its form is."""
         limits = self._limits
         try:
-            raw = await self._transport.receive_head(data, limit=limits.max_response_head)
+            raw = await self._transport.receive_head(data, limit=limits.max_response_head, check=refuse_response_start)
         except ProtocolError as invalid:
             invalid.status = 502
             raise
@@ -298,6 +298,8 @@ class H1ClientStream:
                 return self._begin_tunnel(request, head)
             if status >= 200:
                 return self._begin(head, framing, keep_alive=keep_alive)
+            if not keep_alive:
+                transport.state = transport.state.closing
             informational = informational or InformationalLimit(self._limits, "http1.codec_error")
             informational.count(trio.current_time())
             if informed is not None:

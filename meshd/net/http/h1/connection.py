@@ -12,6 +12,7 @@ because no wait is shorter than the time between two checks.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -23,7 +24,7 @@ from meshd.net.http.abc import PieceSink
 from meshd.net.http.body import Decoder, Encoder, UntilCloseDecoder, truncation_error
 from meshd.net.http.h1.states import CUT, IDLE, State
 from meshd.net.http.headers import Headers
-from meshd.net.http.validation import head_too_large, refuse_start
+from meshd.net.http.validation import head_too_large
 from meshd.net.tcp import SocketConnection, receive_while
 from meshd.net.timers import Timer, Timers
 from meshd.units import KIB
@@ -79,6 +80,10 @@ class ConnectionDeadlines:
             self._timer = None
 
 
+_BLANK_LINE: Final = re.compile(rb"\n\r?\n")
+"""Also ends a head whose lines end with a bare LF, which the parser then repairs or refuses."""
+
+
 class IncompleteHead(ConnectionLost):
     """The connection ended in the middle of a head."""
 
@@ -132,13 +137,13 @@ class H1Transport:
         if deadlines is not None:
             deadlines.read_deadline = deadlines.now() + self._stream_idle if waits else math.inf
 
-    async def receive_head(self, data: bytes, *, limit: int, check: Callable[[bytes], None] | None = None) -> bytes:
-        """The head at the beginning of ``data``. The data after it is stored.
+    async def receive_head(self, data: bytes, *, limit: int, check: Callable[[bytes, int], None]) -> bytes:
+        """The head at the beginning of ``data``. The data after it is stored; after an error, all data.
 
         Args:
             data: The received part of the head.
             limit: Maximum bytes of the head.
-            check: Called with each incomplete head; may refuse it.
+            check: Called with each incomplete head and the number of bytes that it has seen before; may refuse it.
 
         Raises:
             ProtocolError: 431 when the head is too large, 400 when it cannot become valid.
@@ -146,19 +151,19 @@ class H1Transport:
         """
         seen = 0
         while True:
-            end = data.find(b"\r\n\r\n", max(0, seen - 3)) + 4
-            if end >= 4:
+            self.buffer = data
+            blank = _BLANK_LINE.search(data, max(0, seen - 2))
+            if blank is not None:
                 break
             if len(data) > limit:
                 raise head_too_large()
-            refuse_start(data, seen)
-            if check is not None:
-                check(data)
+            check(data, seen)
             seen = len(data)
             more = await self.connection.receive()
             if not more:
                 raise IncompleteHead("the connection ended in the middle of a head")
             data += more
+        end = blank.end()
         if end > limit:
             raise head_too_large()
         self.buffer = data[end:]

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from meshd.caches import put_or_reset
 from meshd.errors import ProtocolError
 from meshd.net.http.body import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE
+from meshd.net.http.h1.repair import repair_response
 from meshd.net.http.headers import (
     MAX_CACHED_NAME_LENGTH,
     MAX_CACHED_NAMES,
@@ -33,12 +34,16 @@ from meshd.net.http.validation import (
     TOKEN,
     alphabet,
     consists_of,
+    encode_beyond_ascii,
+    expects_continue,
+    is_protected,
     keeps_underscored,
     list_members,
+    may_upgrade,
+    read_authority,
     refuse_request,
     refuse_response,
     split_target,
-    unfold_response,
 )
 
 if TYPE_CHECKING:
@@ -191,6 +196,7 @@ class _Fields:
         "headers",
         "keeps_alive",
         "length",
+        "offer",
         "offers_h2c",
         "request_only",
         "start_line",
@@ -205,6 +211,8 @@ class _Fields:
         self.closes = False
         self.keeps_alive = False
         self.expects_continue = False
+        self.offer = b""
+        """The value of Upgrade."""
         self.offers_h2c = False
         """Whether Connection offers to continue with HTTP/2, as Java's client does in every request."""
         self.has_settings = False
@@ -264,13 +272,15 @@ class _Fields:
             self.expects_continue = True
         elif kind == _TE and word == b"trailers":
             self.headers.put(b"te", b"te: trailers")
+        elif kind == _UPGRADE and word == b"h2c":
+            self.offer = word
         else:
-            return kind == _UPGRADE and word == b"h2c"
+            return False
         return True
 
 
-def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> ParsedRequest | None:
-    """Like ``parse_request_with_h11``; None when the head is not ordinary."""
+def parse_ordinary_request(raw: bytes, *, secure: bool = False, urls: bool = True) -> ParsedRequest | None:
+    """Like ``parse_request_with_h11``; None when the head is not ordinary. ``urls``: whether a whole URL is ordinary."""
     fields = _Fields()
     if not fields.read(raw):
         return None
@@ -280,7 +290,7 @@ def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> ParsedRequest
     method, target = words[0], words[1]
     if not consists_of(method, _METHOD) or len(method) > _MAX_METHOD_LENGTH or method == b"CONNECT":
         return None
-    if target.startswith(b"http://"):
+    if target.startswith(b"http://") and urls:
         named, slash, rest = target[7:].partition(b"/")
         authority, target = _authority_of(named), slash + rest
     if not (authority and target.startswith(b"/") and consists_of(target, _TARGET)):
@@ -295,6 +305,8 @@ def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> ParsedRequest
         scheme=b"https" if secure else b"http",
         expect_continue=fields.expects_continue and (fields.chunked or fields.length > 0),
     )
+    if fields.offer:
+        head.dropped_upgrade = fields.offer
     return head, not fields.closes
 
 
@@ -365,6 +377,8 @@ def parse_request_with_h11(
     import h11
 
     refuse_request(raw, accept_http_10=accept_http_10, underscores=underscores)
+    line, end, rest = raw.partition(b"\r\n")
+    raw = encode_beyond_ascii(line) + end + rest
     connection = h11.Connection(h11.SERVER, max_incomplete_event_size=len(raw) + 1)
     event = _next_event(connection, raw, 400)
     if not isinstance(event, h11.Request):
@@ -378,7 +392,7 @@ def parse_request_with_h11(
     options = _connection_options(fields)
     target, authority = split_target(event.method, event.target, secure=secure)
     if authority is None:
-        authority = fields.get(b"host", [b""])[0]
+        authority = read_authority(fields[b"host"][0]) if b"host" in fields else b""
     length = None if b"transfer-encoding" in fields else int(fields.get(b"content-length", [b"0"])[0])
     is_http10 = event.http_version == b"1.0"
     head = RequestHead(
@@ -391,8 +405,10 @@ def parse_request_with_h11(
         scheme=b"https" if secure else b"http",
         version="HTTP/1.0" if is_http10 else "HTTP/1.1",
         upgrade=_requested_upgrade(fields, options, any_upgrade=any_upgrade) if length == 0 and not is_http10 else b"",
-        expect_continue=b"expect" in fields and length != 0 and not is_http10,
+        expect_continue=length != 0 and not is_http10 and any(map(expects_continue, fields.get(b"expect", ()))),
     )
+    if not head.upgrade:
+        head.dropped_upgrade = b", ".join(fields.get(b"upgrade", ()))
     keep_alive = b"close" not in options and (not is_http10 or b"keep-alive" in options)
     return head, keep_alive
 
@@ -409,7 +425,7 @@ def parse_response_with_h11(raw: bytes, request: RequestHead) -> ParsedResponse:
     """
     import h11
 
-    raw = unfold_response(raw)
+    raw = repair_response(raw, request.method)
     refuse_response(raw)
     connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=len(raw) + 1)
     request_headers = [(b"host", b"h")]
@@ -430,12 +446,12 @@ def parse_response_with_h11(raw: bytes, request: RequestHead) -> ParsedResponse:
     no_content = event.status_code < 200 or event.status_code == 204
     head = ResponseHead(
         event.status_code,
-        _forwarded_headers(event.headers.raw_items(), options),
+        _forwarded_headers(event.headers.raw_items(), {each for each in options if not is_protected(each)}),
         length=0 if no_content else declared,
         has_length=declared is not None and not no_content and request.method != b"CONNECT",
         reason=event.reason,
         version="HTTP/1.0" if is_http10 else "HTTP/1.1",
-        upgrade=b",".join(_upgrade_protocols(fields, options)) if event.status_code == 101 else b"",
+        upgrade=b",".join(_upgrade_protocols(fields)) if event.status_code == 101 else b"",
     )
     keep_alive = b"close" not in options and (not is_http10 or b"keep-alive" in options) and framing != UNTIL_CLOSE
     return head, framing, keep_alive
@@ -470,16 +486,13 @@ def _fields(items: list[tuple[bytes, bytes]]) -> dict[bytes, list[bytes]]:
     return fields
 
 
-_PROTOCOL: Final = re.compile(rb"[A-Za-z0-9._+-]{1,64}(?:/[A-Za-z0-9._+-]{1,64})?")
-
-
 def _connection_options(fields: dict[bytes, list[bytes]]) -> set[bytes]:
     return {option for value in fields.get(b"connection", ()) for option in list_members(value)}
 
 
-def _upgrade_protocols(fields: dict[bytes, list[bytes]], options: set[bytes]) -> list[bytes]:
-    """The protocols in ``Upgrade``, in lower case. Empty unless ``Connection`` names this header."""
-    return list_members(b",".join(fields.get(b"upgrade", ()))) if b"upgrade" in options else []
+def _upgrade_protocols(fields: dict[bytes, list[bytes]]) -> list[bytes]:
+    """The protocols in ``Upgrade``, in lower case."""
+    return list_members(b",".join(fields.get(b"upgrade", ())))
 
 
 def _requested_upgrade(fields: dict[bytes, list[bytes]], options: set[bytes], *, any_upgrade: bool) -> bytes:
@@ -488,14 +501,10 @@ def _requested_upgrade(fields: dict[bytes, list[bytes]], options: set[bytes], *,
     Offers to continue with TLS, h2c or other unsupported protocols are ignored, and the request is served normally
     (RFC 9110 section 7.8). Some clients send an offer in every request.
     """
-    protocols = _upgrade_protocols(fields, options)
+    protocols = _upgrade_protocols(fields) if b"upgrade" in options else []
     if WEBSOCKET in protocols:
         return WEBSOCKET
-    # A tunnel for HTTP would carry requests that no route and no policy has checked.
-    if not any_upgrade or len(protocols) != 1 or protocols[0].partition(b"/")[0] in (b"h2", b"h2c", b"http", b"tls"):
-        return b""
-    written = fields[b"upgrade"][0]
-    return written if _PROTOCOL.fullmatch(written) else b""
+    return fields[b"upgrade"][0] if protocols and any_upgrade and may_upgrade(b",".join(fields[b"upgrade"])) else b""
 
 
 def _forwarded_headers(items: list[tuple[bytes, bytes]], removed: set[bytes]) -> Headers:

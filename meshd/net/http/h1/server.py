@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
@@ -34,7 +35,7 @@ from meshd.net.http.h1.connection import SEND_SLICE_SIZE, ConnectionDeadlines, H
 from meshd.net.http.h1.states import CLOSED, CUT, DONE, IDLE, RESPONDED, SWITCHED
 from meshd.net.http.handler import BlockedExchange, Service
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.validation import head_too_large
+from meshd.net.http.validation import head_too_large, read_authority, refuse_start
 from meshd.net.linger import call_when_delivered
 
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
@@ -275,6 +276,8 @@ class H1ServerStream:
 
 _CR: Final = 0x0D
 _MAX_METHOD_AND_VERSION_SIZE: Final = 64
+MAX_BLANK_LINES: Final = 8
+"""Blank lines before a request. Some clients send one or two after a body."""
 DISCARD_IDLE_TIMEOUT: Final = 5.0
 DISCARD_TIMEOUT: float = 30.0
 """Seconds in which a client may still send an unneeded body: without any data, and in total (nginx ``lingering_timeout``
@@ -445,22 +448,24 @@ class H1ServerConnection:
         return self._begin(request, keep_alive=keep_alive)
 
     async def _receive_head(self, data: bytes) -> bytes:
-        """A head that arrived in several pieces, or after a blank line (which RFC 9112 section 2.2 allows)."""
+        """A head that arrived in several pieces, or after blank lines (which RFC 9112 section 2.2 allows)."""
         timeout = self._limits.header_timeout or math.inf
         with trio.move_on_after(timeout):
-            while len(data) < 3 and data[0] == _CR:
-                more = await self._transport.connection.receive()
-                if not more:
-                    raise ConnectionLost("the connection ended in the middle of a head")
-                data += more
-            data = data.removeprefix(b"\r\n")
+            for _ in range(MAX_BLANK_LINES):
+                while len(data) < 3 and data[0] == _CR:
+                    more = await self._transport.connection.receive()
+                    if not more:
+                        raise ConnectionLost("the connection ended in the middle of a head")
+                    data += more
+                data = data.removeprefix(b"\r\n")
             return await self._transport.receive_head(data, limit=self._limits.max_head, check=self._check_line)
         raise ProtocolError(
             "the client took too long to send the request head", status=408, detail="request_header_timeout"
         )
 
-    def _check_line(self, data: bytes) -> None:
-        """Refuse a target that is too long before the rest of its head has arrived."""
+    def _check_line(self, data: bytes, seen: int) -> None:
+        """Refuse invalid bytes, and a target that is too long, before the rest of the head has arrived."""
+        refuse_start(data, seen)
         if (
             len(data) > self._limits.max_uri
             and data.find(b"\r\n", 0, self._limits.max_uri + _MAX_METHOD_AND_VERSION_SIZE) < 0
@@ -487,6 +492,10 @@ class H1ServerConnection:
         )
         if len(request.target) > limits.max_uri:
             raise _uri_too_long()
+        if not request.authority:
+            # HTTP/1.0 needs no host, but the next hop does (RFC 9112 section 3.3).
+            with suppress(ProtocolError):
+                request.authority = read_authority(str(self._transport.connection.local).encode())
         return request, keep_alive
 
     async def _finish_exchange(self, stream: H1ServerStream) -> None:

@@ -23,12 +23,13 @@ from meshd.net.http.validation import (
     HOP_BY_HOP,
     MAX_STATUS,
     alphabet,
-    check_authority,
     check_method,
     consists_of,
+    expects_continue,
     head_too_large,
     keeps_trailer,
     keeps_underscored,
+    read_authority,
     read_length,
     split_target,
 )
@@ -127,6 +128,11 @@ def _unusual_kind(name: bytes, value: bytes) -> int:
     return UNDERSCORED if b"_" in name else PLAIN
 
 
+def _is_leftover(field: Field) -> bool:
+    """Whether a field describes an HTTP/1.1 connection. Applications add such headers whatever the version is."""
+    return field.value.lower() == b"chunked" if field.name == b"transfer-encoding" else field.name in HOP_BY_HOP
+
+
 def invalid_field_reason(field: Field) -> ProtocolError:
     """Why a field is ``INVALID``. The message contains no arbitrary bytes of the field."""
     name = field.name
@@ -188,10 +194,12 @@ class _HeadParts:
                 if is_response and kind in (HOST, EXPECT):
                     lines.append(b"%b: %b" % (field.name, field.value))
                     names.append(field.name)
-                else:
+                elif not (is_response and kind == LENGTH and self.value(LENGTH) == field.value != b""):
                     self._store_separately(field)
                 continue
             if kind == INVALID:
+                if is_response and _is_leftover(field):
+                    continue
                 raise invalid_field_reason(field)
             if kind == UNDERSCORED and is_request and not keeps_underscored(field.name, allowed=limits.underscores):
                 continue
@@ -270,10 +278,6 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
     # The data after it belongs to the tunnel, not to a body.
     length = 0 if upgrade or method == b"CONNECT" else parts.length(ended=ended)
     expect = parts.value(EXPECT)
-    if expect and expect.lower() != b"100-continue":
-        raise ProtocolError(
-            "the request has an Expect header that is not supported", status=417, detail="http2.expectation_failed"
-        )
     return RequestHead(
         method,
         target,
@@ -284,7 +288,7 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
         scheme=b"https" if secure else b"http",
         version="HTTP/2",
         upgrade=upgrade,
-        expect_continue=len(expect) > 0 and length != 0,
+        expect_continue=len(expect) > 0 and expects_continue(expect) and length != 0,
         secrets=parts.secrets,
     )
 
@@ -303,10 +307,11 @@ def _read_target(method: bytes, field: Field | None, limits: HttpLimits) -> byte
     if len(path) > limits.max_uri:
         raise ProtocolError("the URL of the request is too long", status=414, detail="http2.uri_too_long")
     if not field.accepted:
-        if split_target(method, path)[1] is not None:
+        path, authority = split_target(method, path)
+        if authority is not None:
             raise ProtocolError("the target of the request is invalid or not supported", detail="http2.invalid_url")
-        # Only OPTIONS may have this target.
-        field.accepted = path != b"*"
+        # Only OPTIONS may have the target ``*``.
+        field.accepted = path == field.value != b"*"
     return path
 
 
@@ -316,12 +321,13 @@ def _read_authority(field: Field | None, host: Field | None, limits: HttpLimits)
         raise ProtocolError("the request has different values in :authority and Host", detail="http2.invalid_authority")
     if not field.accepted:
         try:
-            check_authority(field.value)
+            authority = read_authority(field.value)
         except ProtocolError:
             if not limits.hostless:
                 raise
             return b"localhost"
-        field.accepted = True
+        field.accepted = authority == field.value
+        return authority
     return field.value
 
 
@@ -350,10 +356,7 @@ def _read_response(
     if 200 <= status < 300 and (request.upgrade or request.method == b"CONNECT"):
         return _read_switch(status, parts.headers, request)
     bodiless = request.method == b"HEAD" or status == 304
-    length = parts.length(ended=ended and not bodiless)
-    if status == 204 and length:
-        raise ProtocolError("the response has a body, but none is allowed", detail="http2.body_disallowed")
-    length = 0 if status == 204 else length
+    length = 0 if status == 204 else parts.length(ended=ended and not bodiless)
     has_length = parts.separate[LENGTH] is not None and status != 204
     return ResponseHead(
         status, parts.headers, length=length, has_length=has_length, version="HTTP/2", secrets=parts.secrets
@@ -414,8 +417,8 @@ def write_request(head: RequestHead) -> Headers:
         valid = valid and head.scheme in (b"http", b"https") and consists_of(head.target, _TARGET)
         lines += [b":scheme: http" if head.scheme == b"http" else b":scheme: https", b":path: " + head.target]
     if head.upgrade:
-        valid = valid and method != b"CONNECT" and consists_of(head.upgrade, _NAME)
-        lines.append(b":protocol: " + head.upgrade)
+        valid = valid and method != b"CONNECT" and consists_of(head.upgrade, _VISIBLE)
+        lines.append(b":protocol: " + head.upgrade.lower())
         headers = headers.copy()
         headers.remove(KEY)
     if not valid:

@@ -350,12 +350,12 @@ async def test_bytes_that_a_head_request_spares_are_not_counted(serve: Serve) ->
 
 
 @pytest.mark.parametrize("first", [b"\r", b"\r\n", b"\r\nGET"])
-async def test_one_blank_line_before_a_request_is_forgiven(first: bytes, send_to) -> None:
+async def test_some_blank_lines_before_a_request_are_ignored(first: bytes, send_to) -> None:
     served = await send_to(ok, first)
     await trio.testing.wait_all_tasks_blocked()
     await served.send((b"\r\n" + GET).removeprefix(first))
     assert (await served.client.receive()).startswith(b"HTTP/1.1 200 OK")
-    await served.send(b"\r\n\r\n" + GET)
+    await served.send(b"\r\n" * 9 + GET)
     assert (await served.read_all()).startswith(b"HTTP/1.1 400 ")
 
 

@@ -63,12 +63,27 @@ def test_host_stands_in_for_authority_and_is_never_a_header() -> None:
     assert b"host" not in head.headers
 
 
+def test_a_repeated_field_gets_its_regular_form_each_time() -> None:
+    fields = looked_at(pseudo(path="/?é".encode(), authority=b"h:"))
+    for _ in range(2):
+        head = read_request(fields, ended=True, secure=False, limits=LIMITS)
+        assert (head.authority, head.target) == (b"h", b"/?%C3%A9")
+
+
+@pytest.mark.parametrize(("status", "length"), [(b"200", 5), (b"204", 0)])
+def test_redundant_headers_of_a_response_are_removed(status: bytes, length: int) -> None:
+    fields = [(b"connection", b"close"), (b"transfer-encoding", b"chunked"), *[(b"content-length", b"5")] * 2]
+    head = read_response(looked_at([(b":status", status), *fields]), GET, ended=False, limits=LIMITS)
+    assert (head.length, len(head.headers)) == (length, 0)
+
+
 def test_expect() -> None:
     head = request([*pseudo(), (b"expect", b"100-continue")], ended=False)
     assert head.expect_continue
     assert head.length is None
+    assert not request([*pseudo(), (b"expect", b"x")], ended=False).expect_continue
     with pytest.raises(ProtocolError) as refused:
-        request([*pseudo(), (b"expect", b"x")], ended=False)
+        request([*pseudo(), (b"expect", b"x 100-continue")], ended=False)
     assert refused.value.status == 417
 
 
@@ -81,7 +96,7 @@ def test_expect() -> None:
         (pseudo(path=b"/a b"), 400),
         (pseudo(path=b"/a#b"), 400),
         (pseudo(path=b"/a\r\nb"), 400),
-        (pseudo(path=b"/\xe9"), 400),
+        (pseudo(path=b"/\xe9 "), 400),
         (pseudo(path=b"http://a/"), 400),
         (pseudo(path=b""), 400),
         (pseudo(path=b"/" + b"x" * 40_000), 414),
@@ -184,7 +199,8 @@ def test_responses(fields: list[Pair], ended: bool, method: bytes, length: int |
         ([(b":status", b"+20")], True),
         ([], True),
         ([(b":status", b"200"), (b"content-length", b"5")], True),
-        ([(b":status", b"204"), (b"content-length", b"5")], False),
+        ([(b":status", b"200"), (b"content-length", b"5"), (b"content-length", b"6")], False),
+        ([(b":status", b"200"), (b"transfer-encoding", b"gzip")], False),
         ([(b":status", b"200"), (b"a", b"b\r\nc")], False),
     ],
 )
