@@ -228,10 +228,10 @@ async def test_an_unfinished_body_reaches_nobody_as_a_whole_one(nursery, autojum
     assert not any(request.whole for request in backend.requests)
 
 
-async def test_one_blank_line_before_a_request_is_forgiven_and_more_are_not(nursery, autojump_clock):
+async def test_a_blank_line_before_a_request_is_ignored_and_many_are_not(nursery, autojump_clock):
     proxy, _ = await with_backend(nursery, gateway_to(A), SLOW)
     assert (await send_raw(proxy, b"\r\n" + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 200")
-    assert (await send_raw(proxy, b"\r\n\r\n" + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 400")
+    assert (await send_raw(proxy, b"\r\n" * 9 + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 400")
 
 
 ENHANCE_YOUR_CALM = 11

@@ -28,7 +28,7 @@ HEADS = {
     "no host": (b"GET /a HTTP/1.1\r\n\r\n", 400, "GET /a -", "no Host header"),
     "too large": (b"GET /a HTTP/1.1\r\nHost: h\r\nA: " + b"x" * 62_000, 431, "GET /a h", "--limit max-head"),
     "too long": (b"GET /" + b"a" * 40_000, 414, "GET /" + "a" * 255 + " -", "--limit max-uri"),
-    "old": (b"GET /a HTTP/1.0\r\nHost: h\r\n\r\n", 426, "GET /a h", "ISTIO_META_HTTP10"),
+    "version": (b"GET /a HTTP/3.0\r\nHost: h\r\n\r\n", 505, "GET /a h", "HTTP version"),
     "slow": (b"GET /a HTTP/1.1\r\nHost: h\r\n", 408, "GET /a h", "--limit header-timeout"),
     "no http": (b"\x16\x03\x01\0\0", 400, "- - -", "the client sent TLS"),
 }

@@ -200,7 +200,7 @@ async def test_an_early_answer_then_a_reset_stays_good(connect) -> None:
         ([(b"content-length", b"5")], b"123456", False),
         ([(b"content-length", b"5")], b"", True),
         ([(b"a", b"b\r\nc: d")], b"", True),
-        ([(b"transfer-encoding", b"chunked")], b"", True),
+        ([(b"transfer-encoding", b"gzip")], b"", True),
     ],
 )
 async def test_bad_responses(connect, fields, data: bytes, end: bool) -> None:
