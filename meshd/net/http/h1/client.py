@@ -41,6 +41,7 @@ from meshd.net.http.body import (
 )
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import H1Body, H1Transport, IncompleteHead, LengthBody
+from meshd.net.http.h1.ending import UNPROCESSED
 from meshd.net.http.h1.states import BEGUN, CLOSED, CUT, IDLE, SWITCHED
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit
@@ -108,15 +109,15 @@ async def send_rest(transport: H1Transport, rest: bytes) -> None:
     try:
         await transport.connection.send(rest)
     except ConnectionLost as error:
-        if not _has_responded(transport):
+        if not await _has_responded(transport):
             raise with_cause(no_response_error(str(error), sent=True), error) from error
         transport.state = transport.state.closing
 
 
-def _has_responded(transport: H1Transport) -> bool:
+async def _has_responded(transport: H1Transport) -> bool:
     if not transport.buffer:
         with contextlib.suppress(MeshdError):
-            transport.buffer = transport.connection.receive_nowait() or b""
+            transport.buffer = await transport.connection.receive()
     return bool(transport.buffer)
 
 
@@ -161,6 +162,10 @@ class ResponseHeadReader:
             raise
         except IncompleteHead as error:
             raise upstream_protocol_error(str(error)) from error
+        if raw == UNPROCESSED:
+            raise no_response_error(
+                "the server's proxy closed the connection, and has not read the request", sent=False
+            )
         if raw.count(b"\n") > limits.max_headers + 2:
             raise _too_large_error()
         return parser.parse_ordinary_response(raw, request) or parser.parse_response_with_h11(raw, request)

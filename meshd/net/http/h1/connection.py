@@ -67,6 +67,11 @@ class ConnectionDeadlines:
             return
         self._timer = self._timers.at(min(deadline, now + self._shortest_wait), self._check)
 
+    def resume(self) -> None:
+        """Check again after an expiry that has not ended the connection."""
+        self.read_deadline = math.inf
+        self._timer = self._timers.after(self._shortest_wait, self._check)
+
     def after(self, seconds: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after this number of seconds, even when the connection has ended by then."""
         self._timers.after(seconds, callback)
