@@ -125,6 +125,9 @@ _RESET_CONDITIONS: Final[Mapping[str, tuple[int, ...]]] = {
 _UNSENT_CONDITIONS: Final = ("connect-failure", "refused-stream", "reset-before-request")
 """Conditions that are only true if the server has not seen the request."""
 
+_UNREACHABLE: Final = {"name": "x-meshd-reason", "string_match": {"prefix": "UF"}}
+"""The response of another proxy that has not passed the request to its application. It counts as a failed connection."""
+
 _MAX_HOST_SELECTIONS: Final = 60
 """Maximum number of attempts to select another endpoint for a retry.
 
@@ -160,8 +163,10 @@ def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
 
 def retry_policy(policy: RetryPolicy) -> Json:
     """A ``RetryPolicy``."""
+    retries_connections = "connect-failure" in policy.on
+    on = (*policy.on, "retriable-headers") if retries_connections else policy.on
     result: Json = {
-        "retry_on": ",".join(policy.on),
+        "retry_on": ",".join(on),
         "num_retries": policy.attempts,
         "host_selection_retry_max_attempts": policy.host_selection_attempts + _MAX_HOST_SELECTIONS,
         "retry_back_off": {
@@ -171,6 +176,7 @@ def retry_policy(policy: RetryPolicy) -> Json:
     }
     return result | non_empty(
         retriable_status_codes=list(policy.status_codes),
+        retriable_headers=[_UNREACHABLE] if retries_connections else None,
         per_try_timeout=duration(policy.per_try_timeout) if policy.per_try_timeout else None,
         retry_host_predicate=[_PREVIOUS_HOSTS] if policy.ignore_previous_hosts else None,
         retry_priority=_PREVIOUS_PRIORITIES if policy.remote_localities else None,

@@ -130,7 +130,8 @@ def test_retries() -> None:
         3, ("connect-failure", "retriable-status-codes"), (503,), 0.5, 0.1, 1.0, host_selection_attempts=4
     )
     made = action(retry=policy)["retry_policy"]
-    assert made["retry_on"] == "connect-failure,retriable-status-codes"
+    assert made["retry_on"] == "connect-failure,retriable-status-codes,retriable-headers"
+    assert made["retriable_headers"] == [{"name": "x-meshd-reason", "string_match": {"prefix": "UF"}}]
     assert (made["num_retries"], made["retriable_status_codes"], made["per_try_timeout"]) == (3, [503], "0.5s")
     assert made["retry_back_off"] == {"base_interval": "0.1s", "max_interval": "1s"}
     assert made["host_selection_retry_max_attempts"] == 64, "sixty more"
@@ -147,7 +148,8 @@ def test_what_may_have_been_executed_is_repeated_only_where_that_is_harmless() -
     assert "headers" not in others["match"]
     values = others["route"]["retry_policy"]
     assert set(values["retry_on"].split(",")) == {
-        *("retriable-4xx", "connect-failure", "refused-stream", "reset-before-request", "retriable-status-codes")
+        *("retriable-4xx", "connect-failure", "refused-stream", "reset-before-request", "retriable-status-codes"),
+        "retriable-headers",
     }
     assert values["retriable_status_codes"] == [502, 503, 504]
     (only,) = routes(route("c", RouteMatch(method=exact("POST")), action=forward))
