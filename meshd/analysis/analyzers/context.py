@@ -18,7 +18,7 @@ from meshd.analysis.analyzers.groups import GroupIndex, Grouping, LastMembers, R
 from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, PodLookup, WorkloadLookup
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.problems import Problem
-from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
+from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.gateway_api.infrastructure import proxy_labels
@@ -167,10 +167,10 @@ class AnalyzerContext:
         """The Nodes by name."""
         return LastMembers(self.by(_nodes_by_name))
 
-    @property
-    def secrets(self) -> Mapping[tuple[str, str], Secret]:
-        """The Secrets by namespace and name."""
-        return self.derived(_secrets)
+    def secret(self, namespace: str, name: str) -> Secret | None:
+        """A Secret. The caller does not depend on other Secrets."""
+        document = self.by_key.get(Key(CORE, "Secret", namespace, name))
+        return document.resource if document is not None and isinstance(document.resource, Secret) else None
 
     @cached_property
     def pods(self) -> PodLookup:
@@ -202,10 +202,6 @@ def _namespaces_by_name(document: Document) -> Iterable[Hashable]:
 
 def _nodes_by_name(document: Document) -> Iterable[Hashable]:
     return (document.name,) if document.kind == "Node" and not document.key.group else ()
-
-
-def _secrets(context: AnalyzerContext) -> dict[tuple[str, str], Secret]:
-    return {(document.namespace, document.name): document.resource for document in context.all(Secret)}
 
 
 def finding_of(document: Document, problem: Problem) -> Finding:

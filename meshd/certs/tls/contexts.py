@@ -21,6 +21,7 @@ A private key reaches OpenSSL through memory (``memfd``), never through a disk.
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import ssl
 import time
@@ -98,6 +99,8 @@ class TlsContexts:
         self.wall_clock = wall_clock
         self.reserved = 0
         """The number of secrets in the configuration."""
+        self._loadable: dict[bytes, None] = {}
+        """The digests of credentials that OpenSSL has accepted. It needs 3 ms for each."""
         self._built_for: Identity | None = None
         self._mesh_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
         self._other_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
@@ -121,8 +124,11 @@ class TlsContexts:
 
     def fault_of(self, credential: Credential) -> str:
         """Return why all peers would reject this certificate, "" if no reason is visible in it."""
+        digest = hashlib.sha256(f"{credential.chain_pem}\0{credential.key_pem}".encode(errors="replace")).digest()
         try:
-            load_credential(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), credential)
+            if digest not in self._loadable:
+                load_credential(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), credential)
+                put_newest(self._loadable, digest, None, MAX_CACHED_CONTEXTS + self.reserved)
         except ConfigError as error:
             return str(error)
         return fault_of_leaf(credential.chain_pem, self.wall_clock())

@@ -8,6 +8,8 @@ This module loads ``cryptography``, so a sidecar must not import it.
 
 from __future__ import annotations
 
+import hashlib
+import json
 import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
@@ -18,6 +20,7 @@ import attrs
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from meshd.caches import put_or_reset
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.tls.diagnosis import path_of
 from meshd.certs.tls.pinning import covers
@@ -33,6 +36,8 @@ MISSED_RENEWAL_FRACTION: Final = 0.2
 
 MAX_NAMES_SHOWN: Final = 5
 """Names of a certificate in one message."""
+MAX_CACHED_RESULTS: Final = 1 << 14
+"""A certificate has up to three results, of about 0.5 kB each."""
 
 PUBLIC_AUTHORITIES: Final = "2.23.140.1."
 """Policies of the CA/Browser Forum. Only intermediate authorities issue such certificates, never a root (Baseline
@@ -194,12 +199,19 @@ class _Lifetime:
             )
 
 
-@lru_cache(maxsize=1024)
-def _examine(served: ServedCertificate) -> tuple[tuple[_Lifetime, ...], tuple[CertificateProblem, ...]]:
-    """Return the validity of each certificate, and the problems that do not depend on the time.
+_Result = tuple[tuple[_Lifetime, ...], tuple[CertificateProblem, ...]]
+_RESULTS: Final[dict[bytes, _Result]] = {}
+"""By a digest, because an ordinary cache would keep thousands of private keys in memory."""
 
-    Signatures are slow to verify, and the same certificates are checked after each change of the configuration.
-    """
+
+def _examine(served: ServedCertificate) -> _Result:
+    """Signatures are slow to verify, and the same certificates are checked after each change of the configuration."""
+    digest = hashlib.sha256(json.dumps(attrs.astuple(served, recurse=False)).encode()).digest()
+    return _RESULTS.get(digest) or put_or_reset(_RESULTS, digest, _examine_anew(served), MAX_CACHED_RESULTS)
+
+
+def _examine_anew(served: ServedCertificate) -> _Result:
+    """Return the validity of each certificate, and the problems that do not depend on the time."""
     chain = _chain(served.chain)
     lifetimes = [_Lifetime.of(chain[0], "it", renewed=served.renewed)]
     # Clients use their own copy of a root.

@@ -51,7 +51,7 @@ async def test_each_fault_is_said_once(nursery, autojump_clock, tmp_path, caplog
         assert warnings(caplog) == logged
 
 
-async def test_a_change_loads_only_changed_and_expired_certificates(nursery, autojump_clock, monkeypatch, caplog):
+async def test_a_change_loads_only_changed_certificates(nursery, autojump_clock, monkeypatch, caplog):
     monkeypatch.setattr(contexts, "MAX_CACHED_CONTEXTS", 1)
     secrets, loaded, load = {name: web_secret(name) for name in "abc"}, [], contexts.load_credential
     for module in (contexts, servers):
@@ -86,5 +86,5 @@ async def test_a_change_loads_only_changed_and_expired_certificates(nursery, aut
         servers.gateway_server(tls._keys.contexts, contexts.Credential(each.certificate_pem, each.key_pem))
     assert len(loaded) == 3, "each certificate keeps its context"
     await trio.sleep(2 * 86400)
-    assert (await loads(*chains), await loads(*chains)) == (3, 0)
+    assert await loads(*chains) == 0
     assert sum("expired" in each for each in warnings(caplog)) == 3

@@ -187,8 +187,7 @@ def credential_names(tls: ServerTLSSettings, path: Path) -> Iterator[tuple[Path,
 
 
 def _check_secret(context: AnalyzerContext, path: Path, namespace: str, name: str) -> Iterator[Problem]:
-    secret = context.secrets.get((namespace, name))
-    if secret is not None:
+    if context.secret(namespace, name) is not None:
         yield from unusable_credential(context, path, namespace, name)
     elif not context.has("Secret", "", namespace, name):
         message = (
@@ -199,8 +198,8 @@ def _check_secret(context: AnalyzerContext, path: Path, namespace: str, name: st
 
 def unusable_credential(context: AnalyzerContext, path: Path, namespace: str, name: str) -> Iterator[Problem]:
     """The reason why a gateway cannot use the certificate of an existing Secret."""
-    reason = secret_problem(context.secrets[namespace, name], context.now)
-    if reason:
+    secret = context.secret(namespace, name)
+    if secret is not None and (reason := secret_problem(secret, context.now)):
         yield BAD_CREDENTIAL.problem(path, f"the Secret {namespace}/{name} is not usable: {reason}", at_value=True)
 
 

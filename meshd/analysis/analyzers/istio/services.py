@@ -322,13 +322,16 @@ MESH_NETWORKS_NAME: Final = "meshnetworks"
 """Istio's name for the resource with the network settings."""
 
 
+def _is_remote_secret(document: Document) -> tuple[None, ...]:
+    return (None,) if document.labels.get(MULTI_CLUSTER_LABEL) == "true" else ()
+
+
 @analyzer("multicluster.MeshNetworksAnalyzer", "registries in MeshNetworks are known clusters", UNKNOWN_REGISTRY)
 def check_mesh_networks(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds registries in MeshNetworks that are not known clusters."""
     registries = set(BUILT_IN_REGISTRIES)
-    for document in context.all(Secret):
-        if document.labels.get(MULTI_CLUSTER_LABEL) == "true":
-            registries |= {*document.resource.data, *document.resource.stringData}
+    for document in context.by(_is_remote_secret, Secret).get():
+        registries |= {*document.resource.data, *document.resource.stringData}
     for document in context.all(ConfigMap):
         networks = document.resource.meshNetworks
         for name, network in networks.networks.items() if networks is not None else ():

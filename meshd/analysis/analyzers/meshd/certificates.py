@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
-from meshd.analysis.analyzers.index import tls_blocks
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
+from meshd.analysis.analyzers.index import covering_keys, host_key, tls_blocks
 from meshd.analysis.analyzers.istio.gateways import (
     BAD_CREDENTIAL,
     credential_names,
@@ -36,7 +36,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.tls import backend_certificate
-from meshd.config.model.hosts import NameIndex
+from meshd.config.model.hosts import covers
 from meshd.config.model.routing.ingress import controllers, serves_ingress
 from meshd.config.model.secrets import CA_SUFFIX, value_of
 from meshd.config.model.settings import CONFIG_MAP, ROOT_NAMESPACE
@@ -220,24 +220,13 @@ def _certificate_problem(path: Path, name: str, problem: CertificateProblem) -> 
     BAD_CREDENTIAL,
     *SERVER_CODES,
 )
-def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
+@for_each(Gateway)
+def check_gateway_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds certificates of Gateways that clients refuse."""
-    if context.now is None:
-        return
-    lookup = CertificateLookup(context)
-    documents = context.all(Gateway)
-    routed_hosts = (
-        context.derived(_hosts_of_virtual_services)
-        if any(each.tls for gateway in documents for each in gateway.resource.servers)
-        else {}
-    )
-    servers = _servers_by_port(documents)
-    for document in documents:
-        hosts = routed_hosts.get((document.namespace, document.name), ())
-        for index, server in enumerate(document.resource.servers):
-            if server.tls is not None and server.tls.mode in TERMINATING_MODES:
-                problems = _check_server(lookup, document, index, _served_hosts(server, hosts, servers))
-                yield from findings_of(document, problems)
+    for index, server in enumerate(document.resource.servers if context.now is not None else ()):
+        if server.tls is not None and server.tls.mode in TERMINATING_MODES:
+            hosts = _served_hosts(context, document, index)
+            yield from _check_server(CertificateLookup(context), document, index, hosts)
 
 
 @analyzer("meshd.IngressCertificates", "clients accept the certificates of Ingresses", *SERVER_CODES)
@@ -256,36 +245,41 @@ def check_ingress_certificates(context: AnalyzerContext, document: Document) -> 
             yield from lookup.problems(("spec", "tls", index, "secretName"), lookup.of_secret(secret), served)
 
 
-def _hosts_of_virtual_services(context: AnalyzerContext) -> dict[tuple[str, str], tuple[str, ...]]:
-    """The hosts without a wildcard that VirtualServices have at each Gateway."""
-    by_gateway: dict[tuple[str, str], list[str]] = {}
-    for document in context.all(VirtualService):
-        hosts = [host for host in document.resource.hosts if "*" not in host and "." in host]
-        for name in document.resource.gateways:
-            by_gateway.setdefault(gateway_key(name, document.namespace), []).extend(hosts)
-    return {key: tuple(hosts) for key, hosts in by_gateway.items()}
+def _by_gateway(document: Document) -> Iterable[Hashable]:
+    return (gateway_key(name, document.namespace) for name in document.resource.gateways)
 
 
-def _servers_by_port(documents: Iterable[Document]) -> dict[int, NameIndex[int]]:
-    """The servers of all Gateways, by their port and hosts."""
-    by_port: dict[int, list[tuple[str, int]]] = {}
-    for document in documents:
-        for server in document.resource.servers:
-            hosts = (host.rpartition("/")[2] for host in server.hosts)
-            by_port.setdefault(server.port.number, []).extend((host, id(server)) for host in hosts)
-    return {port: NameIndex(pairs) for port, pairs in by_port.items()}
+def _by_port_and_host(document: Document) -> Iterable[Hashable]:
+    return ((server.port.number, host_key(host)) for server in document.resource.servers for host in _hosts_of(server))
 
 
-def _served_hosts(server: Server, hosts: tuple[str, ...], servers: dict[int, NameIndex[int]]) -> tuple[str, ...]:
+def _hosts_of(server: Server) -> tuple[str, ...]:
+    return tuple(host.rpartition("/")[2] for host in server.hosts)
+
+
+def _served_hosts(context: AnalyzerContext, document: Document, index: int) -> tuple[str, ...]:
     """The hosts for which clients need a certificate.
 
     For a wildcard, these are the hosts with routes, unless another server has them.
     """
-    server_hosts = tuple(host.rpartition("/")[2] for host in server.hosts)
-    wildcards = [host for host in server_hosts if host.startswith("*")]
-    routed = [host for host in hosts if any(host.endswith(each[1:]) for each in wildcards)]
-    index = servers[server.port.number]
-    return (*server_hosts, *(host for host in routed if all(each == id(server) for each in index.covering(host))))
+    server: Server = document.resource.servers[index]
+    server_hosts = _hosts_of(server)
+    ends = tuple(host[1:] for host in server_hosts if host.startswith("*"))
+    services = context.by(_by_gateway, VirtualService).get((document.namespace, document.name)) if ends else ()
+    hosts = (host for each in services for host in each.resource.hosts if "*" not in host and "." in host)
+    return (
+        *server_hosts,
+        *(host for host in hosts if host.endswith(ends) and not _has_other_server(context, server, host)),
+    )
+
+
+def _has_other_server(context: AnalyzerContext, server: Server, host: str) -> bool:
+    port, index = server.port.number, context.by(_by_port_and_host, Gateway)
+    servers = (one for key in covering_keys(host) for each in index.get((port, key)) for one in each.resource.servers)
+    return any(
+        each is not server and each.port.number == port and any(covers(name, host) for name in _hosts_of(each))
+        for each in servers
+    )
 
 
 def _check_server(
@@ -355,22 +349,19 @@ def _check_authorities(
 @analyzer(
     "meshd.ListenerCertificates", "clients accept the certificates of listeners of the Gateway API", *SERVER_CODES
 )
-def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
+@for_each(KubernetesGateway, ListenerSet)
+def check_listener_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds certificates of the Gateway API that clients refuse."""
-    if context.now is None:
-        return
     lookup = CertificateLookup(context)
-    for document in (*context.all(KubernetesGateway), *context.all(ListenerSet)):
-        for index, listener in enumerate(document.resource.listeners):
-            key_pairs: list[tuple[Path, KeyPair]] = []
-            for position, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
-                secret = lookup.secret(f"{each.namespace or document.namespace}/{each.name}")
-                # ``check_certificate_refs`` reports those that cannot be used.
-                if secret is not None and each.kind == "Secret" and not secret_problem(secret.resource, context.now):
-                    field_path = ("spec", "listeners", index, "tls", "certificateRefs", position)
-                    key_pairs.append((field_path, lookup.of_secret(secret)))
-            hosts = (listener.hostname,) if listener.hostname else ()
-            yield from findings_of(document, _server_problems(lookup, key_pairs, hosts))
+    for index, listener in enumerate(document.resource.listeners if context.now is not None else ()):
+        key_pairs: list[tuple[Path, KeyPair]] = []
+        for position, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
+            secret = lookup.secret(f"{each.namespace or document.namespace}/{each.name}")
+            # ``check_certificate_refs`` reports those that cannot be used.
+            if secret is not None and each.kind == "Secret" and not secret_problem(secret.resource, context.now):
+                field_path = ("spec", "listeners", index, "tls", "certificateRefs", position)
+                key_pairs.append((field_path, lookup.of_secret(secret)))
+        yield from _server_problems(lookup, key_pairs, (listener.hostname,) if listener.hostname else ())
 
 
 @analyzer(
@@ -380,25 +371,18 @@ def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     EXPIRES_SOON,
     INCOMPLETE_CHAIN,
 )
-def check_client_certificates(context: AnalyzerContext) -> Iterable[Finding]:
+@for_each(DestinationRule, ConfigMap)
+def check_client_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds certificates of DestinationRules that servers refuse, and CA certificates that have expired."""
     if context.now is None:
         return
     lookup = CertificateLookup(context)
-    for document in context.by(_has_own_certificates, DestinationRule).get():
+    if isinstance(document.resource, DestinationRule):
         for path, tls, _ in tls_blocks(document.resource):
-            yield from findings_of(document, _check_client_tls(lookup, document, path, tls))
-    for document in context.all(ConfigMap):
-        if (document.namespace, document.name) != (ROOT_NAMESPACE, CONFIG_MAP) or document.resource.mesh is None:
-            continue
+            yield from _check_client_tls(lookup, document, path, tls)
+    elif (document.namespace, document.name) == (ROOT_NAMESPACE, CONFIG_MAP) and document.resource.mesh is not None:
         for each in document.resource.mesh.caCertificates:
-            problems = lookup.ca_problems(("data", "mesh"), "caCertificates in the MeshConfig", each.pem or "")
-            yield from findings_of(document, problems)
-
-
-def _has_own_certificates(document: Document) -> Iterable[Hashable]:
-    modes = {tls.mode for _, tls, _ in tls_blocks(document.resource)}
-    return (None,) if modes & {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL} else ()
+            yield from lookup.ca_problems(("data", "mesh"), "caCertificates in the MeshConfig", each.pem or "")
 
 
 def _check_client_tls(
@@ -542,12 +526,16 @@ def knows_kind_in(context: AnalyzerContext, kind: str, namespace: str) -> bool:
 
     If a namespace has none, they are kept elsewhere.
     """
-    return not context.has_unreadable(kind) and any(each.namespace == namespace for each in context.kind(kind))
+    return not context.has_unreadable(kind) and context.by(_by_kind_and_namespace).has((kind, namespace))
+
+
+def _by_kind_and_namespace(document: Document) -> Iterable[Hashable]:
+    return () if document.key.group else ((document.kind, document.namespace),)
 
 
 def _secret_fault(context: AnalyzerContext, namespace: str, name: str) -> str:
     """The problem with a Secret's certificate; "" if there is none, or if this is unknown."""
-    secret = context.secrets.get((namespace, name))
+    secret = context.secret(namespace, name)
     if secret is not None:
         return secret_problem(secret, context.now)
     missing = knows_kind_in(context, "Secret", namespace) and not context.has("Secret", "", namespace, name)
