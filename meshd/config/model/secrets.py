@@ -14,13 +14,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-import attrs
-
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.protocol.messages.proxy import MAX_PEM_SIZE, SecretResponse
+from meshd.protocol.messages.proxy import MAX_PEM_SIZE, MAX_SECRET_SIZE, SecretResponse
 from meshd.text import NotText, read_text
 
 KUBERNETES_PREFIX: Final = "kubernetes://"
@@ -63,13 +61,10 @@ def find_secret(
     secret = secret_at(secrets, name, scope.namespace)
     if secret is None:
         return None
-    public = SecretResponse(
-        name, version(secret), ca=value_of(secret, "ca.crt", "cacert"), crl=value_of(secret, "ca.crl", "crl")
-    )
-    if roots_only:
-        return public
-    certificate, key = value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")
-    return attrs.evolve(public, certificate=certificate, key=key)
+    key_pair = ("", "") if roots_only else (value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key"))
+    texts = (*key_pair, value_of(secret, "ca.crt", "cacert"), value_of(secret, "ca.crl", "crl"))
+    # A proxy refuses only the connections that need an empty secret. An error would stop its whole configuration.
+    return SecretResponse(name, version(secret), *(texts if max(map(len, texts)) <= MAX_SECRET_SIZE else ()))
 
 
 def _password_file(secret: Secret, name: str) -> str:

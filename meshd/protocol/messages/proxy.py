@@ -43,7 +43,9 @@ MAX_REASON_LENGTH = 512
 MAX_BATCH_PARTS = 512
 """The maximum number of snapshot parts, or of secrets, in one request."""
 MAX_SECRET_BATCH_SIZE = 2 * MIB
-"""The maximum size of a response with several secrets. Each secret is smaller."""
+"""The maximum size of a response with several secrets."""
+MAX_SECRET_SIZE = 4 * MIB
+"""The maximum size of each text of a secret. Kubernetes allows 1 MiB, and revocation lists in files may be larger."""
 MAX_PEM_SIZE = 256 * KIB
 
 NODE_HEADER = b"meshd-node"
@@ -253,10 +255,10 @@ class SecretResponse:
 
     name: str = attrs.field(validator=at_most(512))
     version: str = attrs.field(validator=at_most(128))
-    certificate: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
-    key: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
-    ca: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
-    crl: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
+    certificate: str = attrs.field(default="", validator=at_most(MAX_SECRET_SIZE))
+    key: str = attrs.field(default="", repr=False, validator=at_most(MAX_SECRET_SIZE))
+    ca: str = attrs.field(default="", validator=at_most(MAX_SECRET_SIZE))
+    crl: str = attrs.field(default="", validator=at_most(MAX_SECRET_SIZE))
 
 
 @attrs.frozen

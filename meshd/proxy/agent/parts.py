@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, MAX_SECRET_BATCH_SIZE, SecretResponse, SecretsRequest, read
+from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, SecretResponse, SecretsRequest, read
 from meshd.protocol.snapshot import merkle
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.client import Channel, ControlError, fill_message
@@ -62,7 +62,7 @@ async def fetch_secrets(
         if not lines:
             has_batches, lines = False, [await channel.download(b"GET", "/v1/secrets/" + quote(names[0], safe=""))]
         for name, line in zip(names, lines, strict=False):
-            each = read(SecretResponse, line, limit=MAX_SECRET_BATCH_SIZE, lenient=True)
+            each = read(SecretResponse, line, limit=channel.limits.max_parts, lenient=True)
             fetched[name] = SecretMaterial(name, each.version, each.certificate, each.key, each.ca, each.crl)
             done += 1
     return {ref.name: secrets.get(ref.name) or fetched[ref.name] for ref in refs}
