@@ -7,7 +7,7 @@ load this module.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import attrs
@@ -69,8 +69,28 @@ class _Row(NamedTuple):
     routed: tuple[str, ...]
 
     @property
-    def order(self) -> tuple[bool, bool, bool, float]:
-        return not self.problem, not self.hosts, not (self.warning or self.routed), self.examined.expiry
+    def order(self) -> tuple[bool, bool, bool, float, str]:
+        return not self.problem, not self.hosts, not (self.warning or self.routed), self.examined.expiry, self.name
+
+
+@attrs.frozen
+class _Servers:
+    """The TLS servers of a configuration. A renewal does not change them."""
+
+    source: tuple[object, ...] = ()
+    names: Mapping[str, Sequence[ServerCertificates]] = attrs.field(factory=dict)
+    """Each certificate, with the servers whose first one it is."""
+    files: tuple[str, ...] = ()
+    client_checks: Mapping[DownstreamTls, Sequence[str]] = attrs.field(factory=dict)
+
+    @classmethod
+    def of(cls, snapshot: Snapshot) -> _Servers:
+        servers = server_certificates(snapshot)
+        names: dict[str, list[ServerCertificates]] = {name: [] for each in servers for name in each.names}
+        for each in servers:
+            names[each.names[0]].append(each)
+        files = tuple(name for name in names if name.startswith(FILE_CERTIFICATE))
+        return cls((snapshot.listeners, snapshot.route_tables), names, files, _client_checks(snapshot.listeners))
 
 
 @attrs.define(eq=False)
@@ -82,20 +102,17 @@ class CertificateReporter:
     _data_plane_problems: FindProblems | None = None
     headers: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
     """For a request to the control plane, which has the Secrets and the hosts itself."""
-    _rows: Sequence[_Row] = attrs.field(default=(), init=False)
     _snapshot: Snapshot = attrs.field(default=Snapshot(""), init=False)
-    _source: tuple[object, ...] = attrs.field(default=(), init=False)
-    """The parts of the snapshot from which the next two fields come."""
-    _servers: tuple[ServerCertificates, ...] = attrs.field(default=(), init=False)
-    _client_checks: Mapping[DownstreamTls, Sequence[str]] = attrs.field(factory=dict, init=False)
-    _examined: dict[str, _Examined] = attrs.field(factory=dict, init=False)
+    _servers: _Servers = attrs.field(default=_Servers(), init=False)
+    _examined: Mapping[str, _Examined] = attrs.field(factory=dict, init=False)
+    _problems: Mapping[str, str] = attrs.field(factory=dict, init=False)
     _wanted: trio.Event = attrs.field(factory=trio.Event, init=False)
     _refreshed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @property
     def report(self) -> CertificateReport:
         """The report about all certificates."""
-        return _report_of(self._rows, with_hosts=True)
+        return _report_of(self._rows(self._examined), with_hosts=True)
 
     def adopt(self, snapshot: Snapshot) -> None:
         """The proxy now runs this configuration."""
@@ -111,35 +128,36 @@ class CertificateReporter:
         """Keep the reports current until cancelled."""
         while True:
             refreshed, self._refreshed, self._wanted = self._refreshed, trio.Event(), trio.Event()
-            self._rows = sorted(await self._examine(self._snapshot), key=lambda each: each.order)
-            unknown = [each for each in self._rows if each.problem or each.name.startswith(FILE_CERTIFICATE)]
+            await self._examine(self._snapshot)
+            unknown = self._rows({*self._problems, *self._servers.files})
             self.headers = ((CERTIFICATES_HEADER, write(_report_of(unknown, with_hosts=False))),) if unknown else ()
             refreshed.set()
             with trio.move_on_after(REFRESH_INTERVAL):
                 await self._wanted.wait()
 
-    async def _examine(self, snapshot: Snapshot) -> Iterator[_Row]:
-        if (source := (snapshot.listeners, snapshot.route_tables)) != self._source:
-            self._source, self._servers = source, server_certificates(snapshot)
-            self._client_checks = _client_checks(snapshot.listeners)
+    async def _examine(self, snapshot: Snapshot) -> None:
+        servers = self._servers
+        if servers.source != (snapshot.listeners, snapshot.route_tables):
+            servers = _Servers.of(snapshot)
         versions, now = {each.name: each.version for each in snapshot.secrets}, self._wall_clock()
         examined: dict[str, _Examined] = {}
-        for name in dict.fromkeys(name for server in self._servers for name in server.names):
+        for name in servers.names:
             chain, version, result = self._tls.chain(name), versions.get(name, ""), self._examined.get(name)
             if result is None or result[:2] != (chain, version) or not result.since <= now < result.until:
                 result = self._examine_certificate(name, chain, version, now)
                 await trio.lowlevel.checkpoint()
             examined[name] = result
-        self._examined = examined
         problems: dict[str, str] = {}
         if self._data_plane_problems is not None:
             usable = {name: each.chain for name, each in examined.items() if each.chain and not each.problem}
             problems |= await self._data_plane_problems(usable)
-        for settings, names in self._client_checks.items():
+        for settings, names in servers.client_checks.items():
             if problem := self._tls.examine(settings):
                 problems |= dict.fromkeys(names, f"its server cannot verify clients: {problem}")
             await trio.lowlevel.checkpoint()
-        return self._make_rows(problems)
+        problems |= {name: each.problem for name, each in examined.items() if each.problem}
+        self._servers, self._examined = servers, examined
+        self._problems = {name: problem for name, problem in problems.items() if name in examined}
 
     def _examine_certificate(self, name: str, chain: str, version: str, now: float) -> _Examined:
         is_file = name.startswith(FILE_CERTIFICATE)
@@ -156,20 +174,23 @@ class CertificateReporter:
         until = now if problem and is_file else min((each for each in times if each >= now), default=math.inf)
         return _Examined(chain, version, problem, names, expiry, now, until, public)
 
-    def _make_rows(self, problems: Mapping[str, str]) -> Iterator[_Row]:
-        uncovered: dict[str, tuple[list[str], list[str]]] = {}
-        for server in self._servers:
-            names = [each for name in server.names for each in self._examined[name].names]
-            hosts, routed = uncovered.setdefault(server.names[0], ([], []))
-            hosts += (each for each in server.hosts if not covers(names, each))
-            routed += (each for each in server.routed if not covers(names, each))
-        for name, examined in self._examined.items():
-            problem = examined.problem or problems.get(name, "")
+    def _rows(self, names: Iterable[str]) -> list[_Row]:
+        """The rows of these certificates, the worst first."""
+        rows = []
+        for name in names:
+            examined, problem = self._examined[name], self._problems.get(name, "")
             # The state of an order has its own report.
-            if problem or (examined.chain and not name.startswith(ACME_CERTIFICATE)):
-                warning = self._tls.pending(name) if name.startswith(FILE_CERTIFICATE) else ""
-                hosts, routed = uncovered.get(name, ([], []))
-                yield _Row(name, examined, problem, warning, tuple(hosts[:MAX_HOSTS]), tuple(routed[:MAX_HOSTS]))
+            if not problem and (not examined.chain or name.startswith(ACME_CERTIFICATE)):
+                continue
+            hosts: list[str] = []
+            routed: list[str] = []
+            for server in self._servers.names[name]:
+                known = [each for other in server.names for each in self._examined[other].names]
+                hosts += (each for each in server.hosts if not covers(known, each))
+                routed += (each for each in server.routed if not covers(known, each))
+            warning = self._tls.pending(name) if name.startswith(FILE_CERTIFICATE) else ""
+            rows.append(_Row(name, examined, problem, warning, tuple(hosts[:MAX_HOSTS]), tuple(routed[:MAX_HOSTS])))
+        return sorted(rows, key=lambda each: each.order)
 
 
 def _client_checks(listeners: Iterable[Listener]) -> dict[DownstreamTls, list[str]]:
