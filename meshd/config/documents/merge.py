@@ -312,9 +312,6 @@ class IncrementalMerge:
         self._documents: SortedMap[tuple[str, ...], Document] = SortedMap()
         self._findings: tuple[tuple[Finding, ...], tuple[Finding, ...]] = ((), ())
 
-    def __contains__(self, name: str) -> bool:
-        return name in self._sources
-
     def accept(self, incoming: SourceSet) -> None:
         """Take the new set of a source."""
         if incoming.name not in self._sources:

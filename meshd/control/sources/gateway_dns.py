@@ -44,6 +44,11 @@ class GatewayNames:
         return bool(self._names)
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether the names have changed since the last lookups began."""
+        return self._changed.is_set()
+
+    @property
     def _names(self) -> frozenset[str]:
         return frozenset().union(*self._wanted.values())
 
@@ -53,6 +58,9 @@ class GatewayNames:
             self._changed = trio.Event()
             names = sorted(self._names)
             findings = [finding for name in names if (finding := await self._look_up(name)) is not None]
+            if self.is_outdated:
+                # A start waits for a set with all names.
+                continue
             addresses = Map({name: self._known[name] for name in names if name in self._known})
             document = Document.of(
                 ConfigMap(addresses), ADDRESSES_CONFIG_MAP, namespace=SYSTEM_NAMESPACES[-1], origin=Origin(NAME)

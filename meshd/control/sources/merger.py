@@ -93,8 +93,8 @@ class SourceMerger:
         return self._merging.in_force(name)
 
     def expect(self, name: str) -> None:
-        """Add a source that a start also waits for."""
-        if self._delivered is None and name not in self._merging:
+        """Let a start also wait for the next set of a source."""
+        if self._delivered is None:
             self._expected.add(name)
 
     def leave(self, name: str) -> None:

@@ -154,6 +154,8 @@ class RemoteClusters:
         named = self.names.set_resources(incoming.name, documents)
         if named and self.names.name not in self._supervisor.status:
             self._add(self.names)
+        elif named and self.names.is_outdated:
+            self._merger.expect(self.names.name)
 
     def note_merge(self) -> bool:
         """Record that the last sets of all sources are in force. Return whether this may change ``listed``."""

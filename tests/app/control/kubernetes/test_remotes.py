@@ -205,14 +205,24 @@ async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
     assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
-async def test_some_clouds_give_gateways_nothing_but_names(control: EastControl, autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize("delay", [0, 0.3])
+async def test_some_clouds_give_gateways_nothing_but_names(
+    control: EastControl, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, delay: float
+) -> None:
+    resolve = StaticResolver.resolve
+
+    async def resolve_slowly(resolver: StaticResolver, name: str) -> tuple[str, ...]:
+        await trio.sleep(delay if name.endswith(".example") else 0)
+        return await resolve(resolver, name)
+
+    monkeypatch.setattr(StaticResolver, "resolve", resolve_slowly)
     for name, server in control.servers.items():
         text = server.answers["/api/v1/services"].decode()
         address = {"east": "10.77.1.9", "west": "10.77.2.9"}[name]
         server.answers["/api/v1/services"] = text.replace(
             f'"ip": "{address}"', f'"hostname": "{name}.example"'
         ).encode()
-    await trio.sleep(1)
+    await trio.sleep(2)
     assert len(control.merged) == 1, "without the addresses the west would be called directly"
     assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
