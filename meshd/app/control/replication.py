@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -24,6 +25,7 @@ from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas import receipts
+from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.state import CREATE_KEY_HINT, Encryption, StateFiles, StateStore
 from meshd.control.replicas.sync import LOCK, StateCopy, initialize_copy, lock_copy, read_mark
@@ -31,6 +33,8 @@ from meshd.control.replicas.transactions import Replica
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
 from meshd.text import NotText, read_text
+
+logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -48,6 +52,8 @@ class SharedState:
 
     replica: Replica
     _lock: int
+    checkpoint: Checkpoint
+    """Only for etcd. ``cluster`` has its own one, which it restores earlier."""
     cluster: ClusterState | None = None
 
     async def run(self, components: Components) -> None:
@@ -76,7 +82,9 @@ class SharedState:
         async with trio.open_nursery() as shared_nursery:
             shared_nursery.start_soon(replica.run)
             shared_nursery.start_soon(replica.quota_sync.run)
-            for task in self.cluster.tasks() if self.cluster is not None else ():
+            # Each control plane with etcd knows all proxies, so each may write. The next one may start in a moment.
+            save_checkpoint = partial(self.checkpoint.run, lambda: True, at_once=True)
+            for task in self.cluster.tasks() if self.cluster is not None else (save_checkpoint,):
                 shared_nursery.start_soon(task)
 
     def close(self) -> None:
@@ -132,7 +140,7 @@ async def _open_copy(
             origin=str(state),
         )
     copy = StateCopy(StateFiles(state), store, state / AUDIT_LOG, deps.wall_clock, read_mark(state))
-    return SharedState(Replica(copy), lock, cluster)
+    return SharedState(Replica(copy), lock, Checkpoint.of(state, store, deps.work), cluster)
 
 
 async def initialize_shared_state(
@@ -151,10 +159,23 @@ async def initialize_shared_state(
     try:
         guard = partial(check_no_mesh, settings, state, deps)
         await initialize_copy(shared.replica.copy, _state_creator(settings, state, deps.wall_clock), guard)
+        if cluster is None and not (state / "services.json").exists():
+            await _restore_checkpoint(shared.checkpoint)
     except BaseException:
         shared.close()
         raise
     return shared
+
+
+async def _restore_checkpoint(checkpoint: Checkpoint) -> None:
+    try:
+        await checkpoint.restore()
+    except (ServiceError, OSError) as error:
+        logger.warning(
+            "the services that the other control planes remember cannot be read: calls to removed services may be sent"
+            " in plain text",
+            extra={"error": str(error)},
+        )
 
 
 def _state_creator(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:

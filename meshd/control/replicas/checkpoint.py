@@ -1,4 +1,4 @@
-"""A copy of the files that each control plane keeps for itself, for control planes that have no permanent disk.
+"""A copy of the files that each control plane keeps for itself, for control planes that start with an empty disk.
 
 Every control plane derives these files from what it sees, so they need no agreement. One control plane stores its files
 at intervals, and a new one begins with them. Each file or directory is one compressed archive, in the keys
@@ -24,8 +24,11 @@ import trio
 from meshd.certs import files
 from meshd.control.ca.signing import upstream
 from meshd.control.quotas.counters import QUOTAS_FILE
+from meshd.control.registry.proxies import RESTORED_MARK
 from meshd.control.replicas.client import KeyValueClient
-from meshd.errors import MeshdError
+from meshd.control.replicas.state import Encryption, NoEncryption, StateStore
+from meshd.control.sources.tombstone_file import CLUSTERS_FILE, SIDECARS_FILE
+from meshd.errors import ConfigError, MeshdError
 from meshd.net.abc import Work
 from meshd.units import KIB, SECONDS
 
@@ -33,21 +36,22 @@ log = logging.getLogger(__name__)
 
 
 PREFIX: Final = "checkpoint/"
+ETCD_NAMES: Final = ("services.json", SIDECARS_FILE, CLUSTERS_FILE, "silent.json", "domains")
+"""What a control plane cannot learn from the running proxies and from etcd. The other files stay on its own disk."""
 NAMES: Final = (
+    *ETCD_NAMES,
     "last-good",
     "history",
-    "services.json",
-    "domains",
     "clusters",
     "published-bundle.json",
     QUOTAS_FILE,
     "calls.jsonl",
     "nodes.json",
-    "silent.json",
+    RESTORED_MARK,
     # With the intermediate certificate from Vault, a new pod starts while Vault does not respond.
     upstream.FILE,
 )
-"""The files and directories of the copy."""
+"""The files and directories of the copy in Secrets."""
 CHUNK_SIZE: Final = 500 * KIB
 MAX_ARCHIVE_SIZE: Final = 6 * CHUNK_SIZE
 """The compressed size of one file or directory. All archives together then fit into the parts of their group."""
@@ -87,7 +91,7 @@ def _pack(state: Path, name: str) -> bytes | None:
                 archive.addfile(member, io.BytesIO(data))
             if output.tell() > MAX_ARCHIVE_SIZE:
                 return None
-    return output.getvalue() if output.tell() <= MAX_ARCHIVE_SIZE else None
+    return output.getvalue()
 
 
 def _unpack(state: Path, name: str, data: bytes) -> None:
@@ -108,32 +112,45 @@ class Checkpoint:
     state: Path
     client: KeyValueClient
     work: Work
+    names: tuple[str, ...] = NAMES
+    prefix: str = PREFIX
+    encryption: Encryption | NoEncryption = attrs.field(factory=NoEncryption)
     _saved: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _too_large: set[str] = attrs.field(factory=set, init=False)
 
+    @classmethod
+    def of(cls, state: Path, store: StateStore, work: Work) -> Checkpoint:
+        """The copy beside a shared state. Only the state in etcd is encrypted."""
+        names = ETCD_NAMES if isinstance(store.encryption, Encryption) else NAMES
+        return cls(state, store.client, work, names, store.prefix + PREFIX, store.encryption)
+
     async def restore(self) -> None:
         """Write the files and directories that the state directory lacks."""
-        chunks = sorted((await self.client.get_all(PREFIX)).items())
-        for name in NAMES:
+        chunks = sorted((await self.client.get_all(self.prefix)).items())
+        for name in self.names:
             data = b"".join(item.value for key, item in chunks if key.startswith(f"{name}/"))
             if data and not (self.state / name).exists():
                 try:
+                    data = self.encryption.decrypt(PREFIX + name, data)
                     await self.work(partial(_unpack, self.state, name, data))
-                except (tarfile.TarError, EOFError, zlib.error) as error:
+                except (tarfile.TarError, EOFError, zlib.error, ConfigError) as error:
                     log.warning("a stored file is damaged and is ignored", extra={"file": name, "error": str(error)})
                 self._saved[name] = _stamp(self.state / name)
 
     async def save(self) -> int:
         """Store what has changed. Return the number of bytes."""
         size = 0
-        for name in NAMES:
+        for name in self.names:
             stamp = await self.work(partial(_stamp, self.state / name))
             if stamp == self._saved.get(name, frozenset()):
                 continue
             data = await self.work(partial(_pack, self.state, name))
+            if data is not None:
+                data = self.encryption.encrypt(PREFIX + name, data)
+                data = data if len(data) <= MAX_ARCHIVE_SIZE else None
             self._note_size(name, fits=data is not None)
             # An outdated copy is removed, because it could put an old version of a policy into force again.
-            keys = [f"{PREFIX}{name}/{number}" for number in range(MAX_ARCHIVE_SIZE // CHUNK_SIZE)]
+            keys = [f"{self.prefix}{name}/{number}" for number in range(MAX_ARCHIVE_SIZE // CHUNK_SIZE)]
             chunks = [data[at : at + CHUNK_SIZE] for at in range(0, len(data), CHUNK_SIZE)] if data else []
             await self.client.change((), dict(zip(keys, chunks, strict=False)), keys[len(chunks) :])
             self._saved[name] = stamp
@@ -146,14 +163,14 @@ class Checkpoint:
         elif name not in self._too_large:
             self._too_large.add(name)
             log.warning(
-                "a file is too large for the shared state; new pods of the control plane begin without it",
+                "a file is too large for the shared state; new control planes begin without it",
                 extra={"file": str(self.state / name), "compressed_limit": MAX_ARCHIVE_SIZE},
             )
 
-    async def run(self, is_writer: Callable[[], bool]) -> None:
+    async def run(self, is_writer: Callable[[], bool], *, at_once: bool = False) -> None:
         """Save at intervals and at the end, while this control plane is the one that does so. Runs until cancelled."""
         try:
-            size = 0
+            size = await self._try_save() if at_once else 0
             while True:
                 await trio.sleep(max(SAVE_INTERVAL, size / SAVE_RATE))
                 size = await self._try_save() if is_writer() else 0
@@ -167,6 +184,7 @@ class Checkpoint:
             return await self.save()
         except (MeshdError, OSError) as error:
             log.warning(
-                "the files for new pods cannot be stored; the control plane retries", extra={"error": str(error)}
+                "the files for new control planes cannot be stored; the control plane retries",
+                extra={"error": str(error)},
             )
             return 0

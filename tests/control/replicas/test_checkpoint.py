@@ -12,6 +12,7 @@ import trio
 from meshd.control.ca.signing import upstream
 from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.replicas.checkpoint import SAVE_INTERVAL, Checkpoint
+from meshd.control.replicas.state import Encryption, StateStore
 from meshd.control.sources.files import inline
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
@@ -38,7 +39,10 @@ async def test_only_missing_files_are_restored(tmp_path):
         "published-bundle.json",
         "calls.jsonl",
         "nodes.json",
+        "nodes.restored",
         "silent.json",
+        "sidecars.json",
+        "service-clusters.json",
     )
     files |= dict.fromkeys((*names, QUOTAS_FILE, upstream.FILE), b"5")
     checkpoint = checkpoint_of(etcd, tmp_path / "old", {**files, "history/.half": b"", "audit.log": b"line"})
@@ -81,3 +85,20 @@ async def test_an_archive_writes_only_its_own_files(tmp_path):
             archive.addfile(member)
     etcd.put("checkpoint/history/0", output.getvalue())
     assert await restored(etcd, tmp_path / "new") == {"history/a": b""}
+
+
+async def test_etcd_gets_only_the_knowledge_about_services_and_encrypted(tmp_path):
+    etcd = FakeEtcd()
+
+    def in_etcd(name, key=b"k" * 32, files=None):
+        state = checkpoint_of(etcd, tmp_path / name, files).state
+        return Checkpoint.of(state, StateStore(FakeClient(etcd), "shop/state/", Encryption((key,))), inline)
+
+    await in_etcd("old", files={"services.json": b"1", "calls.jsonl": b"2"}).save()
+    ((key, item),) = etcd.items.items()
+    assert key == "shop/state/checkpoint/services.json/0"
+    assert not item.value.startswith(b"\x1f\x8b")
+    await in_etcd("new").restore()
+    assert [(path.name, path.read_bytes()) for path in (tmp_path / "new").iterdir()] == [("services.json", b"1")]
+    await in_etcd("other", b"o" * 32).restore()
+    assert not list((tmp_path / "other").iterdir())

@@ -147,8 +147,7 @@ class RemoteState:
                     return {}
                 mesh = change_log.mesh
                 await copy.save()
-                if isinstance(copy.store.client, SecretClient):
-                    await Checkpoint(copy.folder.state, copy.store.client, self.deps.work).restore()
+                await Checkpoint.of(copy.folder.state, copy.store, self.deps.work).restore()
                 return _read_state(copy.folder.state)
 
         return StateContent(await read_stable(read_once, self.place, _is_compared), mesh)
@@ -179,8 +178,7 @@ class RemoteState:
             copy.mark = sync.SyncMark(backup.mesh, 0, "")
             if not await copy.initialize():
                 raise ConfigError(f"a control plane has written its own state to {self.place} at the same time")
-            if isinstance(client, SecretClient):
-                await Checkpoint(copy.folder.state, client, self.deps.work).save()
+            await Checkpoint.of(copy.folder.state, copy.store, self.deps.work).save()
         return ""
 
 
