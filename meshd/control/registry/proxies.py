@@ -31,6 +31,7 @@ from meshd.control.registry.status import Node, NodeKey, absence_reason, has_fai
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import RegisteredEntries, Workload
 from meshd.errors import MeshdError
+from meshd.net.backoff import Backoff
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
 from meshd.protocol.messages.proxy import START_PERIOD, AbsentNode, NodeStatus, PollStatus, Registration
 from meshd.protocol.snapshot.formats import FORMAT
@@ -46,6 +47,9 @@ MAX_UNREGISTERED_PROXIES = 1000
 """The number of unregistered proxies that are remembered."""
 DEBOUNCE_DELAY = 0.02 * SECONDS
 """Interrupted polls within this time are handled together. When a network fails, there may be a thousand."""
+RETURN_PERIOD = Backoff().maximum + 2 * SECONDS
+"""The time in which all running proxies register at a control plane that has started: their longest pause, and a
+handshake."""
 
 
 @attrs.frozen
@@ -100,6 +104,8 @@ class Nodes:
         self._expired = 0
         self.is_from_backup = False
         """Whether the restored proxies may have left long ago. Those that do not return are then not missed."""
+        self._returns_end = -math.inf
+        self._restored: set[NodeKey] = set()
         self.home = ""
         """This machine's address as seen by other machines; "" before a proxy of another machine has registered."""
         self.remote: Mapping[NodeKey, Node] = {}
@@ -203,6 +209,19 @@ class Nodes:
         self.home = workload.home or self.home
         pod = self._pods.labels_of(workload, None)
         self._add(Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod))
+        self._restored.add(key)
+
+    def expect_returns(self) -> None:
+        """Begin the time in which the running proxies find this process."""
+        self._returns_end = trio.current_time() + RETURN_PERIOD
+
+    def distrust_restored(self) -> None:
+        """Proxies may have joined another control plane since the registrations were stored."""
+        self._restored.clear()
+
+    def incomplete_until(self, node: Node) -> float:
+        """Until when a proxy may know endpoints that have not registered here yet, on trio's clock."""
+        return -math.inf if node.key in self._restored and not self.is_from_backup else self._returns_end
 
     def get(self, key: NodeKey) -> Node | None:
         """Return a registered proxy."""
@@ -475,6 +494,7 @@ class NodeFile:
         warning = "the stored registrations cannot be used and are ignored"
         saved = load_json(self._path, tuple[_SavedNode, ...], MAX_FILE_SIZE, warning, lenient=False) or ()
         self._nodes.is_from_backup = self._path.with_name(RESTORED_MARK).exists()
+        self._nodes.expect_returns()
         for each in saved:
             workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)
             self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)

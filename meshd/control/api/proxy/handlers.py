@@ -175,6 +175,7 @@ class ProxyApi:
         node.serial = request.caller.serial
         if request.headers.get(STATUS_HEADER) is not None:
             # The proxy also knows other control planes, and polls one of them.
+            self._nodes.distrust_restored()
             self._nodes.report(node, _read_poll_status(request.headers), format_of(request.headers))
             if node.sent_bundle and key not in self._waiting:
                 # It has polled here before, and its polls may hang.
@@ -218,15 +219,19 @@ class ProxyApi:
         # polls again.
         node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
         versions = known_versions(request.headers)
+        # Roots and bans may have changed between two polls, or while no control plane ran.
+        has_old_bundle = (node.sent_bundle or node.trusts) not in ("", self._bundle_version(node.scope.reads))
         wait = (
             0.0
-            if self._draining or self.broadcasts.pending(node.key)
+            if self._draining or has_old_bundle or self.broadcasts.pending(node.key)
             else min(preferred_wait(request.headers), self._limits.max_wait)
         )
         try:
             if not self._publisher.generation:
                 # The control plane has just started. A short delay is better than an error and a retry.
                 await self._wait_change(node, frozenset(), self._limits.start_wait)
+            if status.applied and not node.sent_bundle:
+                await self._wait_registrations(node, versions)
             published = self._current(node.scope)
             node.compare_version(published.version, trio.current_time())
             if published.version in versions and wait > 0:
@@ -250,6 +255,17 @@ class ProxyApi:
         if published.version in versions:
             return Response(304, headers=headers)
         return self._config_response(request, node.scope, published, versions, headers)
+
+    async def _wait_registrations(self, node: Node, versions: frozenset[str]) -> None:
+        """Let a running proxy keep its configuration while ours may lack the endpoints of proxies that have not returned."""
+        while trio.current_time() < (end := self._nodes.incomplete_until(node)):
+            changed = self._publisher.changed
+            if self._current(node.scope).version in versions:
+                return
+            if self._draining:
+                raise Refusal(503, "not_ready", "the control plane does not know all proxies yet", retry_after=SECONDS)
+            with trio.move_on_at(end):
+                await changed.wait()
 
     def _config_response(
         self,
