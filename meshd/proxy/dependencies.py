@@ -94,6 +94,8 @@ class ProxyDependencies:
     in_thread: Callable[[Callable[[], bool]], Awaitable[bool]] = run_inline
     lists: str = ""
     """The directory with lists of callers on this machine, or ""."""
+    copies: str = ""
+    """The directory in which filters save loaded lists and keys for the next start, or ""."""
     tasks: BackgroundTasks = attrs.field(factory=BackgroundTasks)
     """The background work of filters. The engine runs it."""
     on_problem: Callable[[str, str, str], None] = ignore_problem

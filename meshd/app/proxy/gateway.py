@@ -63,7 +63,7 @@ class GatewayRole:
     def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         if self.settings.is_standalone:
             return self._static_feed(deps, proxy)
-        state = self._state(deps)
+        state = self.state(deps)
         access = discovery.find_control(self.settings.control, os.environ, deps.wall_clock)
         last_access = None if access is not None else discovery.last_control(state)
         must_wait = last_access is not None and discovery.needs_local_token(self.settings, last_access, state, deps)
@@ -105,7 +105,7 @@ class GatewayRole:
         )
         paths = tuple(str(path) for path in self.settings.config)
         agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
-        settings, state, apply, acme = self.settings, self._state(deps), proxy.apply, None
+        settings, state, apply, acme = self.settings, self.state(deps), proxy.apply, None
         if settings.acme is not None:
             # Only gateways with automatic certificates load the library for signatures.
             from meshd.app.proxy.certs.acme import create_snapshot_certificates
@@ -137,7 +137,7 @@ class GatewayRole:
         port = settings.ports[0].address.port if settings.ports else admin.port if admin else 0
         return node_name(deps.hostname, settings.workload.service, "", port)
 
-    def _state(self, deps: ProcessDependencies) -> Path:
+    def state(self, deps: ProcessDependencies) -> Path:
         """The directory for the configuration of the control plane."""
         default = state_home(os.environ) / "gateway" / f"{self.settings.workload.namespace}.{self.node(deps)}"
         return self.settings.state or default

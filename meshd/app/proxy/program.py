@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 import attrs
@@ -88,6 +89,10 @@ class Role(Protocol):
         Raises:
             StartError: there is none.
         """
+        ...
+
+    def state(self, deps: ProcessDependencies) -> Path:
+        """The state directory. It may not exist yet."""
         ...
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
@@ -465,6 +470,7 @@ class Proxy:
             pool=feed,
             adapters=str(self.settings.adapters.absolute()) if self.settings.adapters is not None else "",
             lists=str(self.settings.lists.absolute()) if self.settings.lists is not None else "",
+            copies=str(self.role.state(deps).absolute() / "copies"),
         )
 
     def _limits(self, max_open_files: int) -> Limits:

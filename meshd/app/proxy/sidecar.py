@@ -169,7 +169,7 @@ class SidecarRole:
         settings = self.settings
         if settings.config:
             return self._static_feed(deps, proxy)
-        state = self._state(deps)
+        state = self.state(deps)
         access = discovery.find_control(settings.control, os.environ, deps.wall_clock)
         if access is None and not settings.plain:
             access = discovery.last_control(state)
@@ -195,7 +195,7 @@ class SidecarRole:
                     logger.info("this machine has joined a mesh", extra={"control": access.url})
                     if self._names is not None:
                         self._names.namespace = self.settings.workload.namespace
-            return None if access is None else self._control_feed(access, self._state(deps), deps, proxy)
+            return None if access is None else self._control_feed(access, self.state(deps), deps, proxy)
 
         return JoiningFeed(find, plain)
 
@@ -242,7 +242,7 @@ class SidecarRole:
         paths = tuple(str(path) for path in self.settings.config)
         agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
         feed = StaticFeed(
-            paths, scope, proxy.apply, deps.wall_clock, agent_identity=agent_identity, state=self._state(deps)
+            paths, scope, proxy.apply, deps.wall_clock, agent_identity=agent_identity, state=self.state(deps)
         )
         return feed.attach(proxy)
 
@@ -285,7 +285,7 @@ class SidecarRole:
         port = inbound.port if inbound else outbound.port if outbound else 0
         return node_name(deps.hostname, workload.service, dict(workload.labels).get("version", ""), port)
 
-    def _state(self, deps: ProcessDependencies) -> Path:
+    def state(self, deps: ProcessDependencies) -> Path:
         """The directory for the configuration of the control plane."""
         default = state_home(os.environ) / "sidecar" / f"{self.settings.workload.namespace}.{self.node(deps)}"
         return self.settings.state or default

@@ -46,6 +46,7 @@ class Start:
     redis_logins: str = ""
     adapters: str = ""
     lists: str = ""
+    copies: str = ""
     counted: str = ""
     """The names of the last ``CountCalls``."""
     held: bool = False

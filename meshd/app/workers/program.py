@@ -151,6 +151,7 @@ class Worker:
             pool=self._pool,
             adapters=start.adapters,
             lists=start.lists,
+            copies=start.copies,
         )
         self._admin = Admin(
             engine=self._engine,

@@ -147,6 +147,7 @@ class WorkerSupervisor:
             redis_logins=deps.redis_logins,
             adapters=deps.adapters,
             lists=deps.lists,
+            copies=deps.copies,
             counted=self._compared_names,
             held=self._network.opening is not None and not self._network.opening.is_set(),
         )

@@ -4,7 +4,7 @@ Theory of operation. The first token starts the load. After that, the keys are l
 ``REFRESH_INTERVAL``, while requests use the existing keys. Existing keys remain active until new ones are loaded, so a failure
 of the issuer's server locks no user out for ``MAX_AGE``. If a token names an unknown key, its request waits for another load, because
 issuers change keys without notice. Clients could send any number of unknown names, so this happens at most every
-``MIN_FETCH_INTERVAL``.
+``MIN_FETCH_INTERVAL``. If the first load after a restart fails, the saved keys of the previous process are used.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import logging
 import math
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -24,6 +25,7 @@ from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service
 from meshd.net.clock_jumps import MIN_CLOCK_JUMP
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.copies import SavedCopy
 from meshd.request.exchange import Exchange, Subrequest
 from meshd.units import MINUTES
 
@@ -68,6 +70,7 @@ class KeySource:
         self._issuer = issuer
         self._url = url
         self._deps = deps
+        self._copy = SavedCopy(deps.copies, "keys", issuer, url, cluster)
         fetches = registry.counter(
             "meshd_token_keys_fetched_total", "Attempts to load the keys of an issuer.", ("issuer", "outcome")
         )
@@ -152,9 +155,8 @@ class KeySource:
         try:
             with trio.move_on_after(time_limit) as scope:
                 url = self._url or await self._discover(time_limit)
-                keys = read_keys(
-                    await (self._fetch_from_cluster(exchange) if self._cluster else self._get_json(url, time_limit))
-                )
+                jwks = await (self._fetch_from_cluster(exchange) if self._cluster else self._get_json(url, time_limit))
+                keys = read_keys(jwks)
                 if not keys:
                     raise ConfigError("the response contains no usable public key", origin=url)
             if scope.cancelled_caught:
@@ -163,6 +165,8 @@ class KeySource:
             self._failures += 1
             self._failed.inc()
             self.next_fetch = trio.current_time() + min(MAX_RETRY_DELAY, 2.0 ** min(self._failures, 10) / 2)
+            if not self.keys and self._failures == 1:
+                self._use_copy()
             message = "cannot load the keys of an issuer; the proxy continues with the known keys"
             if self.keys and trio.current_time() - self._confirmed_at > MAX_AGE:
                 self.keys = ()
@@ -172,7 +176,15 @@ class KeySource:
         self._failures = 0
         self._succeeded.inc()
         self.keys, self._confirmed_at = keys, trio.current_time()
+        self._copy.write(json.dumps(jwks).encode(), self._deps.wall_clock())
         return ""
+
+    def _use_copy(self) -> None:
+        if (saved := self._copy.read(MAX_JWKS_SIZE)) is not None:
+            data, written = saved
+            with suppress(MeshdError):
+                self.keys = read_keys(_parse_json(data, self._url))
+                self._confirmed_at = trio.current_time() - abs(self._deps.wall_clock() - written)
 
     async def _discover(self, time_limit: float) -> str:
         """Return the URL of the keys from the issuer's document.

@@ -6,12 +6,14 @@ which never connects to the metadata service of a cloud.
 Theory of operation. A background task of the proxy loads the list when a configuration first names it, and then after
 every ``refresh``. So the list is ready before the first request, and errors appear without any request. A loaded list
 remains active until a newer one is valid. Requests that arrive during the first attempt wait for its end, at most
-``MAX_LOAD_WAIT`` after its start.
+``MAX_LOAD_WAIT`` after its start. If that attempt has not succeeded by then, they get the saved list of the previous
+process.
 """
 
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +26,7 @@ from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
+from meshd.policy.copies import SavedCopy
 from meshd.policy.lists.parser import MAX_LIST_SIZE, Reader, SearchableList
 from meshd.policy.lists.urls import FILE
 from meshd.units import SECONDS
@@ -159,6 +162,8 @@ class ListRefresher:
     rng: Randomness
     outcomes: Mapping[str, Counter]
     on_problem: Callable[[str, str, str], None]
+    copy: SavedCopy
+    wall_clock: Callable[[], float]
     content_problem: str = ""
     """The error in the content that was last read."""
 
@@ -167,8 +172,12 @@ class ListRefresher:
         content = self.content
         if content.started < 0:
             content.started = trio.current_time()
+        if content.members is None and (saved := self.copy.read(MAX_LIST_SIZE)) is not None:
+            with suppress(ConfigError):
+                content.members = await self._parse(saved[0])
         failures = 0
         while True:
+            self.copy.touch(self.wall_clock())
             try:
                 await self._load()
                 failures = 0
@@ -182,7 +191,7 @@ class ListRefresher:
     async def _load(self) -> None:
         data = await self.origin.read()
         if data is not None:
-            await self._parse(data)
+            await self._adopt(data)
         elif self.content_problem:
             raise ConfigError(self.content_problem)
         else:
@@ -192,21 +201,26 @@ class ListRefresher:
             self.on_problem(self.owner, self.content.name, "")
         self.content.confirmed = trio.current_time()
 
-    async def _parse(self, data: bytes) -> None:
+    async def _parse(self, data: bytes) -> SearchableList:
         steps = self.read(data)
         while True:
             try:
                 next(steps)
             except StopIteration as done:
                 members: SearchableList = done.value
-                break
-            except ConfigError as error:
-                self.content_problem = f"{self.content.name} {error}"
-                raise ConfigError(self.content_problem) from error
+                return members
             # Let other tasks run, such as requests.
             await trio.lowlevel.checkpoint()
+
+    async def _adopt(self, data: bytes) -> None:
+        try:
+            members = await self._parse(data)
+        except ConfigError as error:
+            self.content_problem = f"{self.content.name} {error}"
+            raise ConfigError(self.content_problem) from error
         self.content_problem = ""
         self.content.members = members
+        self.copy.write(data, self.wall_clock())
         self.outcomes["loaded"].inc()
         fields = {"of": self.owner, "list": self.content.name, "entries": members.entries}
         _log.info("list loaded", extra=fields)
@@ -251,8 +265,11 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
 
     def begin() -> Callable[[], None]:
         origin = UrlOrigin(source, deps) if remote else FileOrigin(source, deps.lists)
+        copy = SavedCopy(deps.copies, "list", owner, source, str(reader.key))
         interval = refresh if remote else CHECK_INTERVAL
-        refresher = ListRefresher(owner, reader.read, content, origin, interval, context.rng, outcomes, deps.on_problem)
+        refresher = ListRefresher(
+            owner, reader.read, content, origin, interval, context.rng, outcomes, deps.on_problem, copy, deps.wall_clock
+        )
         return deps.tasks.start(refresher.run)
 
     # Another ``refresh`` needs another task, but uses the same content.

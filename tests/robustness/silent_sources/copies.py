@@ -8,6 +8,7 @@ from base64 import b64decode, b64encode
 from contextlib import suppress
 from types import SimpleNamespace
 
+import attrs
 import trio
 
 from meshd.app.control.kubernetes.state import LIMITS as SECRET_LIMITS
@@ -400,7 +401,8 @@ class KeySet(Copy):
 
         await self.sources.serve(respond)
         self.registry = Registry()
-        self.keys = KeySource("issuer", URL, self.sources.context, self.registry, refresh=REFRESH)
+        deps = SimpleNamespace(**attrs.asdict(self.sources.context, recurse=False), copies="")
+        self.keys = KeySource("issuer", URL, deps, self.registry, refresh=REFRESH)
 
     async def read_version(self) -> int:
         request = SimpleNamespace(start_task=self.sources.nursery.start_soon)
