@@ -9,7 +9,10 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.errors import MeshdError
+from meshd.net.tls.connection import wrap_client
 from meshd.testing import Action, Answer, Gateway, Mesh, Received, Service, Workload, respond
 from tests.support.builders.corpus import corpus_path
 
@@ -149,6 +152,18 @@ def cut_between_sidecars(mesh: Mesh) -> None:
     for wire in mesh.wires():
         if wire.server.local == inbound:
             wire.cut()
+
+
+async def ask_as(mesh: Mesh, identity: Identity) -> str:
+    """A request to reviews' sidecar from outside of the mesh, with a certificate of somebody's own."""
+    connection = await mesh.network.machine("10.9.0.1").connect(mesh.workload("reviews").inbound)
+    context = mesh_context(identity, TlsSettings(("istio-http/1.1",)), server=False, wall_clock=mesh.wall_clock)
+    try:
+        secured = await wrap_client(connection, context)
+        await secured.send(b"GET / HTTP/1.1\r\nHost: reviews\r\nConnection: close\r\n\r\n")
+        return (await secured.receive()).decode().partition("\r\n")[0] or "refused"
+    except MeshdError:
+        return "refused"
 
 
 def root_counts(mesh: Mesh) -> set[int]:

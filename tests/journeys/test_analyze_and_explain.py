@@ -25,6 +25,7 @@ SAVED = re.compile(
         ("meshd describe reviews mesh/", ("10.0.0.3", "read-only")),
     ],
 )
+@pytest.mark.undisturbed(reason="no mesh runs")
 def test_an_example_works(
     command: str,
     expected: tuple[str, ...],

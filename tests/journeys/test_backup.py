@@ -14,7 +14,7 @@ from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 from tests.support.system.programs import finished_forked, run_until, running_forked, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), pytest.mark.undisturbed(reason="it is a restore itself")]
 
 QUIET = ("--listen", "127.0.0.1:0", "--console", "off")
 THIEF = "spiffe://cluster.local/ns/default/sa/thief"

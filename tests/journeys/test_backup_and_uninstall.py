@@ -36,6 +36,7 @@ def request(machine: UnitMachine) -> None:
     )
 
 
+@pytest.mark.undisturbed(reason="it is a restore itself, and ends without a mesh")
 def test_backup_restore_and_removal(machine: UnitMachine) -> None:
     control = machine.root / "var/lib/meshd/control"
     request(machine)

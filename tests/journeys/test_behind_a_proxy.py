@@ -38,6 +38,7 @@ def forwarded_head(start: Callable[[str], AbstractContextManager[int]], config: 
     return head
 
 
+@pytest.mark.undisturbed(reason="no meshd runs")
 def test_nginx_forwards_websockets_the_domain_and_the_client(tmp_path: Path) -> None:
     found = LOCATION.findall(read_page(PAGE))
     assert found
@@ -49,6 +50,7 @@ def test_nginx_forwards_websockets_the_domain_and_the_client(tmp_path: Path) -> 
 BACKEND = re.compile(r"^ *backend (\w+)\n(?: +(?:mode|timeout|http-request|option|server) .*\n)+", re.MULTILINE)
 
 
+@pytest.mark.undisturbed(reason="no meshd runs")
 def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> None:
     found = [*BACKEND.finditer(read_page(PAGE))]
     assert found

@@ -12,16 +12,15 @@ from attrs import evolve as attrs_evolve
 
 from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity
-from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
-from meshd.errors import MeshdError, StartError
-from meshd.net.tls.connection import wrap_client
+from meshd.errors import StartError
 from meshd.testing import Mesh, open_mesh
 from tests.journeys.bookinfo import (
     MINUTE,
     REVIEWS_URL,
     TEN_MINUTES,
+    ask_as,
     call_reviews,
     cut_between_sidecars,
     page_and_reviews,
@@ -308,18 +307,6 @@ async def test_who_is_banned_is_out_within_seconds_and_back_when_let_in(mesh: Me
 # Other trust domains.
 
 SHOP = "spiffe://other.example/ns/web/sa/shop"
-
-
-async def ask_as(mesh: Mesh, identity: Identity) -> str:
-    """A request to reviews' sidecar from outside of the mesh, with a certificate of somebody's own."""
-    connection = await mesh.network.machine("10.9.0.1").connect(mesh.workload("reviews").inbound)
-    context = mesh_context(identity, TlsSettings(("istio-http/1.1",)), server=False, wall_clock=mesh.wall_clock)
-    try:
-        secured = await wrap_client(connection, context)
-        await secured.send(b"GET / HTTP/1.1\r\nHost: reviews\r\nConnection: close\r\n\r\n")
-        return (await secured.receive()).decode().partition("\r\n")[0] or "refused"
-    except MeshdError:
-        return "refused"
 
 
 async def test_workloads_of_another_trust_domain_come_in_by_its_roots(mesh: Mesh) -> None:

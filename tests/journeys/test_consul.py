@@ -18,6 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 @needs_consul
+@pytest.mark.state("services of Consul and Nomad")
 def test_the_page_works(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("install/consul.md")
     told = steps(text.partition("\n## Example")[2].partition("\n## How Consul")[0], ("8081", "15101"))
@@ -33,6 +34,7 @@ def test_the_page_works(environ: dict[str, str], tmp_path: Path) -> None:
 
 
 @needs_consul
+@pytest.mark.undisturbed(reason="it ends without a reachable service")
 def test_callers_do_not_bypass_a_stopped_sidecar(tmp_path: Path) -> None:
     outbound, application = free_port(), free_port()
     server = ("--upstream", f":{application}", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)

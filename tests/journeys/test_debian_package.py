@@ -84,6 +84,7 @@ systemctl restart meshd-gateway.service
 
 @pytest.mark.slow
 @pytest.mark.skipif(bool(reason_against_dpkg()), reason=reason_against_dpkg())
+@pytest.mark.undisturbed(reason="it ends with the removal of meshd")
 def test_the_life_of_an_installation(packages: Path, tmp_path: Path) -> None:  # noqa: F811
     debs, copy = tmp_path / "debs", tmp_path / "copy"
     debs.mkdir()

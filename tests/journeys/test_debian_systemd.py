@@ -17,6 +17,7 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(1800),
     pytest.mark.skipif(bool(REASON_AGAINST_SYSTEMD), reason=REASON_AGAINST_SYSTEMD),
+    pytest.mark.undisturbed(reason="systemd owns the processes, and the steps restart them"),
 ]
 STEPS = """
 cd /run/test

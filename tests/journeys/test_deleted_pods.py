@@ -18,6 +18,7 @@ LABELS = {"app": "hello", "security.istio.io/tlsMode": "istio"}
 INJECTED = ("--label", "kubernetes.io/hostname=worker", "--label", "service.istio.io/workload-name=hello")
 
 
+@pytest.mark.undisturbed(reason="it is a restart itself")
 def test_a_workload_is_deleted_while_the_control_plane_is_down(cluster: Cluster, tmp_path: Path) -> None:
     cluster.define_kinds("istio.io", "meshd.dev")
     store = ("--store", f"kubernetes://{control_account(cluster)}")

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.disturbances.plan import LastPart
+from tests.support.disturbances.processes import disturb
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
@@ -15,7 +17,8 @@ pytestmark = pytest.mark.slow
 
 
 @needs_etcd
-def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
+@pytest.mark.undisturbed("replica", reason="the control planes share only the store")
+def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path, last_part: LastPart) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
     for home in (one, other):
         home.mkdir()
@@ -40,4 +43,10 @@ def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
                 server.start()
                 until(lambda: finished(one, "rollback")[0] == 0)
                 assert "rollback to" in finished(other, "history")[1]
+                until(lambda: text_or_status(f"http://127.0.0.1:{port}") == "said at one")
+                disturb(
+                    last_part,
+                    [first, second, gateway],
+                    lambda: text_or_status(f"http://127.0.0.1:{port}") == "said at one",
+                )
             assert first.stop() == second.stop() == 0

@@ -166,6 +166,7 @@ async def test_an_authorizer_leads_the_way(mesh: Mesh) -> None:
         (await gateway.call("GET", "http://shop.example/", headers=told)).expect(status=200, served_by=served_by)
 
 
+@pytest.mark.undisturbed(reason="no mesh runs")
 def test_the_page_is_what_is_explained() -> None:
     _, _, gateway = (DOCS.parent / GATEWAY_FILE).read_text(encoding="utf-8").partition("\n")
     told = (DOCS.parent / "tests" / "golden" / "explain" / "external-authorizer.txt").read_text(encoding="utf-8")

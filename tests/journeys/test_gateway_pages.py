@@ -54,6 +54,7 @@ def test_publish(environ: dict[str, str], tmp_path: Path) -> None:
 
 
 @needs_openssl
+@pytest.mark.undisturbed(reason="it sends no requests")
 def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> None:
     subprocess.run(["sh", EXAMPLES / "traffic/certificates.sh"], cwd=tmp_path, capture_output=True, check=True)
     files = re.findall(r"^tls: .*serverCertificate.*$", read_page("gateway/https.md"), re.MULTILINE)[0]

@@ -45,6 +45,7 @@ def control(text: str, environ: dict[str, str], directory: Path) -> Iterator[Non
 
 @needs_etcd
 @pytest.mark.slow
+@pytest.mark.undisturbed(reason="it has no proxies, and restarts its control planes itself")
 def test_start_backup_and_restore(environ: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
@@ -65,6 +66,7 @@ def test_start_backup_and_restore(environ: dict[str, str], tmp_path: Path) -> No
 
 @needs_etcd
 @pytest.mark.slow
+@pytest.mark.undisturbed(reason="it has no proxies, and restarts its control planes itself")
 def test_an_empty_etcd_gets_everything_again(environ: dict[str, str], tmp_path: Path) -> None:
     [copy] = re.findall(r"^COPY=.*?(?=^```)", TEXT, re.MULTILINE | re.DOTALL)
     (tmp_path / "mesh").mkdir()
@@ -88,6 +90,7 @@ def test_an_empty_etcd_gets_everything_again(environ: dict[str, str], tmp_path: 
 
 
 @pytest.mark.slow
+@pytest.mark.undisturbed(reason="it has no proxies, and restarts its control planes itself")
 def test_two_machines_have_one_authority(environ: dict[str, str], tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     homes = []

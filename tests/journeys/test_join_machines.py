@@ -26,7 +26,10 @@ GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/shop!"
 CALL_BACK = "curl --silent --max-time 100 --proxy http://127.0.0.1:15001 http://shop/"
 HELLO = "Hello, spiffe://cluster.local/ns/default/sa/reviews!"
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.undisturbed(reason="its programs run in shells of other network namespaces"),
+]
 
 
 def follow(machine: NetworkMachine, commands: str) -> None:

@@ -24,6 +24,7 @@ def pod_of(cluster: Cluster, name: str, node: str, account: str = "agent") -> di
     return {"kind": "Pod", "apiVersion": "v1", "name": name, "uid": made["metadata"]["uid"]}
 
 
+@pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_an_agent_is_the_node_that_its_pod_runs_on(cluster: Cluster, tmp_path: Path) -> None:
     cluster.create("/api/v1/namespaces", "meshd-system")
     for account in ("agent", "control", "other"):

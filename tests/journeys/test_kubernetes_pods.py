@@ -18,6 +18,7 @@ PLAIN, MESHED = "10.77.3.1", "10.77.3.2"
 STORE = HTTP_GATEWAY + route_to("web", "*", "web", gateway="door") + peer_authentication("{mtls: {mode: STRICT}}")
 
 
+@pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
     with (
         alone_with(PLAIN, MESHED),

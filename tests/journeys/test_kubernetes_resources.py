@@ -34,6 +34,7 @@ SERVICES = "/api/v1/namespaces/meshd-system/services"
 POLICIES = "/apis/security.istio.io/v1/namespaces/default/authorizationpolicies"
 
 
+@pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_a_control_plane_follows_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     cluster.define_kinds("networking.istio.io", "security.istio.io", "gateway.networking.k8s.io")
     store, port = f"kubernetes://{control_account(cluster)}", free_port()

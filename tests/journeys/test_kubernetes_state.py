@@ -21,7 +21,12 @@ from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, environment, finished, running, until
 from tests.support.system.releases import released
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    needs_kubernetes,
+    pytest.mark.undisturbed(reason="it replaces its control planes itself"),
+]
 
 SYSTEM = "/api/v1/namespaces/meshd-system"
 MIRROR = "/apis/apps/v1/namespaces/meshd-system/deployments?fieldSelector=metadata.name=meshd-volume"

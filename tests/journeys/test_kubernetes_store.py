@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 ISTIO = "/apis/networking.istio.io/v1/namespaces/default"
 
 
+@pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_what_is_applied_to_a_cluster_is_live(cluster: Cluster, tmp_path: Path) -> None:
     cluster.define_kinds("istio.io", "meshd.dev")
     store = f"kubernetes://{control_account(cluster)}"

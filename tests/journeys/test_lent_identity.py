@@ -28,6 +28,7 @@ from tests.support.mesh.control_client import start_control
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.undisturbed(reason="it runs parts of programs")
 async def test_a_workload_identity_becomes_a_sidecars(
     tmp_path: Path, nursery: trio.Nursery, timers: Timers, autojump_clock: MockClock
 ) -> None:

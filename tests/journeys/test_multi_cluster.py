@@ -169,6 +169,7 @@ def client(one: Side, *more: str) -> Iterator[Callable[[], str]]:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
     root, install, reader, join, hello, call_it = re.findall(
         r"^```sh\n(.*?)^```", PAGE.read_text("utf-8"), re.MULTILINE | re.DOTALL

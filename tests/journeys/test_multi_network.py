@@ -13,6 +13,7 @@ from tests.support.system.paths import DOCS
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.undisturbed(reason="its programs run in shells of other network namespaces")
 def test_a_service_of_another_network_is_called_by_its_gateway(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     second.namespace.run("ip", "addr", "add", "10.88.0.1/32", "dev", "lo")

@@ -35,7 +35,12 @@ client {
 """
 CALLER = "spiffe://cluster.local/ns/default/sa/client!"
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(bool(REASON), reason=REASON)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.skipif(bool(REASON), reason=REASON),
+    pytest.mark.undisturbed(reason="Nomad owns the processes"),
+]
 
 
 @contextmanager

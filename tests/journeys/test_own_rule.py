@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.builders.resources import resource
+from tests.support.disturbances.plan import LastPart
+from tests.support.disturbances.processes import disturb
 from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
 from tests.support.system.programs import answering, running_forked, until
@@ -24,7 +26,7 @@ def fetched(port: int, headers: dict[str, str]) -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize("workers", ["1", "2"])
-def test_a_rule_of_this_machine(tmp_path: Path, workers: str) -> None:
+def test_a_rule_of_this_machine(tmp_path: Path, workers: str, last_part: LastPart) -> None:
     port = free_port()
     code = tmp_path / "code"
     code.mkdir()
@@ -36,6 +38,7 @@ def test_a_rule_of_this_machine(tmp_path: Path, workers: str) -> None:
         gateway.wait_for("ready")
         assert fetched(port, {})[0] == 200
         assert fetched(port, {"x-no": "1"}) == (418, b"no")
+        disturb(last_part, [gateway], lambda: fetched(port, {"x-no": "1"}) == (418, b"no"))
         rule.write_text(RULE % "while True: pass")
         os.utime(rule, (1, 1))
         until(lambda: fetched(port, {})[0] == 500, "the changed file is not loaded")

@@ -69,6 +69,7 @@ def errors(block: YamlBlock, before: dict[tuple[str, str, str], str], directory:
 @pytest.mark.parametrize(
     "page", [each for each in USER_PAGES if yaml_blocks(each)], ids=lambda page: str(page.relative_to(ROOT))
 )
+@pytest.mark.undisturbed(reason="no mesh runs")
 def test_yaml_of_a_page_has_no_errors(page: Path, tmp_path: Path) -> None:
     registered = SIDECAR.findall(page.read_text(encoding="utf-8"))
     before = resources("---".join(SERVICE.format(name=name, version=version) for name, version in registered))

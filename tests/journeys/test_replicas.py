@@ -20,7 +20,12 @@ from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, Program, finished, running, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_etcd]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    needs_etcd,
+    pytest.mark.undisturbed(reason="it kills and replaces its control planes itself"),
+]
 Sites = tuple[ReplicaMachine, ReplicaMachine, Etcd]
 
 

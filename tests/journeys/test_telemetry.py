@@ -68,6 +68,7 @@ async def test_metrics_are_customised(mesh: Mesh) -> None:
     assert "grpc_response_status" not in client.keys() | server.keys()
 
 
+@pytest.mark.undisturbed(reason="it checks metrics and logs, which begin again after a restart")
 async def test_metrics_that_are_disabled_have_no_series(autojump_clock: object, nursery: trio.Nursery) -> None:
     snapshot = gateway(route(DirectResponse(200)))
     proxy = await RunningProxy.start(nursery, snapshot)
@@ -118,6 +119,7 @@ CURL = "selector: {matchLabels: {app: curl}}, "
 EVERYTHING = logging("mesh-default", "disabled: false", namespace="istio-system")
 
 
+@pytest.mark.undisturbed(reason="it checks metrics and logs, which begin again after a restart")
 async def test_access_logs_are_chosen(nursery: trio.Nursery) -> None:
     off = logging("none", "disabled: true", CURL)
     server_off = logging("none", "match: {mode: SERVER}, disabled: true", CURL)
@@ -135,6 +137,7 @@ async def test_access_logs_are_chosen(nursery: trio.Nursery) -> None:
     assert await logged(nursery, logging("d", f'filter: {{expression: "{health}"}}')) == []
 
 
+@pytest.mark.undisturbed(reason="it checks metrics and logs, which begin again after a restart")
 async def test_the_logs_of_the_how_to(nursery: trio.Nursery, tmp_path: Path) -> None:
     assert await logged(nursery, LOGS) == ["/503"]
     path = tmp_path / "errors.json"
@@ -145,11 +148,13 @@ async def test_the_logs_of_the_how_to(nursery: trio.Nursery, tmp_path: Path) -> 
     assert "why" in entry
 
 
+@pytest.mark.undisturbed(reason="it checks metrics and logs, which begin again after a restart")
 async def test_the_fields_of_the_how_to(nursery: trio.Nursery) -> None:
     first, _ = [json.loads(line) for line in await logged(nursery, FIELDS)]
     assert (first["method"], first["path"], first["status"], first["tenant"]) == ("GET", "/200", 200, None)
 
 
+@pytest.mark.undisturbed(reason="it checks metrics and logs, which begin again after a restart")
 def test_the_collector_of_the_how_to() -> None:
     assert [each for each in problem_lines(COLLECTORS) if not each.startswith("info")] == []
     logs = told(COLLECTORS).access_logs
@@ -164,6 +169,7 @@ def test_the_collector_of_the_how_to() -> None:
 
 
 @needs_linux
+@pytest.mark.undisturbed(reason="it checks metrics and logs, which begin again after a restart")
 def test_several_processes_count_and_log_as_one(tmp_path: Path) -> None:
     log = tmp_path / "all.json"
     provider = f"{{name: file, envoyFileAccessLog: {{path: {log}, logFormat: {{labels: {{path: '%REQ(:PATH)%'}}}}}}}}"

@@ -81,6 +81,7 @@ def test_canary(environ: dict[str, str], tmp_path: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")
 @pytest.mark.parametrize(("errors", "code", "weights"), [(0, 0, (0, 100)), (0.02, 1, (100, 0))])
+@pytest.mark.undisturbed(reason="no mesh runs")
 def test_canary_script_changes_the_weights(errors: float, code: int, weights: tuple[int, int], tmp_path: Path) -> None:
     file = tmp_path / "shop-canary.yaml"
     file.write_text(example("traffic/canary.md", "weight: 100"))
@@ -232,6 +233,7 @@ def test_databases(environ: dict[str, str], tmp_path: Path) -> None:
     [("forward-proxy",), ("gateway-server", "routes", "limits"), ("gateway-kubernetes", "routes", "limits")],
     ids=lambda names: names[0],
 )
+@pytest.mark.undisturbed(reason="no mesh runs")
 def test_egress_files_have_no_errors(names: tuple[str, ...]) -> None:
     paths = tuple(EXAMPLES / "egress" / f"{name}.yaml" for name in names)
     findings = analyse(Request(paths=paths), datetime.now(UTC)).findings

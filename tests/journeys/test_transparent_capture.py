@@ -23,6 +23,7 @@ def test_the_rules_are_printed(environ: dict[str, str], tmp_path: Path) -> None:
     play(printed, environ, tmp_path)
 
 
+@pytest.mark.undisturbed(reason="no mesh runs")
 def test_the_flags_exist() -> None:
     text = read_page("install/transparent-capture.md")
     known = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("reference/cli*/*.md"))

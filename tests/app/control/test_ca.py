@@ -12,8 +12,8 @@ import pytest
 from meshd.certs.x509.crypto import describe, key_to_pem
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.builders.resources import resource
-from tests.support.fakes.authorities import FakeVault
-from tests.support.system.http import Handler, Load, ThreadedServer
+from tests.support.fakes.authorities import FakeVault, VaultHandler
+from tests.support.system.http import Load, ThreadedServer
 from tests.support.system.programs import (
     FREE_PORTS,
     NO_SERVERS,
@@ -29,19 +29,6 @@ from tests.support.system.programs import (
 pytestmark = pytest.mark.slow
 
 ONE_REQUEST = "{host: reviews, trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}}"
-
-
-class VaultHandler(Handler):
-    protocol_version = "HTTP/1.1"
-
-    def do_GET(self) -> None:
-        self.reply(200, b"ok")
-
-    def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers["content-length"]))
-        headers = {name.lower().encode(): value.encode() for name, value in self.headers.items()}
-        status, answer = self.server.vault.answer("POST", self.path, headers, body)
-        self.reply(status, json.dumps(answer).encode())
 
 
 @pytest.fixture

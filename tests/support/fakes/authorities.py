@@ -16,6 +16,7 @@ from meshd.certs.x509.ca_keys import CaMaterial, usage
 from meshd.net.http.abc import ServerStream
 from tests.support.builders.pki import DAY, TestCa, make_ca, to_pem
 from tests.support.fakes.backends import Received, answer, read_body
+from tests.support.system.http import Handler
 
 
 @attrs.frozen
@@ -126,3 +127,18 @@ class FakeVault:
             "expiration": int(now + life),
         }
         return 200, {"lease_id": "", "renewable": False, "data": data, "auth": None}
+
+
+class VaultHandler(Handler):
+    """Serves the ``FakeVault`` in the attribute ``vault`` of its server."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        self.reply(200, b"ok")
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        headers = {name.lower().encode(): value.encode() for name, value in self.headers.items()}
+        status, answer = self.server.vault.answer("POST", self.path, headers, body)
+        self.reply(status, json.dumps(answer).encode())

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import textwrap
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import attrs
@@ -55,12 +56,45 @@ def saved_files(played: list[re.Match[str]]) -> list[str]:
     return [step["file"] for step in played if step["file"]]
 
 
+class Terminal:
+    """A command of a page that runs until it is stopped."""
+
+    def __init__(self, command: str, environment: dict[str, str], home: Path, log: Path) -> None:
+        self.command, self.environment, self.home, self._log = command, environment, home, log
+        self.arguments = tuple(command.split()[1:]) if command.startswith("meshd ") else ()
+        self.start()
+
+    def start(self) -> None:
+        self.process = start(self.command, self.environment, self.home, self._log, append=True)
+
+    @property
+    def text(self) -> str:
+        return self._log.read_text(errors="replace")
+
+    def signal(self, number: int) -> None:
+        (os.killpg if number == signal.SIGKILL else os.kill)(self.process.pid, number)
+
+    def wait(self) -> int:
+        return self.process.wait(timeout=PATIENCE)
+
+    def run_meshd(self, *arguments: str) -> tuple[int, str]:
+        result = run_command(shlex.join(("meshd", *arguments)), shell=True, cwd=self.home, env=self.environment)
+        return result.returncode, result.stdout + result.stderr
+
+
+def end_of_page(terminals: Sequence[Terminal], commands: Sequence[tuple[str, str | None]]) -> None:
+    """The fixture ``last_part`` of the journeys puts its disturbances here."""
+
+
 def play(told: list[re.Match[str]], environ: dict[str, str], directory: Path) -> str:
     """Do it. Returns what the programs that ran all the time have logged."""
-    running: list[subprocess.Popen[bytes]] = []
+    running: list[Terminal] = []
+    commands: list[tuple[str, str | None]] = []
     try:
         for index, step in enumerate(told):
             text = step["text"]
+            if step["file"] or step["changed"]:
+                commands.clear()
             if step["file"]:
                 (directory / step["file"]).write_text(text)
             elif step["changed"]:
@@ -71,15 +105,17 @@ def play(told: list[re.Match[str]], environ: dict[str, str], directory: Path) ->
                 assert count == 1
                 file.write_text(changed)
             elif step["kind"] == "sh background":
-                running.append(start(text, environ, directory, directory / f"log-{index}"))
+                running.append(Terminal(text, environ, directory, directory / f"log-{index}"))
             elif step["kind"] == "sh":
                 follows = told[index + 1] if index + 1 < len(told) else None
-                run(text, follows["text"] if follows and follows["kind"] == "text" else None, environ, directory)
+                commands.append((text, follows["text"] if follows and follows["kind"] == "text" else None))
+                run(*commands[-1], environ, directory)
+        end_of_page(running, commands)
     finally:
         logs = sorted(directory.glob("log-*"))
         for log in logs:
             print(f"{log}:\n{log.read_text(errors='replace')}")  # noqa: T201 - pytest shows it when the test fails
-        codes = stop(running)
+        codes = stop([each.process for each in running if each.process.returncode is None])
     failed = [
         text for text, code in codes.items() if code != 0 and re.match(r"meshd (control|sidecar|gateway)\b", text)
     ]
@@ -94,9 +130,11 @@ def stop(running: Collection[subprocess.Popen[bytes]]) -> dict[str, int]:
     return {str(process.args).removeprefix("exec "): process.wait(timeout=PATIENCE) for process in running}
 
 
-def start(command: str, environment: dict[str, str], directory: Path, log: Path) -> subprocess.Popen[bytes]:
+def start(
+    command: str, environment: dict[str, str], directory: Path, log: Path, *, append: bool = False
+) -> subprocess.Popen[bytes]:
     """Start a command that runs until it is stopped, in a session of its own."""
-    with log.open("wb") as file:
+    with log.open("ab" if append else "wb") as file:
         return subprocess.Popen(
             f"exec {command}",
             shell=True,

@@ -141,8 +141,16 @@ class Program:
             forked: Start also a proxy as a fork, for tests that look neither at its start nor at its memory.
         """
         self.output = home / f"output-{time.monotonic_ns()}"
+        self.home, self.arguments, self._python, self._forked = home, arguments, python, forked
         self.process: subprocess.Popen[bytes] | Forked
-        with self.output.open("wb") as file:
+        self.start()
+
+    def start(self) -> None:
+        """Start it, also after its end. A control plane then has the same port."""
+        home, arguments, python, forked = self.home, self.arguments, self._python, self._forked
+        with self.output.open("ab") as file:
+            if arguments[:1] == ("control",) and (api := re.search(r"INFO serving api=https://(\S+)", self.text)):
+                arguments = (*arguments, "--listen", api[1])
             if arguments[:1] and (forked or arguments[0] not in REAL) and not python and _network() == FIRST_NETWORK:
                 self.process = Forked(arguments, environment(home), home, file)
                 return
@@ -181,6 +189,10 @@ class Program:
         if self.process.poll() is None:
             self.process.kill()
         self.process.wait()
+
+    def run_meshd(self, *arguments: str) -> tuple[int, str]:
+        """Exit code and output of a command on its machine."""
+        return finished(self.home, *arguments)
 
     def stop(self) -> int:
         self.signal(signal.SIGTERM)
