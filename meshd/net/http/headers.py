@@ -17,7 +17,8 @@ A timeout of gRPC has at most eight digits and a unit. Source: gRPC over HTTP/2.
 
 To open a WebSocket with HTTP/1.1, a client sends a random key, and the server's response contains a value computed
 from it (RFC 6455 section 4). HTTP/2 has neither (RFC 8441 section 5). Heads always have the HTTP/1.1 form: GET with
-``upgrade``, and 101 to accept. So a proxy between the two versions adds the missing headers.
+``upgrade``, and 101 to accept. So a proxy between the two versions adds the missing headers. Envoy does not add
+them, and forwards them in HTTP/2. Therefore a key stays in HTTP/2, and a request with a key gets the computed value.
 """
 
 from __future__ import annotations
@@ -466,8 +467,9 @@ _GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 def add_websocket_key(headers: Headers, nonce: bytes) -> None:
-    """Add the headers that an HTTP/1.1 client sends; ``nonce``: ``KEY_SIZE`` random bytes."""
-    headers.add(KEY, base64.b64encode(nonce))
+    """Add the key of an HTTP/1.1 client, unless another proxy has forwarded one; ``nonce``: ``KEY_SIZE`` random bytes."""
+    if not headers.has(KEY):
+        headers.add(KEY, base64.b64encode(nonce))
 
 
 def websocket_accept(key: bytes) -> bytes:

@@ -140,6 +140,7 @@ def test_the_answer_proves_the_question() -> None:
     asked, answered = Headers(), Headers.of([(headers.ACCEPT, ANSWER)])
     assert not headers.is_websocket_accept(asked, answered)
     headers.add_websocket_key(asked, b"the sample nonce")
+    headers.add_websocket_key(asked, b"a later nonce...")
     assert asked.get(headers.KEY) == KEY
     assert headers.is_websocket_accept(asked, answered)
     assert not headers.is_websocket_accept(asked, Headers())
@@ -179,7 +180,7 @@ async def test_one_form(serve: Serve, nursery: trio.Nursery, timers: Timers, htt
     stream.finish()
     (request,) = seen
     assert (request.method, request.target, request.upgrade) == (b"GET", b"/chat", b"websocket")
-    assert (request.headers.get(b"a"), request.headers.get(headers.KEY)) == (b"b", None if http2 else KEY)
+    assert (request.headers.get(b"a"), request.headers.get(headers.KEY)) == (b"b", KEY)
     assert not served.bugs
 
 

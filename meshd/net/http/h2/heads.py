@@ -419,8 +419,6 @@ def write_request(head: RequestHead) -> Headers:
     if head.upgrade:
         valid = valid and method != b"CONNECT" and consists_of(head.upgrade, _VISIBLE)
         lines.append(b":protocol: " + head.upgrade.lower())
-        headers = headers.copy()
-        headers.remove(KEY)
     if not valid:
         raise ProtocolError("the target or the host of the request cannot be sent", detail="http2.invalid_url")
     header_list = _header_list(lines, _REQUEST_NAMES[: len(lines)], headers, head.secrets)
@@ -438,9 +436,7 @@ def write_response(head: ResponseHead, *, bodiless: bool = False) -> Headers:
     header_list = _header_list(
         [_STATUS_LINES[200 if status == 101 else status]], _RESPONSE_NAMES, head.headers, head.secrets
     )
-    if status == 101:
-        header_list.remove(ACCEPT)
-    elif length is not None and status >= 200 and (length or _declares_empty_body(head, bodiless=bodiless)):
+    if length is not None and status >= 200 and (length or _declares_empty_body(head, bodiless=bodiless)):
         header_list.put(b"content-length", b"content-length: %d" % length)
     return header_list
 

@@ -48,7 +48,7 @@ from meshd.net.http.h2.state import (
 )
 from meshd.net.http.h2.streams import H2Body, H2StreamBase
 from meshd.net.http.handler import BlockedExchange, Service
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import ACCEPT, KEY, Headers, RequestHead, ResponseHead
 from meshd.net.linger import LINGER_TIMEOUT
 from meshd.net.timers import Timers
 
@@ -66,6 +66,7 @@ class H2ServerStream(H2StreamBase):
 
     __slots__ = (
         "_go_away",
+        "_has_key",
         "_on_abort",
         "body",
         "connection",
@@ -90,12 +91,15 @@ class H2ServerStream(H2StreamBase):
         for line in request.headers.lines:
             self.head_size += len(line) + len(b"\r\n")
         self.body: H2Body | NoBody = EMPTY_BODY
+        self._has_key = False
+        """Whether the client itself has sent the key of a WebSocket."""
         if not ended:
             self.body = H2Body(self, expected=request.length, complete=False)
             if request.expect_continue:
                 self.body.before_first_read(self._send_continue)
             elif request.upgrade or request.method == b"CONNECT":
                 self.body.hold()
+                self._has_key = request.headers.has(KEY)
         self.response_started = False
         self.expectation: Expectation = "open"
         self.forwarded_to: H2Engine | None = None
@@ -144,6 +148,9 @@ class H2ServerStream(H2StreamBase):
             # Any 2xx would accept the tunnel here. But the server does not know the protocol (RFC 9220 section 3).
             head = head.copy()
             head.status = 501
+        elif head.status == 101 and not self._has_key:
+            head = head.copy()
+            head.headers.remove(ACCEPT)
         return head, head.status == 101 if upgrade else agreed
 
     async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:
