@@ -171,7 +171,7 @@ class EnvoyDataPlane:
         snapshot, resources = self._snapshot, self._unpatched
         assert snapshot is not None
         assert resources is not None
-        secrets = self._secrets.translate(snapshot, self._identity, self._feed.secrets)
+        secrets = self._secrets.translate(snapshot, self._identity, self._engine.deps.tls.secrets)
         self._manager.want(self._patcher.apply(resources, snapshot), secrets)
 
     def _retry_without_patches(self) -> None:
@@ -267,6 +267,8 @@ class EnvoyDataPlane:
     async def _watch_identity(self) -> None:
         while True:
             await trio.sleep(WATCH_INTERVAL)
+            if self._secrets.has_new_files(self._engine.deps.tls.secrets):
+                self._send()
             snapshot = self._snapshot
             if snapshot is None or self._feed.identity.current is self._identity:
                 continue

@@ -15,7 +15,7 @@ from meshd.net.address import Address, is_ip_literal, is_wildcard_host
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import Snapshot, Telemetry
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
 from meshd.proxy.config import with_shared_tcp_ports
 from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.proxy.envoy.logs import LogOutput, access_loggers
@@ -143,6 +143,11 @@ class SecretTranslator:
     """Translates the secrets of one snapshot after another. Unchanged certificates are not translated again."""
 
     _certificates: dict[str, tuple[SecretMaterial, Resource | None]] = attrs.field(factory=dict, init=False)
+    _files: dict[str, SecretMaterial | None] = attrs.field(factory=dict, init=False)
+
+    def has_new_files(self, materials: Mapping[str, SecretMaterial]) -> bool:
+        """Whether a certificate in files has changed since the last translation."""
+        return any(materials.get(name) != material for name, material in self._files.items())
 
     def translate(
         self, snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial]
@@ -150,9 +155,12 @@ class SecretTranslator:
         """The secrets of a snapshot, if they are available."""
         resources: dict[Key, Resource] = {}
         domains, before, self._certificates = names_of_mesh(snapshot), self._certificates, {}
+        self._files = {}
         for name in secrets_of(snapshot):
             # Only a certificate has the name of its material, and it depends on nothing else.
             material, cached = materials.get(name), before.get(name)
+            if name.startswith(FILE_CERTIFICATE):
+                self._files[name] = material
             is_unchanged = cached is not None and cached[0] == material
             resource = cached[1] if cached and is_unchanged else _secret_resource(name, identity, materials, domains)
             if material is not None:

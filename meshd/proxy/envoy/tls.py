@@ -165,7 +165,8 @@ def accepted_identities(identity: Identity | None) -> AcceptedIdentities:
 
 
 def _certificate(name: str, identity: Identity | None, secrets: Mapping[str, SecretMaterial]) -> Json | None:
-    if name.startswith(FILE_CERTIFICATE):
+    # Envoy notices only files that are moved into place, so it gets their content if the caller has it.
+    if name.startswith(FILE_CERTIFICATE) and name not in secrets:
         chain, _, key = name.removeprefix(FILE_CERTIFICATE).partition("~")
         # Kubernetes replaces mounted Secrets with a symbolic link beside them.
         watched = {"path": str(PurePath(chain).parent)}

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
@@ -26,6 +26,7 @@ from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import Snapshot
 
 if TYPE_CHECKING:
+    from meshd.certs.spiffe.svid import SecretMaterial
     from meshd.net.tls.connection import TlsConnection
     from meshd.proxy.tls.handshakes import TlsKeys
 
@@ -34,6 +35,11 @@ _log = logging.getLogger(__name__)
 
 class TlsProvider(Protocol):
     """TLS handshakes with the current certificates."""
+
+    @property
+    def secrets(self) -> Mapping[str, SecretMaterial]:
+        """The secrets of the configuration, and the last valid content of its files."""
+        ...
 
     def missing(self, tls: DownstreamTls) -> str:
         """Why a listener with these settings cannot accept handshakes now, or ""."""
@@ -123,6 +129,10 @@ class MeshTls:
     @cached_property
     def _keys(self) -> TlsKeys:
         return self._make_keys()
+
+    @property
+    def secrets(self) -> Mapping[str, SecretMaterial]:
+        return self._keys.secrets
 
     def missing(self, tls: DownstreamTls) -> str:
         return self._keys.missing(tls.certificate)

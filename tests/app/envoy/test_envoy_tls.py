@@ -104,6 +104,10 @@ def test_each_server_has_its_own(tmp_path: Path, carrier: tuple[str, ...]) -> No
         second = write(tmp_path, ca)
         program.signal(signal.SIGHUP)
         until_connected(lambda: ask(program, ca, "open.example") == (200, int(second.serial, 16)))
+        renewed, client = ca.issue(dns=("closed.example",)), ca.issue(dns=("client",))
+        (tmp_path / "c.pem").write_text(renewed.chain_pem)
+        (tmp_path / "k.pem").write_text(renewed.key_pem)
+        until_connected(lambda: ask(program, ca, "closed.example", client=client) == (200, int(renewed.serial, 16)))
         assert program.stop() == 0
     # Who was not let in is told of, by either in its own way.
     assert re.search(r'" 0 NR .* nobody[.]example |reason=no_filter_chain', program.text), program.text
