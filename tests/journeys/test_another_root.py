@@ -90,6 +90,7 @@ async def test_no_connected_proxy_trusts_a_removed_root(mesh: Mesh) -> None:
     assert [each.proxy.status.problem for each in mesh.workloads] == ["", ""]
 
 
+@pytest.mark.undisturbed(reason="it ends with proxies whose certificates have no root")
 async def test_a_proxy_drops_a_removed_root_without_a_new_certificate(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:

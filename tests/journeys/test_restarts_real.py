@@ -129,12 +129,13 @@ def test_a_policy_stays_in_force_while_its_file_is_invalid(tmp_path: Path, last_
         running_control(tmp_path, config=answering(80)) as control,
         running_forked(tmp_path, "gateway", "--port", f"80=127.0.0.1:{port}", *QUIET) as gateway,
     ):
+        gateway.wait_for("INFO ready")
         replace_file(tmp_path / "store/policy.yaml", policy)
         until(lambda: text_or_status(f"{url}/a") == "status 403", ignoring=OSError)
         replace_file(tmp_path / "store/policy.yaml", policy.replace("DENY", "DENI"))
         until(lambda: "DENI" in finished(tmp_path, "analyze")[1])
+        until(lambda: finished(tmp_path, "history")[1].count("\n") > 2)
         versions = finished(tmp_path, "history")[1].count("\n")
-        assert versions > 2
 
         def has_history() -> None:
             assert finished(tmp_path, "history")[1].count("\n") == versions
