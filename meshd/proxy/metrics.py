@@ -8,7 +8,7 @@ that Istio uses.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Final
 
@@ -79,6 +79,7 @@ SERIES: Final = {
     "max_retries": ("rq_retry_open", "upstream_rq_retry_overflow", "retries"),
 }
 """By limit: the breaker, its metric for refusals, and the limited objects."""
+_STATE_PREFIXES: Final = ("envoy_cluster_circuit_breakers_", "envoy_cluster_upstream_", "meshd_outlier_ejected_hosts")
 
 
 def thresholds(upstream: Upstream) -> dict[str, int]:
@@ -111,6 +112,13 @@ def export_circuit_breaker_metrics(upstreams: Iterable[Upstream], registry: Regi
             text = f"Refused by a circuit breaker: {noun}."
             counter = registry.counter(f"envoy_cluster_{refused}", text, ("cluster_name",))
             counter.labels(cluster.name).follow(partial(_refusal_count, usage, limit))
+
+
+def forget_cluster_metrics(clusters: Collection[str], registry: Registry) -> None:
+    """Remove the series that show the present state of these clusters, because the clusters no longer exist."""
+    for family in registry.families:
+        if family.name.startswith(_STATE_PREFIXES):
+            family.forget(lambda labels: labels[0] in clusters)
 
 
 def _is_open(usage: Usage, breaker: str) -> int:

@@ -11,7 +11,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
-from meshd.proxy.metrics import export_circuit_breaker_metrics
+from meshd.proxy.metrics import export_circuit_breaker_metrics, forget_cluster_metrics
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.pool import Connector
 
@@ -57,6 +57,8 @@ class Upstreams:
         for name, upstream in before.items():
             if after.get(name) is not upstream:
                 _retire(upstream)
+        if removed := before.keys() - after.keys():
+            forget_cluster_metrics(removed, self._deps.registry)
 
     def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         upstream = self.present.get(cluster.name)

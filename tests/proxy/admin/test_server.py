@@ -180,6 +180,8 @@ async def test_circuit_breakers_that_are_open(autojump_clock, console):
         assert 'envoy_cluster_upstream_rq_pending_overflow{cluster_name="c"} 1\n' in metrics
         assert 'cluster_name="d"' not in metrics
         asking.cancel_scope.cancel()
+    console.proxy.apply(gateway(route(forward("d")), clusters=[cluster("d")], version="3"))
+    assert 'cluster_name="c"' not in console.proxy.metrics()
 
 
 async def test_listeners(autojump_clock, console):
