@@ -20,6 +20,7 @@ from typing import Final
 from benchmarks import (
     bodies,
     connections,
+    distance,
     headers,
     http1,
     http2,
@@ -53,6 +54,7 @@ MEASUREMENTS: Final[Mapping[str, Callable[[Lab], list[Figure]]]] = {
     "bodies": bodies.http,
     "tcp": bodies.tcp,
     "small-bodies": bodies.small,
+    "distance": distance.uploads,
     "routes": routes.cost,
     "connections": connections.cost,
     "latency": latency.added,
