@@ -8,17 +8,21 @@ from collections import Counter
 
 import pytest
 import trio
+import trio.testing
 
 from meshd.certs.tls.contexts import mesh_context
+from meshd.errors import ConnectionLost, DeadlineExceeded
 from meshd.internals.clock import PollingClock
+from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
+from meshd.net.poller import BRIEF_WAIT
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_client, wrap_server
 from tests.net.http.servers import receive_response
 from tests.support.builders.pki import REVIEWS, make_ca
-from tests.support.fakes.connections import LOOPBACK, both, open_sockets
+from tests.support.fakes.connections import LOOPBACK, both, open_sockets, receive_body
 
 IDENTITY = make_ca().issue(REVIEWS)
 
@@ -32,7 +36,19 @@ class StepCounter(trio.abc.Instrument):
         self.steps[task.name.rpartition(".")[2]] += 1
 
 
-@pytest.fixture(params=[PollingClock, lambda: None], ids=["polling", "Trio's"])
+class StoppedClock(PollingClock):
+    """On a busy machine, a brief wait would end between two lines of a test."""
+
+    now = 0.0
+
+    def current_time(self):
+        return self.now
+
+    def jump(self, seconds):
+        self.now += seconds
+
+
+@pytest.fixture(params=[StoppedClock, trio.testing.MockClock])
 def run(request):
     """Runs a function with two connected sockets. Returns the steps."""
 
@@ -89,3 +105,87 @@ def test_a_file_needs_one_step_and_no_writer_while_the_socket_has_room(run):
 def test_the_writer_continues_in_the_middle_of_a_record(run, sizes):
     steps = run(browse([random.Random(size).randbytes(size) for size in sizes], send_buffer=4096))
     assert steps["HTTP/2 writer"] or sum(sizes) < 65_536
+
+
+async def settle():
+    """Loopback delivers at once, and the poller looks for events in each round."""
+    for _ in range(10):
+        await trio.lowlevel.checkpoint()
+
+
+async def send_parts(connection, parts):
+    """Bytes are sent; the other parts are the end of the brief wait, and a reset."""
+    for part in parts:
+        if part == "later":
+            trio.lowlevel.current_clock().jump(BRIEF_WAIT)
+        elif part == "reset":
+            connection.abort(ConnectionLost("reset"))
+        else:
+            await connection.send(part)
+        await settle()
+
+
+def head(*lines):
+    return b"\r\n".join([b"HTTP/1.1 200 OK", *lines, b"", b""])
+
+
+async def open_second_request(nursery, near, far, method=b"GET"):
+    """The server has written its first head and body separately."""
+    client = H1ClientConnection(near)
+    stream = client.open()
+    await stream.send_head(RequestHead(b"GET", b"/", b"h"), end=True)
+    nursery.start_soon(send_parts, far, [head(b"Content-Length: 1"), b"1"])
+    await stream.receive_head()
+    await receive_body(stream)
+    stream.finish()
+    stream = client.open()
+    await stream.send_head(RequestHead(method, b"/", b"h"), end=True)
+    return stream
+
+
+@pytest.mark.parametrize(
+    ("method", "parts", "expected"),
+    [
+        (b"GET", [head(b"Content-Length: 4")], []),
+        (b"GET", ["later", head(b"Content-Length: 4"), b"body"], [b"body"]),
+        (b"GET", [head(b"Transfer-Encoding: chunked"), b"4\r\nbody\r\n"], [b"body"]),
+        (b"GET", [head(b"Content-Length: 4"), "later"], [b""]),
+        (b"GET", [head(b"Content-Length: 4"), "reset"], [b""]),
+        (b"GET", [head(b"Content-Length: 0")], [b""]),
+        (b"GET", [head(b"Content-Length: 16385")], [b""]),
+        (b"GET", [head(b"Transfer-Encoding: chunked", b"Content-Type: text/event-stream")], [b""]),
+        (b"HEAD", [head(b"Content-Length: 4")], [b""]),
+    ],
+)
+def test_a_response_and_its_small_body_wake_the_task_once(run, method, parts, expected):
+    bodies = []
+
+    async def receive(stream):
+        await stream.receive_head()
+        bodies.append(stream.body.receive_nowait())
+
+    async def call(nursery, _timers, near, far):
+        stream = await open_second_request(nursery, near, far, method)
+        async with trio.open_nursery() as receiver:
+            receiver.start_soon(receive, stream)
+            await settle()
+            await send_parts(far, parts)
+            receiver.cancel_scope.cancel()
+
+    # One step starts the task, and one ends or cancels it.
+    assert (run(call)["receive"], bodies) == (2, expected)
+
+
+def test_a_timeout_during_the_wait_is_not_hidden_by_the_head(run):
+    async def call(nursery, _timers, near, far):
+        stream = await open_second_request(nursery, near, far)
+
+        async def time_out():
+            await send_parts(far, [head(b"Content-Length: 4")])
+            stream.abort(DeadlineExceeded("attempt"))
+
+        nursery.start_soon(time_out)
+        with pytest.raises(DeadlineExceeded):
+            await stream.receive_head()
+
+    run(call)

@@ -8,6 +8,7 @@ request.
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -40,13 +41,13 @@ from meshd.net.http.body import (
     WholeBody,
 )
 from meshd.net.http.h1 import parser
-from meshd.net.http.h1.connection import H1Body, H1Transport, IncompleteHead, LengthBody
+from meshd.net.http.h1.connection import MAX_SMALL_BODY_SIZE, H1Body, H1Transport, IncompleteHead, LengthBody
 from meshd.net.http.h1.ending import UNPROCESSED
 from meshd.net.http.h1.states import BEGUN, CLOSED, CUT, IDLE, SWITCHED
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit
 from meshd.net.http.validation import TOKEN, alphabet, consists_of, head_too_large, refuse_response_start
-from meshd.net.tcp import SocketConnection
+from meshd.net.tcp import SocketConnection, receive_briefly
 
 _METHOD: Final = alphabet(TOKEN)
 _TARGET: Final = alphabet(rb"[!-~]")
@@ -121,6 +122,21 @@ async def _has_responded(transport: H1Transport) -> bool:
     return bool(transport.buffer)
 
 
+_BODY_FRAMING: Final = re.compile(rb"\ncontent-length: *+(\d{1,9})\r|\ntransfer-encoding:")
+
+
+def _lacks_small_body(data: bytes) -> bool:
+    """Whether this is only the head of a response whose body should follow at once. It decides nothing but a wait."""
+    if data.find(b"\r\n\r\n") + 4 != len(data) or not data.startswith(b"HTTP/1.1 2"):
+        return False
+    head = data.lower()
+    framing = _BODY_FRAMING.search(head)
+    if framing is None:
+        return False
+    length = framing[1]
+    return head.find(b"text/event-stream") < 0 if length is None else 0 < int(length) <= MAX_SMALL_BODY_SIZE
+
+
 class ResponseHeadReader:
     """Reads the response heads of one client connection.
 
@@ -129,7 +145,7 @@ class ResponseHeadReader:
         limits: The limits for responses.
     """
 
-    __slots__ = ("_counts_lines", "_limits", "_max_head", "_transport")
+    __slots__ = ("_counts_lines", "_limits", "_max_head", "_transport", "arrive_alone")
 
     def __init__(self, transport: H1Transport, limits: HttpLimits) -> None:
         self._transport = transport
@@ -137,6 +153,8 @@ class ResponseHeadReader:
         self._max_head = limits.max_response_head
         # Ordinary heads have their own limit, which may be too high.
         self._counts_lines = limits.max_headers < parser.MAX_HEADERS
+        self.arrive_alone = False
+        """Whether the server has written a head and its body separately. Then later heads wait briefly for their bodies."""
 
     def read_ordinary(self, data: bytes, request: RequestHead) -> parser.ParsedResponse | None:
         """The response head at the beginning of ``data``, if it is complete and ordinary.
@@ -291,7 +309,11 @@ class H1ClientStream:
             responded = informational is not None
             data = b""
             try:
-                data = transport.buffer or await transport.connection.receive()
+                data = transport.buffer or await (
+                    receive_briefly(transport.connection, _lacks_small_body)
+                    if heads.arrive_alone and request.method != b"HEAD"
+                    else transport.connection.receive()
+                )
                 parsed = (heads.read_ordinary(data, request) or await heads.read(data, request)) if data else None
             except ConnectionLost as error:
                 raise with_cause(self._ended_error(str(error), responded=bool(data) or responded), error) from error
@@ -320,6 +342,8 @@ class H1ClientStream:
         if not keep_alive:
             transport.state = transport.state.closing
         if framing != NO_BODY:
+            if not transport.buffer:
+                self._heads.arrive_alone = True
             self.body = self._body(head, framing)
         return head
 

@@ -25,12 +25,15 @@ from meshd.net.http.body import Decoder, Encoder, UntilCloseDecoder, truncation_
 from meshd.net.http.h1.states import CUT, IDLE, State
 from meshd.net.http.headers import Headers
 from meshd.net.http.validation import head_too_large
-from meshd.net.tcp import SocketConnection, receive_while
+from meshd.net.tcp import SocketConnection, receive_briefly, receive_while
 from meshd.net.timers import Timer, Timers
 from meshd.units import KIB
 
 SEND_SLICE_SIZE: Final = 256 * KIB
 """Bytes that a client must read within one idle timeout. By default this is less than a kilobyte a second."""
+MAX_SMALL_BODY_SIZE: Final = 16 * KIB
+"""Maximum bytes of a body for which its head waits briefly. A whole message needs no task for its upload, and is
+forwarded with one write."""
 MAX_FRAMING_SIZE: Final = 20
 """Bytes that a chunk adds to its data: 16 digits and two line ends."""
 
@@ -379,6 +382,18 @@ class LengthBody:
     def is_complete(self) -> bool:
         """Whether the rest of the body has already arrived."""
         return self.ended or self.remaining <= len(self._transport.buffer)
+
+    def follows_soon(self) -> bool:
+        """Whether the body is small and incomplete, and its sender waits for nothing."""
+        return self.remaining <= MAX_SMALL_BODY_SIZE and self._before_first_wait is None and not self.is_complete()
+
+    async def wait_briefly(self) -> None:
+        """Give the rest of the body a few milliseconds to arrive."""
+        transport = self._transport
+        transport.buffer = await receive_briefly(transport.connection, self._is_short, transport.buffer)
+
+    def _is_short(self, data: bytes) -> bool:
+        return len(data) < self.remaining
 
 
 class PieceForwarder:
