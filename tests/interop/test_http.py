@@ -98,11 +98,8 @@ async def test_requests_that_are_not_ordinary(loopback: LoopbackMesh, site: int)
     assert body == "GET other.example.com/ "
 
 
-async def test_http_1_0_by_a_setting(loopback: LoopbackMesh, site: int) -> None:
+async def test_http_1_0(loopback: LoopbackMesh, site: int) -> None:
     proxy = await loopback.gateway(site)
-    head, _ = await curl(proxy, "/", "--http1.0")
-    assert head[0].startswith("HTTP/1.1 426 ")
-    proxy = await loopback.gateway(site, http={"accept_http_10": True})
     head, body = await curl(proxy, "/trailers.txt", "--http1.0", "--compressed")
     assert (head[0], body) == ("HTTP/1.0 200 OK", TEXT)
     assert "transfer-encoding: chunked" not in head

@@ -71,7 +71,7 @@ ATTACKS = [
     Attack("host of 300 letters", head(host=b"Host: " + b"a" * 300)),
     # Request lines
     Attack("http 0.9", b"GET /x\r\n\r\n"),
-    Attack("http 1.0", head(line=b"GET /x HTTP/1.0"), (426,)),
+    Attack("http 1.0 with chunks", head(TE, line=b"POST /x HTTP/1.0", body=CHUNK_SMUGGLED)),
     Attack("http 1.2", head(line=b"GET /x HTTP/1.2"), (505,)),
     Attack("http 2.0", head(line=b"GET /x HTTP/2.0"), (505,)),
     Attack("http 3.0", head(line=b"GET /x HTTP/3.0"), (505,)),

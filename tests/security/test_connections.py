@@ -32,7 +32,7 @@ from tests.support.builders.tls import (
     secret_of,
     tls_client,
 )
-from tests.support.fakes.backends import FakeUpstream
+from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.mesh.engine import EPOCH
 from tests.support.mesh.proxies import CLOSED, GATEWAY, HOST, UNDECLARED, start_proxy
 
@@ -57,12 +57,12 @@ async def test_policies_apply_to_the_connections_of_every_port(nursery: trio.Nur
     assert 'reason="denied"} 2' in proxy.running.metrics()
 
 
-@pytest.mark.parametrize(
-    ("text", "is_served"), [("", True), (PROVIDER + CUSTOM, False)], ids=["only policies", "authorizer"]
-)
-async def test_http_10_bypasses_no_filter(nursery: trio.Nursery, autojump_clock, text: str, is_served: bool) -> None:
+@pytest.mark.parametrize(("text", "checks"), [("", 0), (PROVIDER + CUSTOM, 1)], ids=["only policies", "authorizer"])
+async def test_http_10_bypasses_no_filter(nursery: trio.Nursery, autojump_clock, text: str, checks: int) -> None:
     proxy = await start_proxy(nursery, text + authorization("DENY", {"ports": ["1"]}), UNDECLARED)
-    assert await proxy.forwards(b"GET /admin HTTP/1.0\r\nhost: a.test\r\n\r\n") == is_served
+    proxy.login.script(answer(403))
+    assert await proxy.forwards(b"GET /admin HTTP/1.0\r\nhost: a.test\r\n\r\n") == (not checks)
+    assert len(proxy.login.requests) == checks
 
 
 @pytest.mark.parametrize("is_idle", [False, True], ids=["busy", "idle"])

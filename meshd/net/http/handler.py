@@ -13,7 +13,7 @@ import trio
 from meshd.errors import ConnectionLost, MeshdError, ProtocolError
 from meshd.net.abc import Connection
 from meshd.net.http.abc import ServerStream
-from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
@@ -30,6 +30,11 @@ Handler = Callable[[ServerStream], Awaitable[None]]
 
 ErrorReply = Callable[[Connection, ProtocolError], tuple[ResponseHead, bytes]]
 """Creates the response to an invalid request: a head and the whole body."""
+
+
+Takeover = Callable[[bytes, RequestHead | None], Awaitable[bool]]
+"""Gets the data from the beginning of an unusual HTTP/1 request, and its head if that is valid. It either serves the rest
+of the connection itself and returns True, or returns False and leaves the connection unchanged."""
 
 
 @attrs.frozen
@@ -159,6 +164,7 @@ class Service:
     on_bug: Callable[[BaseException], None]
     upgrades: bool
     any_upgrade: bool = False
+    takeover: Takeover | None = None
     window_budget: WindowBudget | None = None
     idle_grace: float = 0.0
     is_proxy: Callable[[], bool] | None = None

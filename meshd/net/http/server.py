@@ -10,7 +10,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.abc import Connection
 from meshd.net.http.h1.server import H1ServerConnection
-from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, log_bug, reply_to_protocol_error
+from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, Takeover, log_bug, reply_to_protocol_error
 from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
@@ -30,6 +30,7 @@ async def serve_connection(
     accept_http_10: bool = False,
     upgrades: bool = False,
     any_upgrade: bool = False,
+    takeover: Takeover | None = None,
     window_budget: WindowBudget | None = None,
     drain: Drain | None = None,
     idle_grace: float = 0.0,
@@ -49,6 +50,7 @@ async def serve_connection(
         accept_http_10: Accept HTTP/1.0 clients (otherwise 426, as in Envoy).
         upgrades: Offer extended CONNECT with HTTP/2 (RFC 8441), which corresponds to an upgrade in HTTP/1.1.
         any_upgrade: Report other protocols than WebSocket in ``RequestHead.upgrade``, instead of ignoring the offer.
+        takeover: Is offered invalid requests, CONNECT, whole URLs and other upgrades than that to WebSocket.
         window_budget: Lets the HTTP/2 windows for the uploads of a distant client grow.
         drain: Ends the connection early, but after its current exchange.
         idle_grace: Seconds in which an idle client may still send a request when the drain begins.
@@ -69,6 +71,7 @@ async def serve_connection(
         on_bug,
         upgrades,
         any_upgrade,
+        takeover,
         window_budget,
         idle_grace,
         is_proxy,

@@ -44,6 +44,9 @@ H2_OFFER: Final = ("istio-h2", "istio", "h2")
 HTTP1_OFFER: Final = ("istio-http/1.1", "istio", "http/1.1")
 TCP_OFFER: Final = ("istio-peer-exchange", "istio")
 """The ALPN names that a client in the mesh offers for each protocol."""
+UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
+"""For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
+so knows that no proxy has checked the headers."""
 
 
 def outbound_cluster(port: int, subset: str, host: str) -> str:

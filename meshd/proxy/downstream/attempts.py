@@ -27,9 +27,10 @@ NEXT_HOST_DELAY: Final = 1.0
 class ConnectAttempts:
     """The attempts for one client connection. ``pick`` returns the next host to try."""
 
-    def __init__(self, upstream: Upstream, pick: Callable[[], Awaitable[Host]]) -> None:
+    def __init__(self, upstream: Upstream, pick: Callable[[], Awaitable[Host]], alpn: tuple[str, ...]) -> None:
         self._upstream = upstream
         self._pick = pick
+        self._alpn = alpn
         self._first: tuple[Host, Connection] | None = None
         self._failure: UpstreamError | None = None
         self._started = 0
@@ -81,7 +82,7 @@ class ConnectAttempts:
 
     async def _connect(self, host: Host) -> None:
         try:
-            connection = await self._upstream.open_tcp(host)
+            connection = await self._upstream.open_tcp(host, self._alpn)
         except UpstreamError as error:
             self._failure = error
         else:

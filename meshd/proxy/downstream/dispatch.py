@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, cast
 
@@ -33,7 +33,7 @@ from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolErr
 from meshd.net.abc import Connection, RedirectedConnection
 from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE, Drain
-from meshd.net.http.headers import ResponseHead
+from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.sniffing import (
@@ -53,7 +53,7 @@ from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.names import UNREAD_HTTP_OFFER, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.downstream.context import DownstreamContext
@@ -414,7 +414,7 @@ async def _find_denial(chain: CompiledFilterChain, info: ConnectionInfo, config:
 
 
 def _chain_for_http10(listener: Listener, properties: ConnectionProperties, found: FilterChain) -> FilterChain:
-    """HTTP/1.0 on a port that is declared as HTTP is refused. On other ports it is forwarded as TCP (Istio).
+    """HTTP/1.0 on a port that is not declared as HTTP is forwarded as TCP (Istio).
 
     This does not apply when filters protect the requests, because only authorization policies also work for TCP.
     """
@@ -563,6 +563,8 @@ class FilterChainConnections:
         self.drain = Drain()
         """The drain of its HTTP connections."""
         self.tcp_scopes: set[trio.CancelScope] = set()
+        self.on_change: set[Callable[[], None]] = set()
+        """Called with each new configuration."""
         self._limits: tuple[HttpManager, HttpLimits] | None = None
 
     def limits(self, settings: HttpManager, limits: HttpLimits) -> HttpLimits:
@@ -628,6 +630,8 @@ class ActiveFilterChains:
         """
         self._by_identity.clear()
         for key, connections in list(self._chains.items()):
+            for callback in connections.on_change:
+                callback()
             if not connections.is_configured(
                 listeners.get(connections.listener if connections.captured else listener_name)
             ):
@@ -647,6 +651,47 @@ async def serve_opaque(connection: TcpConnection, chain_connections: FilterChain
             await connection.run()
         finally:
             chain_connections.tcp_scopes.discard(scope)
+
+
+async def _continue_as_tcp(
+    context: DownstreamContext,
+    http: HttpConnection,
+    chain_connections: FilterChainConnections,
+    data: bytes,
+    request: RequestHead | None,
+) -> bool:
+    """See ``Takeover``, and ``detection.py`` for the conditions. The connection ends when they no longer hold."""
+    # Loaded here because most clients send usual requests.
+    from meshd.proxy.downstream.detection import find_tcp_chain
+    from meshd.proxy.downstream.refusals import read_request_line
+
+    active, info = context.active_config, http.info
+    config, authority = active.current, (request or read_request_line(data)).authority
+    chain = find_tcp_chain(config, info, authority)
+    if chain is None or active.refusing or not context.deps.http_limits.underscores:
+        return False
+    info = attrs.evolve(info, chain=chain.chain.kind)
+    # With HTTP, a client that is denied gets a response.
+    if await _find_denial(chain, info, config) is not None:
+        return False
+    scope = trio.CancelScope()
+
+    def check() -> None:
+        if find_tcp_chain(active.current, http.info, authority) is None:
+            scope.cancel()
+
+    if active.current is not config:
+        check()
+    http.connection.unread(data)
+    tcp = TcpConnection(info, http.connection, config, chain)
+    tcp.alpn = UNREAD_HTTP_OFFER
+    chain_connections.on_change.add(check)
+    try:
+        with scope:
+            await serve_opaque(tcp, chain_connections)
+    finally:
+        chain_connections.on_change.discard(check)
+    return True
 
 
 async def serve_http(
@@ -680,6 +725,9 @@ async def serve_http(
         record_request(info, context.active_config.current, error, reply, head)
         return head, body
 
+    is_detected = bool(chain_connections.chain.match.application_protocols) and not (
+        untrusted or settings.route_by_port
+    )
     chain_age = None if settings.limits is None else settings.limits.connection_age
     age = deps.limits.connection_age if chain_age is None else chain_age
     maximum_age = _MaximumAge(context, listener, chain_connections.drain, age) if age else None
@@ -689,9 +737,10 @@ async def serve_http(
             http.handle,
             timers=deps.timers,
             limits=chain_connections.limits(settings, deps.http_limits),
-            accept_http_10=settings.accept_http_10,
+            accept_http_10=True,
             upgrades=bool(settings.upgrades),
-            any_upgrade=settings.any_upgrade,
+            any_upgrade=True,
+            takeover=partial(_continue_as_tcp, context, http, chain_connections) if is_detected else None,
             window_budget=deps.window_budget,
             drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
             idle_grace=IDLE_GRACE,

@@ -40,12 +40,12 @@ from meshd.net.http.headers import (
     KEY_SIZE,
     WEBSOCKET,
     Headers,
-    RequestHead,
     ResponseHead,
     add_websocket_key,
     read_grpc_status,
 )
 from meshd.net.http.relay import MIN_SPLICE_SIZE, next_receiver, relay, splice_body
+from meshd.net.http.validation import may_upgrade
 from meshd.net.linger import wait_delivered
 from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
@@ -63,7 +63,7 @@ from meshd.proxy.http.replies import (
     local_response,
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
-from meshd.proxy.http.router import not_found
+from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.passthrough import cancelled_with
 from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
@@ -78,8 +78,8 @@ _UPGRADE_REFUSED: Final = Reply(
     403,
     b"",
     detail="upgrade_failed",
-    reason="this listener does not allow a change of protocol (Upgrade or CONNECT): use CONNECT only at the outbound port"
-    " of a sidecar, without --limit connect=off",
+    reason="this listener does not allow this change of protocol: allow an upgrade with upgrade_configs of an EnvoyFilter,"
+    " and declare the port of a forward proxy as tcp; the outbound port of a sidecar accepts CONNECT, unless --limit connect=off",
 )
 
 
@@ -91,6 +91,7 @@ class HttpConnection:
         "_config",
         "_enter",
         "_forwarding",
+        "_is_unread",
         "_manager",
         "_peer",
         "_peer_metadata",
@@ -124,7 +125,8 @@ class HttpConnection:
         self._manager = manager
         self._peer: Peer | None = None
         self._peer_metadata = b""
-        self._peer_trusted = info.mtls and info.direction is Direction.INBOUND
+        self._is_unread = _is_unread(manager, connection)
+        self._peer_trusted = info.mtls and info.direction is Direction.INBOUND and not self._is_unread
         self.connection = connection
         self._forwarding = self._forwarding_headers(manager, config)
 
@@ -176,8 +178,10 @@ class HttpConnection:
         return config
 
     def _forwarding_headers(self, manager: CompiledConnectionManager, config: CompiledSnapshot) -> ForwardingHeaders:
-        connection = self.connection
-        return ForwardingHeaders(manager.http, connection.peer, connection.tls, request_id=config.request_ids.take)
+        connection, http = self.connection, manager.http
+        if self._is_unread and http.forward_client_cert == "append_forward":
+            http = attrs.evolve(http, forward_client_cert="sanitize_set")
+        return ForwardingHeaders(http, connection.peer, connection.tls, request_id=config.request_ids.take)
 
     async def _exchange_with_upload(self, exchange: ProxyExchange) -> None:
         # This nursery runs the upload. The upload reports failures through the exchange and raises nothing. When the
@@ -248,7 +252,11 @@ class HttpConnection:
         if received is not None:
             _record_removed_headers(exchange, received)
         exchange.downstream_peer = self._peer
-        head.target = manager.normalize(head.target)
+        try:
+            head.target = manager.normalize(head.target)
+        except ProtocolError:
+            if self._needs_http(exchange):
+                raise
         authority = head.authority
         if authority.endswith(b".") or authority.find(b".:") >= 0:
             head.authority = strip_trailing_dot(authority)
@@ -262,7 +270,7 @@ class HttpConnection:
                 # A CONNECT without a route: the connection in the tunnel selects its listener.
                 exchange.enter = partial(self._enter, self.info.peer)
                 return None
-            if _tunnel_kind(head) not in manager.http.upgrades and not _accept_other_upgrade(exchange):
+            if not self._accept_tunnel(exchange):
                 refusal = local_response(exchange, _UPGRADE_REFUSED)
                 _apply_header_policies(exchange, refusal)
                 return refusal
@@ -271,11 +279,39 @@ class HttpConnection:
         exchange.find_route()
         return None
 
+    def _accept_tunnel(self, exchange: ProxyExchange) -> bool:
+        """Whether an upgrade or a CONNECT continues. With HTTP/1.1, a request can also continue without its upgrade."""
+        head = exchange.request
+        entry = exchange.manager.select(head)
+        route = entry.route if isinstance(entry, RouteEntry) else None
+        if head.upgrade and not may_upgrade(head.upgrade):
+            return False
+        if (head.upgrade.lower().decode() or "connect") in exchange.manager.http.upgrades:
+            return True
+        if head.upgrade in (b"", WEBSOCKET) or head.version == "HTTP/2":
+            return not self._needs_http(exchange)
+        if route is None or not route.any_upgrade:
+            head.upgrade, head.dropped_upgrade = b"", head.upgrade
+        return True
+
+    def _needs_http(self, exchange: ProxyExchange) -> bool:
+        """Whether the port is declared as HTTP, or a policy or a route reads its requests."""
+        # Loaded here because most clients send usual requests.
+        from meshd.proxy.downstream.detection import find_tcp_chain
+
+        return find_tcp_chain(exchange.config, self.info, exchange.request.authority) is None
+
     def _update_peer(self, value: bytes) -> None:
         # The peer sends more metadata when a policy needs its labels. The connection may be older than that policy.
         if self._peer_trusted and value != self._peer_metadata:
             self._peer_metadata = value
             self._peer = peers.decode(value, self.info.principal)
+
+
+def _is_unread(manager: CompiledConnectionManager, connection: Connection) -> bool:
+    """Whether the sidecar of the caller forwards bytes (``UNREAD_HTTP_OFFER``), so that its application sets all headers."""
+    tls, settings = connection.tls, manager.chain.tls
+    return tls is not None and not tls.alpn and settings is not None and settings.of_the_mesh
 
 
 def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
@@ -295,22 +331,6 @@ def _record_removed_headers(exchange: ProxyExchange, received: Headers) -> None:
     head = exchange.request
     removed = [each for each in received.items() if each[0] in REPLACED_HEADERS or not head.headers.has(each[0])]
     exchange.set_state(RemovedHeaders(head.target, Headers.of(removed)))
-
-
-def _accept_other_upgrade(exchange: ProxyExchange) -> bool:
-    """Whether a request with another protocol than WebSocket continues. Most routes ignore the offer."""
-    head = exchange.request
-    if not exchange.manager.http.any_upgrade or head.upgrade in (b"", WEBSOCKET) or head.version == "HTTP/2":
-        return False
-    exchange.find_route()
-    if exchange.route is None or not exchange.route.any_upgrade:
-        head.upgrade = b""
-    return True
-
-
-def _tunnel_kind(head: RequestHead) -> str:
-    """The protocol to which the request wants to change, by its name in ``HttpManager.upgrades``."""
-    return head.upgrade.lower().decode("ascii", "replace") or "connect"
 
 
 def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:

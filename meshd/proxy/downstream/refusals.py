@@ -33,7 +33,7 @@ def record_request(
     info: ConnectionInfo, config: CompiledSnapshot, error: ProtocolError, reply: Reply, response: ResponseHead
 ) -> None:
     """Record a request whose head was refused."""
-    record = TcpExchange(info, _read_request_line(error.begun), config.now(), config=config)
+    record = TcpExchange(info, read_request_line(error.begun), config.now(), config=config)
     record.request_id = config.request_ids.take()
     record.status = reply.status
     record.flags.extend(reply.flags)
@@ -44,7 +44,7 @@ def record_request(
     config.observers.request(record, config.now())
 
 
-def _read_request_line(data: bytes) -> RequestHead:
+def read_request_line(data: bytes) -> RequestHead:
     """The method and the target from the beginning of an invalid head."""
     match = _LINE.match(data)
     if match is None:

@@ -17,7 +17,7 @@ from meshd.net.tcp import CHUNK, relay_until_end, socket_of
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE
+from meshd.protocol.snapshot.names import BLACK_HOLE, TCP_OFFER
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
 from meshd.proxy.upstream.balancer import RequestSource
@@ -85,6 +85,8 @@ class TcpConnection:
         self._early_result: _ServerConnection | MeshdError | None = None
         self.checks_first_line = False
         """Whether the first bytes of the client can still become HTTP."""
+        self.alpn: tuple[str, ...] = TCP_OFFER
+        """The offer to the sidecar of the server."""
         self.idle_timeout = 0.0
         """Known when the cluster is chosen. With 0, a half-closed connection has no limit either."""
 
@@ -196,11 +198,11 @@ class TcpConnection:
         requested = upstream.cluster.headless and upstream.requested_host(exchange.connection) is not None
         if instance or requested or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
             host = await pick()
-            return host, await upstream.open_tcp(host)
+            return host, await upstream.open_tcp(host, self.alpn)
         # Many clusters have a single host, so this module is often not needed.
         from meshd.proxy.downstream.attempts import ConnectAttempts
 
-        host, connection = await ConnectAttempts(upstream, pick).take()
+        host, connection = await ConnectAttempts(upstream, pick, self.alpn).take()
         self._record_host(host)
         return host, connection
 

@@ -134,10 +134,10 @@ def _would_loop(chain: FilterChain, clusters: Mapping[str, Cluster]) -> bool:
 
 
 def _with_http10(listener: Listener, matched: MatchedFilterChain) -> FilterChainMatch:
-    """The match with HTTP/1.0 if that must be refused: otherwise it could bypass filters for requests.
+    """The match with HTTP/1.0 if that must be read as HTTP: otherwise it could bypass filters for requests.
 
-    Authorization also works for opaque bytes. Without a service to which the bytes could go, the client gets a response
-    (426). These are the rules of ``proxy/downstream/dispatch.py``.
+    Authorization also works for opaque bytes. Without a service to which the bytes could go, the request needs a route.
+    These are the rules of ``proxy/downstream/dispatch.py``.
     """
     chain, match = matched.chain, matched.match
     if chain.http is None or not SNIFFED.intersection(match.application_protocols):

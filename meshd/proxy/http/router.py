@@ -178,6 +178,7 @@ class RouteEntry:
         "_edit",
         "_reply",
         "forward",
+        "is_alone",
         "only",
         "plan",
         "route",
@@ -190,6 +191,7 @@ class RouteEntry:
         self.route = route
         self.virtual_host = virtual_host.name
         self.service = virtual_host.service
+        self.is_alone = len(virtual_host.routes) == 1
         self.plan = UNPLANNED
         self.forward: Forward | None = None
         self.targets: tuple[Target, ...] = ()

@@ -18,6 +18,7 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.protocol.snapshot.names import TCP_OFFER
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.callers import CallerViews
 from meshd.proxy.upstream.endpoint import Host, PooledConnection, StreamHandle, Waiter
@@ -242,7 +243,7 @@ class Upstream(Members):
 
     # TCP connections.
 
-    async def open_tcp(self, host: Host) -> Connection:
+    async def open_tcp(self, host: Host, alpn: tuple[str, ...] = TCP_OFFER) -> Connection:
         """A TCP connection to a host. The caller ends it with ``closed_tcp``.
 
         Raises:
@@ -254,7 +255,7 @@ class Upstream(Members):
         usage.connections += 1
         host.begin()
         try:
-            connection = await self.connector.open_tcp(self.cluster, host)
+            connection = await self.connector.open_tcp(self.cluster, host, alpn)
         except BaseException as error:
             self.closed_tcp(host)
             if isinstance(error, UpstreamError):

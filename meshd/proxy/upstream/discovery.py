@@ -38,6 +38,7 @@ from meshd.net.happy_eyeballs import interleave_families
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
+from meshd.protocol.snapshot.names import TCP_OFFER
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, HostKey, StreamHandle, Waiter
@@ -136,10 +137,10 @@ class DnsUpstream(Upstream):
             self._resolve_soon(host)
             raise
 
-    async def open_tcp(self, host: Host) -> Connection:
+    async def open_tcp(self, host: Host, alpn: tuple[str, ...] = TCP_OFFER) -> Connection:
         """See ``Upstream.open_tcp``."""
         try:
-            return await super().open_tcp(host)
+            return await super().open_tcp(host, alpn)
         except BaseException:
             self._resolve_soon(host)
             raise

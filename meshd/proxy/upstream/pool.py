@@ -125,7 +125,7 @@ class Connector:
                 connection.close()
                 raise
 
-    async def open_tcp(self, cluster: Cluster, host: Host) -> Connection:
+    async def open_tcp(self, cluster: Cluster, host: Host, alpn: tuple[str, ...] = TCP_OFFER) -> Connection:
         """A TCP connection to a host, within the connect timeout of the cluster.
 
         Raises:
@@ -133,7 +133,7 @@ class Connector:
         """
         with _fail_after(cluster.limits.connect_timeout):
             if cluster.tunnel is None:
-                return await self._dial(cluster, host, TCP_OFFER)
+                return await self._dial(cluster, host, alpn)
             client = await self.open(cluster, host)
             # Loaded here because few clusters use a tunnel.
             from meshd.proxy.upstream.tunnel import open_tunnel

@@ -32,6 +32,8 @@ class Entry:
     request_headers: bytes
     response_headers: bytes
     reason: str
+    dropped_upgrade: bytes
+    """As in ``RequestHead``."""
     # The other fields are as in ``Exchange``.
     connection: ConnectionInfo
     started: float

@@ -15,6 +15,8 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.net.http.headers import WEBSOCKET
+from meshd.net.http.validation import may_upgrade
 from meshd.protocol.messages.quota import CREDENTIALS
 from meshd.protocol.snapshot.route import Origin
 from meshd.telemetry.logs.operators import clock
@@ -133,9 +135,21 @@ def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iter
                 if selection.id and not entry.reason and is_application_error(entry):
                     # Only `meshd why` needs this search.
                     record["reason"] = mask(application_reason(entry, entries(recorder)))
+                if selection.id and entry.dropped_upgrade:
+                    record["reason"] = "; ".join(filter(None, (_upgrade_reason(entry), record["reason"])))
                 count += 1
                 size += entry.size
                 yield record
+
+
+def _upgrade_reason(entry: Entry) -> str:
+    offer = entry.dropped_upgrade
+    hint = "it needs HTTP/1.1, `Connection: upgrade` and no body"
+    if not may_upgrade(offer):
+        hint = "no setting allows several protocols, or a tunnel for HTTP or TLS"
+    elif offer.lower() != WEBSOCKET:
+        hint = f"allow it with upgrade_configs of an EnvoyFilter; {hint}"
+    return f"the proxy removed the header `Upgrade: {mask(decode_text(offer))}`: {hint}"
 
 
 def entries(recorder: Recorder) -> Iterator[Entry]:

@@ -160,6 +160,7 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
     # fmt: off
     return (
         size, number, texts, exchange.ended, version, request.version, secrets, reason,
+        request.dropped_upgrade and request.dropped_upgrade[:MAX_FIELD_SIZE],
         exchange.connection, exchange.started, exchange.route, exchange.virtual_host, exchange.cluster,
         exchange.upstream_host, exchange.upstream_mtls, exchange.upstream_service_time_ms,
         exchange.downstream_peer, remote, exchange.attempts, exchange.tries,
@@ -171,11 +172,11 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
 
 
 def _entry_fields(size: int, number: int, texts: bytes, ended: float, version: str, *rest: Any) -> _Record:
-    protocol, secrets, reason, connection, started, *others = rest  # others[12] is ``exchange.flags``.
+    protocol, secrets, reason, upgrade, connection, started, *others = rest  # others[12] is ``exchange.flags``.
     method, target, authority, request_id, original, head, response = _split(texts)
     return (
         number, size, ended, version, method, target, authority, protocol, secrets, head, response, reason,
-        connection, started, request_id, original, *others[:12], others[12] or [], *others[13:],
+        upgrade, connection, started, request_id, original, *others[:12], others[12] or [], *others[13:],
     )  # fmt: skip
 
 

@@ -361,7 +361,6 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             envoy={"status": 404, "flags": "NR", "detail": "route_not_found"},
             because="the URL is not the problem",
         ),
-        _invalid("HTTP/1.0", "GET / HTTP/1.0\nhost: shop.test", Answered(426, "Upgrade Required", closes=True)),
         _invalid(
             "unsupported transfer encoding",
             "POST / HTTP/1.1\nhost: shop.test\ntransfer-encoding: gzip",

@@ -405,18 +405,13 @@ async def served(nursery, answer: bytes, **http: object) -> RunningProxy:
     return proxy
 
 
-async def test_it_is_refused(nursery, autojump_clock):
-    proxy = await served(nursery, b"")
-    assert (await say(proxy, proxy.address(), ASK + b"\r\n")).startswith(b"HTTP/1.1 426 Upgrade Required\r\n")
-
-
 CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n"
 WHOLE = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 
 @pytest.mark.parametrize("more", [b"", AGAIN])
 async def test_an_answer_without_a_length_ends_with_the_connection(nursery, autojump_clock, more):
-    proxy = await served(nursery, CHUNKED, accept_http_10=True)
+    proxy = await served(nursery, CHUNKED)
     head, _, body = (await say(proxy, proxy.address(), ASK + more + b"\r\n")).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.0 200 OK\r\n")
     assert b"transfer-encoding" not in head
@@ -425,7 +420,7 @@ async def test_an_answer_without_a_length_ends_with_the_connection(nursery, auto
 
 
 async def test_connections_are_kept_for_those_who_ask(nursery, autojump_clock):
-    proxy = await served(nursery, WHOLE, accept_http_10=True)
+    proxy = await served(nursery, WHOLE)
     heard = await say(proxy, proxy.address(), (ASK + AGAIN + b"\r\n") * 2 + ASK + b"\r\n")
     assert (heard.count(b"connection: keep-alive"), heard.count(b"connection: close")) == (2, 1)
 
@@ -442,10 +437,8 @@ async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
     await nursery.start(RawUpstream(talk).run, proxy.network, Address("127.0.0.1", 8080))
     assert await say(proxy, proxy.address("virtualInbound"), ASK + b"\r\n") == b"HTTP/1.0 200 OK\r\n\r\nbye"
     assert seen == [ASK + b"\r\n"]
-    # An explicit proxy has nowhere else to send them.
-    refused = await say(proxy, proxy.address("virtualOutbound"), ASK + b"\r\n")
-    assert refused.startswith(b"HTTP/1.1 426 ")
-    assert b"ISTIO_META_HTTP10 allows it" in refused
+    # An explicit proxy has nowhere else to send them, so it reads them.
+    assert (await say(proxy, proxy.address("virtualOutbound"), ASK + b"\r\n")).startswith(b"HTTP/1.0 503 ")
 
 
 GET = b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
@@ -635,8 +628,8 @@ async def start_outbound(nursery, *chains: FilterChain) -> RunningProxy:
     ("others", "pieces", "response"),
     [
         ((attrs.evolve(tcp("tls", "b"), tls=DownstreamTls()),), b"|\0", b""),
-        ((), b"|" + ASK + b"\r\n", b"HTTP/1.1 426"),
-        ((ANY_HTTP,), b"|" + ASK + b"\r\n", b"HTTP/1.1 426"),
+        ((), b"|" + ASK + b"\r\n", b"HTTP/1.0 200"),
+        ((ANY_HTTP,), b"|" + ASK + b"\r\n", b"HTTP/1.0 200"),
         ((ANY_HTTP,), GET.replace(b"GET", b"PUR|GE"), b"HTTP/1.1 200"),
         ((tcp("port", "b", attrs.evolve(DETECTED_HTTP.match, destination_port=80)),), ASK, b"GET / HTTP/1"),
         ((FilterChain("tcp", tcp=TcpProxy((("b", 1),), idle_timeout=1)),), b"", b""),

@@ -160,13 +160,12 @@ async def test_a_broken_request_is_answered_and_counted(nursery, autojump_clock)
     assert "meshd_downstream_protocol_errors_total" in proxy.metrics()
 
 
-async def test_http_10_is_for_those_who_ask_for_it(nursery, autojump_clock):
-    for accept, status in ((False, b"426"), (True, b"200")):
-        proxy = await RunningProxy.start(
-            nursery, gateway(route(DirectResponse(200, "hi")), http={"accept_http_10": accept}), network=None
-        )
-        connection = await proxy.connect(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n")
-        assert (await connection.receive()).split()[1] == status
+async def test_http_10_needs_no_setting_and_no_host(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, gateway_to("10.0.0.1:80"))
+    backend = await proxy.upstream("10.0.0.1:80")
+    connection = await proxy.connect(b"GET / HTTP/1.0\r\n\r\n")
+    assert (await connection.receive()).startswith(b"HTTP/1.0 200 ")
+    assert backend.requests[0].authority == str(connection.peer).encode()
 
 
 async def test_an_idle_connection_is_closed_in_time(nursery, autojump_clock):

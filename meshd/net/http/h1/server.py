@@ -34,8 +34,8 @@ from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import SEND_SLICE_SIZE, ConnectionDeadlines, H1Body, H1Transport, LengthBody
 from meshd.net.http.h1.states import CLOSED, CUT, DONE, IDLE, RESPONDED, SWITCHED
 from meshd.net.http.handler import BlockedExchange, Service
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.validation import head_too_large, read_authority, refuse_start
+from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead
+from meshd.net.http.validation import head_too_large, list_members, may_upgrade, read_authority, refuse_start
 from meshd.net.linger import call_when_delivered
 
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
@@ -312,6 +312,7 @@ class H1ServerConnection:
         "_service",
         "_stream",
         "_transport",
+        "_urls",
     )
 
     def __init__(self, connection: Connection, service: Service, *, detect: bool) -> None:
@@ -329,6 +330,7 @@ class H1ServerConnection:
         self._transport = H1Transport(connection, self._deadlines, stream_idle=stream_idle, send_timeout=send_timeout)
         self._max_head, self._max_uri, self._max_requests = limits.max_head, limits.max_uri, limits.max_requests
         self._detects_h2 = detect
+        self._urls = service.takeover is None
         self._is_h2 = False
         self._requests = 0
         self._stream: H1ServerStream | None = None
@@ -407,7 +409,7 @@ class H1ServerConnection:
         raw = data[:size]
         if size < 4 or (self._has_stricter_limits and not self._may_be_ordinary(raw)):
             return None
-        parsed = parser.parse_ordinary_request(raw, secure=self._secure)
+        parsed = parser.parse_ordinary_request(raw, secure=self._secure, urls=self._urls)
         if parsed is None or len(parsed[0].target) > self._max_uri:
             return None
         self._transport.buffer = data[size:]
@@ -433,19 +435,30 @@ class H1ServerConnection:
         return stream
 
     async def _read_any(self, data: bytes) -> H1ServerStream | None:
-        """The request at the beginning of ``data``, whatever its form is; None for an HTTP/2 client."""
-        limits, transport = self._limits, self._transport
+        """The request at the beginning of ``data``, whatever its form is.
+
+        None for an HTTP/2 client, and after ``Service.takeover`` has served the connection.
+        """
+        transport, takeover, raw = self._transport, self._service.takeover, b""
         transport.state = transport.state.begin
-        raw = await self._receive_head(data)
-        parsed = parser.parse_ordinary_request(raw, secure=self._secure) if self._may_be_ordinary(raw) else None
-        if parsed is None or len(parsed[0].target) > limits.max_uri:
+        try:
+            raw = await self._receive_head(data)
             if raw == H2_PREFACE and self._detects_h2 and not self._requests:
                 transport.connection.unread(raw + transport.buffer)
                 self._is_h2 = True
                 return None
-            parsed = self._read_unusual(raw)
-        request, keep_alive = parsed
+            request, keep_alive = self._parse(raw)
+        except ProtocolError as error:
+            if takeover is not None and error.status != 408 and await takeover(raw + transport.buffer, None):
+                return None
+            raise
+        if takeover is not None and _would_change(raw, request) and await takeover(raw + transport.buffer, request):
+            return None
         return self._begin(request, keep_alive=keep_alive)
+
+    def _parse(self, raw: bytes) -> parser.ParsedRequest:
+        parsed = parser.parse_ordinary_request(raw, secure=self._secure) if self._may_be_ordinary(raw) else None
+        return self._read_unusual(raw) if parsed is None or len(parsed[0].target) > self._max_uri else parsed
 
     async def _receive_head(self, data: bytes) -> bytes:
         """A head that arrived in several pieces, or after blank lines (which RFC 9112 section 2.2 allows)."""
@@ -559,6 +572,17 @@ class H1ServerConnection:
         if transport.state is IDLE:
             transport.state = transport.state.close
             transport.connection.close()
+
+
+def _would_change(raw: bytes, request: RequestHead) -> bool:
+    """Whether a server may need a part of this request that a reverse proxy does not forward.
+
+    A client that offers HTTP/2 or TLS also works without them.
+    """
+    if raw[len(request.method) + 1] not in b"/*":
+        return True
+    offers = request.upgrade or request.dropped_upgrade
+    return request.upgrade != WEBSOCKET and any(may_upgrade(each) for each in list_members(offers))
 
 
 def _uri_too_long() -> ProtocolError:

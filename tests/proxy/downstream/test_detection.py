@@ -1,0 +1,171 @@
+"""Unusual requests through two sidecars, at a port without a declared protocol."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork
+from meshd.proxy.addresses import Binding, Bindings
+from tests.support.builders.configurations import authorization
+from tests.support.builders.documents import documents
+from tests.support.builders.envoy import manager, patch
+from tests.support.builders.envoy_filters import envoy_filter, security, within
+from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.builders.resources import resource, route_to
+from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
+from tests.support.mesh.engine import RunningProxy
+
+SERVER, SERVICE, ELSEWHERE = Address("10.0.0.2", 3128), Address("10.9.0.1", 3128), Address("10.0.0.3", 3128)
+CALLER = ProxyAttributes(labels=(("app", "caller"),), address="10.0.0.1")
+RECEIVER = ProxyAttributes(labels=(("app", "web"),), address=SERVER.host, app_ports=(3128,), app_host="127.0.0.1")
+IDENTITIES = issue(REVIEWS), issue(RATINGS)
+USUAL = b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n"
+CONNECT = b"CONNECT shop.test:443 HTTP/1.1\r\nHost: shop.test:443\r\n\r\n"
+URL = b"GET http://shop.test/a/../b HTTP/1.1\r\nHost: shop.test\r\n\r\n"
+UPGRADE = b"POST / HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 2\r\n\r\n{}"
+UNUSUAL = [
+    CONNECT,
+    URL,
+    UPGRADE,
+    b"GET / HTTP/1.1\nHost: web.test\n\n",
+    b"get /a b HTTP/1.1\r\nHost: web.test\r\n\r\n",
+    USUAL[:-2] + b"A: b\r\n" * 200 + b"\r\n",
+    USUAL[:-2] + b"A: " + b"b" * 70_000 + b"\r\n\r\n",
+]
+
+
+def service(protocol=""):
+    port = {"number": 3128, "name": "own", **({"protocol": protocol} if protocol else {})}
+    entry = {"hosts": ["web.test"], "addresses": [SERVICE.host], "ports": [port], "resolution": "STATIC"}
+    labels = {"app": "web", "security.istio.io/tlsMode": "istio"}
+    workload = {"address": SERVER.host, "labels": labels, "serviceAccount": RATINGS.rpartition("/")[2]}
+    selector = {"workloadSelector": {"labels": {"app": "web"}}, "location": "MESH_INTERNAL"}
+    return resource("ServiceEntry", "web", entry | selector) + resource("WorkloadEntry", "web", workload)
+
+
+def from_source(action, **source):
+    spec = {"selector": {"matchLabels": {"app": "web"}}, "action": action, "rules": [{"from": [{"source": source}]}]}
+    return security("AuthorizationPolicy", spec)
+
+
+class Sidecars:
+    """The application records its bytes, and responds to each piece that ends a head."""
+
+    async def start(self, nursery, text):
+        self.network, self.received = MemoryNetwork(), b""
+        bindings = Bindings(), Bindings(names=(("virtualInbound", Binding(SERVER)),))
+        self.proxies = [
+            await RunningProxy.start(
+                nursery, network=self.network.machine(each.address), tls=proxy_tls(IdentityHolder(own)), bindings=bound
+            )
+            for each, own, bound in zip((CALLER, RECEIVER), IDENTITIES, bindings, strict=True)
+        ]
+        await self.proxies[1].raw_upstream("127.0.0.1:3128", self.serve)
+        self.load(text)
+        return self
+
+    def load(self, text):
+        mesh = Mesh.of(documents(text))
+        for proxy, attributes in zip(self.proxies, (CALLER, RECEIVER), strict=True):
+            proxy.apply(compile_snapshot(mesh, attributes))
+
+    async def serve(self, connection, _):
+        while data := await connection.receive():
+            self.received += data
+            if b"\r\n\r\n" in data:
+                await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+
+    async def connect(self, destination=SERVICE):
+        """``SERVER`` is called without a sidecar."""
+        if destination is SERVER:
+            return await self.network.machine("10.0.0.9").connect(SERVER)
+        return await self.proxies[0].connect_captured(self.proxies[0].address("virtualOutbound"), destination)
+
+    async def send(self, data, connection=None):
+        """The bytes that reach the application."""
+        self.received, connection = b"", connection or await self.connect()
+        with suppress(ConnectionLost):
+            await connection.send(data)
+        await trio.sleep(1)
+        return self.received
+
+
+@pytest.mark.parametrize("destination", [SERVICE, SERVER], ids=["two sidecars", "one sidecar"])
+async def test_the_application_gets_the_bytes_of_its_client(nursery, autojump_clock, destination):
+    sidecars = await Sidecars().start(nursery, service() + from_source("DENY", namespaces=["other"]))
+    for data in UNUSUAL:
+        connection = await sidecars.connect(destination)
+        assert b"x-request-id" in await sidecars.send(USUAL, connection)
+        assert await sidecars.send(data, connection) == data
+        assert await sidecars.send(b"\0more", connection) == b"\0more"
+    assert (await sidecars.send(USUAL.replace(b"/ ", b"/%00 "))).startswith(b"GET /%00 ")
+    offer = await sidecars.send(USUAL[:-2] + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
+    assert (b"x-request-id" in offer, b"h2c" in offer) == (True, False)
+
+
+ADMIN = {"name": "admin", "match": {"prefix": "/admin"}, "direct_response": {"status": 403}}
+NEEDS_HTTP = {
+    "policy for paths": authorization("DENY", {"paths": ["/admin"]}),
+    "policy for forwarded addresses": from_source("DENY", remoteIpBlocks=["192.0.2.1"]),
+    "tokens": security("RequestAuthentication", {"jwtRules": [{"issuer": "a", "jwksUri": "http://keys.test/"}]}),
+    "route": route_to("web", "web.test", "web.test"),
+    "route of the caller": envoy_filter(patch("HTTP_ROUTE", "INSERT_FIRST", ADMIN, "SIDECAR_OUTBOUND")),
+    "route of the receiver": envoy_filter(patch("HTTP_ROUTE", "INSERT_FIRST", ADMIN, "SIDECAR_INBOUND")),
+    "limit": envoy_filter(within("SIDECAR_INBOUND", manager({"max_request_headers_kb": 8}))),
+}
+
+
+@pytest.mark.parametrize(
+    "text", [service("HTTP"), *(service() + each for each in NEEDS_HTTP.values())], ids=["declared", *NEEDS_HTTP]
+)
+async def test_requests_are_read_where_something_needs_http(nursery, autojump_clock, text):
+    sidecars = await Sidecars().start(nursery, text)
+    assert [await sidecars.send(each) for each in (CONNECT, UNUSUAL[3], USUAL.replace(b"/ ", b"/%00 "))] == [b""] * 3
+    assert (await sidecars.send(URL.replace(b"shop", b"web"))).startswith(b"GET /b HTTP/1.1\r\n")
+    assert (await sidecars.send(UPGRADE)).lower().count(b"upgrade") == 0
+
+
+async def test_a_caller_that_is_denied_gets_a_response(nursery, autojump_clock):
+    sidecars = await Sidecars().start(nursery, service() + from_source("ALLOW", namespaces=["other"]))
+    connection = await sidecars.connect()
+    assert await sidecars.send(URL, connection) == b""
+    assert (await connection.receive()).startswith(b"HTTP/1.1 403 ")
+
+
+async def test_an_application_cannot_add_an_identity(nursery, autojump_clock):
+    sidecars = await Sidecars().start(nursery, service() + NEEDS_HTTP["policy for paths"])
+    received = await sidecars.send(URL[:-2] + b"x-forwarded-client-cert: URI=forged\r\n\r\n")
+    assert (REVIEWS.encode() in received, b"forged" in received) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("change", "stays"),
+    [("policy for paths", False), ("route", False), ("", True)],
+)
+async def test_a_change_that_needs_http_ends_the_connection(nursery, autojump_clock, change, stays):
+    sidecars = await Sidecars().start(nursery, service())
+    connection = await sidecars.connect()
+    assert await sidecars.send(URL, connection) == URL
+    sidecars.load(service() + NEEDS_HTTP.get(change, from_source("DENY", namespaces=["other"])))
+    assert await sidecars.send(USUAL, connection) == (USUAL if stays else b"")
+
+
+@pytest.mark.parametrize(
+    ("destination", "data", "passes"),
+    [(ELSEWHERE, CONNECT, True), (SERVICE, CONNECT, False), (ELSEWHERE, CONNECT.replace(b"shop", b"web"), False)],
+    ids=["external", "address of a service", "name of a service"],
+)
+async def test_an_external_proxy_at_the_port_of_an_http_service(nursery, autojump_clock, destination, data, passes):
+    sidecars = await Sidecars().start(nursery, service("HTTP"))
+    for each in (ELSEWHERE, SERVICE):
+        machine = await RunningProxy.start(nursery, network=sidecars.network.machine(each.host))
+        await machine.raw_upstream(str(each), sidecars.serve)
+    assert await sidecars.send(data, await sidecars.connect(destination)) == (data if passes else b"")
