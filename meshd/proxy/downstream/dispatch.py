@@ -582,7 +582,7 @@ class FilterChainConnections:
 
     def end_by(self, timers: Timers, deadline: float) -> None:
         """End the connections by ``deadline`` (trio's clock). Running HTTP exchanges may finish."""
-        timers.at(deadline, self.drain.begin)
+        timers.at(deadline - IDLE_GRACE, self.drain.begin)
         for scope in self.tcp_scopes:
             scope.deadline = min(scope.deadline, deadline)
 

@@ -1,7 +1,7 @@
 """HTTP/1.1 as a server: the connection, and one request with its response.
 
-``net/http/h1/states.py`` defines the state of the connection and the allowed next steps. An idle connection is
-closed immediately by a drain or the idle timeout. When a head is incomplete for too long, the response is 408.
+``net/http/h1/states.py`` defines the state of the connection and the allowed next steps. A drain or the idle
+timeout ends an idle connection: see ``ending.py``. When a head is incomplete for too long, the response is 408.
 Pipelined requests wait in ``H1Transport.buffer`` and are served in order. Before the server closes a connection, it
 reads the rest of an unneeded body, so that the client receives the response.
 """
@@ -17,7 +17,7 @@ from typing import Final
 import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError
-from meshd.net.abc import Connection
+from meshd.net.abc import Connection, ReceiveInterrupted, interrupt
 from meshd.net.http.abc import ClientStream, Expectation
 from meshd.net.http.body import (
     EMPTY_BODY,
@@ -32,6 +32,7 @@ from meshd.net.http.body import (
 )
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import SEND_SLICE_SIZE, ConnectionDeadlines, H1Body, H1Transport, LengthBody
+from meshd.net.http.h1.ending import receive_last
 from meshd.net.http.h1.states import CLOSED, CUT, DONE, IDLE, RESPONDED, SWITCHED
 from meshd.net.http.handler import BlockedExchange, Service
 from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead
@@ -302,6 +303,7 @@ class H1ServerConnection:
         "_detects_h2",
         "_has_stricter_limits",
         "_idle_timeout",
+        "_is_ending",
         "_is_h2",
         "_limits",
         "_max_head",
@@ -332,6 +334,8 @@ class H1ServerConnection:
         self._detects_h2 = detect
         self._urls = service.takeover is None
         self._is_h2 = False
+        self._is_ending = False
+        """Whether the idle connection waits for a last request."""
         self._requests = 0
         self._stream: H1ServerStream | None = None
 
@@ -353,10 +357,11 @@ class H1ServerConnection:
             while True:
                 data = transport.buffer
                 if not data:
-                    if drain.ending and self._requests:
-                        return False
                     deadlines.read_deadline = deadlines.now() + self._idle_timeout
-                    data = await connection.receive()
+                    try:
+                        data = await self._receive_last() if drain.ending else await connection.receive()
+                    except ReceiveInterrupted:
+                        data = await self._receive_last()
                     deadlines.read_deadline = math.inf
                     if not data:
                         return False
@@ -393,6 +398,30 @@ class H1ServerConnection:
         finally:
             deadlines.end()
             drain.forget(self)
+
+    async def _receive_last(self) -> bytes:
+        """Wait for a request that is on its way, although the connection must end."""
+        service, is_proxy, is_used = self._service, self._is_proxy(), self._requests > 0
+        if not (service.idle_grace or is_proxy):
+            return b"" if is_used else await self._transport.connection.receive()
+        self._is_ending, self._deadlines.read_deadline = True, math.inf
+        data = await receive_last(
+            self._transport, service.timers, service.idle_grace, is_proxy=is_proxy, is_used=is_used
+        )
+        if data:
+            self._is_ending, self._max_requests = False, self._requests + 1
+        elif not is_proxy:
+            # A graceful close would wait for a client that does not watch its idle connections.
+            self._close_idle()
+        return data
+
+    def _is_proxy(self) -> bool:
+        return self._service.is_proxy is not None and self._service.is_proxy()
+
+    def _begin_ending(self) -> bool:
+        """Let the task of an idle connection call ``_receive_last``. Returns False if this is not possible."""
+        self._is_ending = self._is_ending or interrupt(self._transport.connection)
+        return self._is_ending
 
     async def _refuse(self, error: ProtocolError) -> None:
         """Respond to an invalid head."""
@@ -540,6 +569,9 @@ class H1ServerConnection:
     def _expired(self) -> None:
         """A deadline of the client has passed."""
         transport = self._transport
+        if transport.state is IDLE and not self._is_ending and self._is_proxy() and self._begin_ending():
+            self._deadlines.resume()
+            return
         transport.state = transport.state.close
         if transport.state is CLOSED:
             transport.connection.close()
@@ -550,9 +582,10 @@ class H1ServerConnection:
         transport = self._transport
         if transport.state.answerable:
             transport.state = transport.state.closing
-        if self._service.drain.ending and transport.state is IDLE:
+        service = self._service
+        if service.drain.ending and transport.state is IDLE and not (service.idle_grace and self._begin_ending()):
             # A slow client may still be receiving the last response.
-            call_when_delivered(transport.connection, self._service.timers, self.end_idle)
+            call_when_delivered(transport.connection, service.timers, self.end_idle)
 
     def blocked(self) -> list[BlockedExchange]:
         stream, deadlines = self._stream, self._deadlines
@@ -565,9 +598,13 @@ class H1ServerConnection:
         return []
 
     def idle_until(self) -> float | None:
-        return self._deadlines.read_deadline if self._transport.state is IDLE else None
+        return self._deadlines.read_deadline if self._transport.state is IDLE and not self._is_ending else None
 
     def end_idle(self) -> None:
+        if self._transport.state is IDLE and not (self._is_proxy() and self._begin_ending()):
+            self._close_idle()
+
+    def _close_idle(self) -> None:
         transport = self._transport
         if transport.state is IDLE:
             transport.state = transport.state.close
