@@ -47,7 +47,11 @@ class TunnelEndpoint(PieceSink, Protocol):
 
 
 async def relay(
-    server: TunnelEndpoint, client: TunnelEndpoint, *, on_progress: Callable[[], None] | None = None
+    server: TunnelEndpoint,
+    client: TunnelEndpoint,
+    *,
+    on_progress: Callable[[], None] | None = None,
+    on_upload_end: Callable[[], None] | None = None,
 ) -> None:
     """Forward in both directions. Returns when both have ended.
 
@@ -55,6 +59,7 @@ async def relay(
         server: The stream after ``respond`` with the 101.
         client: The stream after ``receive_head`` returned the 101.
         on_progress: Called for every forwarded piece, for example to restart an idle timer.
+        on_upload_end: Called when the end of ``server``'s data was forwarded.
 
     Raises:
         UpstreamError: ``client``, the stream to the server, failed. The caller must abort the other stream.
@@ -67,6 +72,8 @@ async def relay(
         async with trio.open_nursery() as tunnel_nursery:
             tunnel_nursery.start_soon(partial(_pump, client, server, on_progress, is_upload=False))
             await _pump(server, client, on_progress, is_upload=True)
+            if on_upload_end is not None:
+                on_upload_end()
     except* MeshdError as group:
         # All errors of the group have the same cause.
         failure = first_error(group)

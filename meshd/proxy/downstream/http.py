@@ -23,6 +23,7 @@ import trio
 from meshd.errors import (
     ConfigError,
     ConnectionLost,
+    DeadlineExceeded,
     MeshdError,
     ProtocolError,
     ResponseFlag,
@@ -64,7 +65,7 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import RouteEntry, not_found
-from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE
+from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, finish_upload, is_upload_wanted
 from meshd.proxy.passthrough import cancelled_with
 from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
 from meshd.telemetry import peers
@@ -185,7 +186,7 @@ class HttpConnection:
 
     async def _exchange_with_upload(self, exchange: ProxyExchange) -> None:
         # This nursery runs the upload. The upload reports failures through the exchange and raises nothing. When the
-        # response is complete, the upload is no longer needed.
+        # exchange is over, the upload is no longer needed.
         async with trio.open_nursery() as nursery:
             exchange.nursery = nursery
             await self._exchange(exchange)
@@ -345,7 +346,8 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     body = response.body
     data = b"" if body.ended else body.receive_nowait()
     if exchange.nursery is not None or not body.ended:
-        return _send_pieces(exchange, response, data)
+        sending = _send_pieces(exchange, response, data)
+        return finish_upload(exchange, sending) if is_upload_wanted(exchange) else sending
     # The response is complete, so other requests can use the upstream connection while this one is written.
     trailers = body.trailers
     if exchange.grpc:
@@ -403,8 +405,9 @@ def _finish(exchange: ProxyExchange, response: Response) -> None:
     if exchange.grpc:
         _record_grpc_status(exchange, response.head, response.body.trailers)
     # The upload ends the request in the same step in which it sends its last byte. So it is unfinished here only after
-    # an early response, and then the upstream connection is not used again.
-    exchange.release()
+    # an early response. If it stops now, the upstream connection is not used again.
+    if not is_upload_wanted(exchange):
+        exchange.release()
 
 
 def _is_complete(body: Body) -> bool:
@@ -421,7 +424,7 @@ async def _relay_tunnel(exchange: ProxyExchange, response: Response) -> None:
         if exchange.deadline is not None:
             exchange.deadline.cancel()
         try:
-            await relay(stream, tunnel, on_progress=exchange.touch)
+            await relay(stream, tunnel, on_progress=exchange.touch, on_upload_end=partial(_limit_close, exchange))
         except MeshdError:
             if stream.ended and exchange.request.version != "HTTP/2":
                 # The server has sent everything and closed. The reset must not destroy the end of its data.
@@ -433,6 +436,16 @@ async def _relay_tunnel(exchange: ProxyExchange, response: Response) -> None:
         raise
     finally:
         tunnel.finish()
+
+
+WEBSOCKET_CLOSE_TIMEOUT: Final = 5.0
+"""Seconds without data in which the server of a WebSocket must close after its client (RFC 6455 section 7.1.1)."""
+
+
+def _limit_close(exchange: ProxyExchange) -> None:
+    """Envoy does not forward the end of one direction, so a server behind it would not learn that its client has left."""
+    if exchange.request.upgrade == WEBSOCKET:
+        exchange.limit_idle(WEBSOCKET_CLOSE_TIMEOUT, "websocket close")
 
 
 async def _send_internal_error(exchange: ProxyExchange) -> None:
@@ -488,8 +501,8 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
 
 
 def _follows_close(cause: BaseException, stream: ServerStream, tunnel: Tunnel) -> bool:
-    """Whether one side of a tunnel was reset after the other had closed. Many programs answer a close in this way."""
-    if isinstance(cause, UpstreamError):
+    """Whether one side of a tunnel was reset or stayed silent after the other had closed. Many programs do this."""
+    if isinstance(cause, (UpstreamError, DeadlineExceeded)):
         return stream.body.ended
     return isinstance(cause, ConnectionLost) and tunnel.body.ended
 

@@ -100,6 +100,7 @@ class ProxyExchange(Exchange):
         "scope",
         "stream",
         "tunnel",
+        "upload_stopped",
     )
 
     def __init__(
@@ -129,6 +130,8 @@ class ProxyExchange(Exchange):
         """Replaces the body of the stream, for an upload that a filter or a mirror reads."""
         self.nursery: trio.Nursery | None = None
         """Runs the upload of a body that is still arriving. None when ``body`` is complete."""
+        self.upload_stopped: trio.Event | None = None
+        """The end of the task that sends this body to the server of the current attempt."""
         self.lease: StreamHandle | None = None
         """The upstream stream in use."""
         self.current: Abortable | None = None

@@ -10,7 +10,7 @@ the data that was read, and then the rest as it arrives.
 
 *Upload* (``RequestUpload``). One task reads from the client and writes to the server of the current attempt. It keeps
 the data up to a limit, so that another attempt can send it again. When the body is longer than the limit, no further
-attempt is possible.
+attempt is possible. The upload ends with the response, unless the server has accepted the request (``is_upload_wanted``).
 
 *gRPC messages* (``count_requests``). The messages are counted between the filters of a route and its server, where
 gRPC-Web is already converted to gRPC. The metrics grow during a call, because a stream may last for days. Their
@@ -35,7 +35,7 @@ from meshd.proxy.http.replies import BODY_TIMEOUT, REQUEST_TIMEOUT, ClientGone, 
 from meshd.proxy.http.request import ProxyExchange, WrappedBody, arriving_body
 from meshd.request.exchange import Exchange, Response
 from meshd.telemetry.metrics.istio import MessageCounter
-from meshd.units import KIB
+from meshd.units import KIB, SECONDS
 
 # Ends requests whose bodies arrive too slowly (status 408).
 
@@ -224,7 +224,7 @@ class RequestUpload:
             return
         assert exchange.nursery is not None
         self._scope = trio.CancelScope()
-        self._stopped = trio.Event()
+        self._stopped = exchange.upload_stopped = trio.Event()
         exchange.nursery.start_soon(self._run, stream, exchange, rest)
 
     async def stop(self) -> None:
@@ -316,6 +316,32 @@ class RequestUpload:
         if not self._complete:
             self._complete = True
             self._on_complete()
+
+
+LATE_UPLOAD_TIMEOUT: Final = 5 * SECONDS
+"""Time without progress after which an upload ends, if its response is complete (nginx ``lingering_timeout``)."""
+
+
+def is_upload_wanted(exchange: ProxyExchange) -> bool:
+    """Whether a running upload must continue after its response.
+
+    A server may accept a request first and read its body afterwards. With gRPC, the response ends the call.
+    """
+    stopped = exchange.upload_stopped
+    if stopped is None or stopped.is_set():
+        return False
+    return 200 <= exchange.status < 300 and exchange.lease is not None and not exchange.grpc
+
+
+async def finish_upload(exchange: ProxyExchange, sending: Awaitable[None]) -> None:
+    """Send the response, and wait while the upload makes progress."""
+    await sending
+    stopped, received = exchange.upload_stopped, -1
+    assert stopped is not None
+    while not stopped.is_set() and received < exchange.stream.bytes_received:
+        received = exchange.stream.bytes_received
+        with trio.move_on_after(LATE_UPLOAD_TIMEOUT):
+            await stopped.wait()
 
 
 def count_requests(exchange: ProxyExchange) -> MessageCounter:

@@ -210,6 +210,7 @@ async def exchange(nursery):
     config = attrs.evolve(proxy.engine.config, timers=Timers())
     (filter_chain,) = config.listeners["0.0.0.0_80"].chains.values()
     stream = SimpleNamespace(request=RequestHead(b"POST", b"/"), bytes_received=0, response_started=True)
+    stream.check_client = lambda: None
     exchange = ProxyExchange(exchanges.connection(), stream, config, filter_chain.manager)
     exchange.nursery, exchange.uploaded = nursery, 0.0
     exchange.limit_idle(IDLE_TIMEOUT, "idle")
