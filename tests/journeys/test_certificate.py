@@ -262,6 +262,7 @@ def old_roots(directory: Path, kept: str) -> list[Path]:
     return [path for path in directory.glob("*.pem") if path.read_text().strip() != kept.strip()]
 
 
+@pytest.mark.undisturbed(reason="it has two meshes")
 async def test_a_stranger_with_another_meshs_certificate(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:

@@ -32,12 +32,14 @@ async def errors(mesh):
 
 
 @pytest.mark.parametrize("jumps", [(2 * DAY,), (9 * DAY, -2 * DAY), (-2 * DAY,)], ids=["sleep", "back", "before root"])
+@pytest.mark.undisturbed("replica", reason="its credential is for one control plane")
 async def test_calls_work_within_ten_seconds(mesh, monkeypatch, jumps):
     # The proxies have the credential of the control plane's own machine.
     access = mesh.control.access("page", "default")
     for file in (mesh.control.state / "tokens").iterdir():
         file.unlink()
-    monkeypatch.setattr(mesh.control, "access", lambda *_: attrs.evolve(access, token=mesh.control.components.secret))
+    access = attrs.evolve(access, token=mesh.control.components.secret)
+    monkeypatch.setattr(mesh.control, "access", lambda *_: access)
     monkeypatch.setattr("meshd.control.ca.issuer.is_loopback_ip", lambda _host: True)
     await start_shop(mesh)
     for jump in jumps:
@@ -49,6 +51,7 @@ async def test_calls_work_within_ten_seconds(mesh, monkeypatch, jumps):
     assert await errors(mesh) == ""
 
 
+@pytest.mark.undisturbed(reason="it ends with expired certificates")
 async def test_check_names_an_expired_proxy_as_long_as_it_runs(mesh):
     await start_shop(mesh)
     mesh.clocks.leap(2 * DAY)

@@ -54,7 +54,7 @@ class Result:
 
     @property
     def is_failure(self) -> bool:
-        return not self.status or self.status >= 500
+        return not self.status or self.status >= 400 or bool(self.grpc_status)
 
     @property
     def is_limited(self) -> bool:
@@ -75,8 +75,7 @@ class Recording:
 
         async def send_again(client, call, to, records) -> Result:
             answer = await send(client, call, to, records)
-            status = 503 if answer.grpc_status == Code.UNAVAILABLE else answer.status
-            return Result(status, answer.service, answer.mtls, answer.grpc_status)
+            return Result(answer.status, answer.service, answer.mtls, answer.grpc_status)
 
         async def connect_again(client, to) -> Result:
             connection = await connect(client, to)
@@ -155,7 +154,7 @@ class DisturbedMesh:
         if not self.control.running:
             await self.control.restart()
         await mesh.sleep(SILENCE_TIME if is_interrupted else 1)
-        await mesh.settled()
+        await self._settle()
         for text, request in list(self._recording.requests.values())[-MAX_REQUESTS:]:
             if not self._part.repeats_requests:
                 break
@@ -203,7 +202,8 @@ class DisturbedMesh:
         with trio.move_on_after(60):
             while self.control.unsettled(self.proxies):  # noqa: ASYNC110 - it costs nothing on virtual time
                 await trio.sleep(0.1)
-        assert not self.control.unsettled(self.proxies)
+        reason = self.control.unsettled(self.proxies)
+        assert not reason, reason
 
     async def _keep_checking(self, seconds: float) -> None:
         """Send the requests at once, and then after growing pauses."""
