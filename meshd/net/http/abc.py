@@ -133,6 +133,10 @@ class ServerStream(PieceSink, Protocol):
         """Abort the exchange: see the description of the module."""
         ...
 
+    def check_client(self) -> None:
+        """Call ``on_abort`` if the client has left while a task read the last bytes of the body."""
+        ...
+
     def relay_pings(self, server: ClientStream) -> None:
         """Answer the client's pings only while the server of this stream is alive, if both use HTTP/2."""
         ...

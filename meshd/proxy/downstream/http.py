@@ -161,6 +161,7 @@ class HttpConnection:
                 return self._exchange(exchange, error)
             if not _is_complete(body) or len(exchange.body) > MAX_FIRST_PIECE_SIZE:
                 return self._exchange_with_upload(exchange)
+            stream.check_client()
         return self._exchange(exchange)
 
     def _adopt(self, config: CompiledSnapshot, stream: ServerStream) -> CompiledSnapshot:

@@ -160,6 +160,7 @@ async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
         if monitor is not None:
             monitor.end()
     exchange.body = bytes(data)
+    exchange.stream.check_client()
     # Only an upload can send trailers.
     if body.ended and body.trailers is None:
         exchange.nursery = None
@@ -243,6 +244,7 @@ class RequestUpload:
             with scope:
                 if not rest or await self._send_rest(stream, rest):
                     await self._pump(stream, exchange)
+                exchange.stream.check_client()
         finally:
             if monitor is not None:
                 monitor.end()

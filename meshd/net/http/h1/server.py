@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError
+from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ProtocolError
 from meshd.net.abc import Connection, ReceiveInterrupted, interrupt
 from meshd.net.http.abc import ClientStream, Expectation
 from meshd.net.http.body import (
@@ -109,14 +109,27 @@ class H1ServerStream:
             # The connection removes its reference to this exchange when the handler has returned.
             return
         self.connection.on_hangup = self._hung_up
+        self._notice_end()
+
+    def check_client(self) -> None:
+        # With another callback, the end was already noticed.
+        if self._on_abort is not None and self.connection.on_hangup == self._hung_up:
+            self._notice_end()
+
+    def _notice_end(self) -> None:
+        """The connection does not report an end that arrived before the callback was set, or while a task was reading."""
         transport = self._transport
-        if not transport.buffer:
-            # The end may have arrived before the callback was set.
+        if transport.buffer:
+            return
+        try:
             data = self.connection.receive_nowait()
-            if data:
-                transport.buffer = data
-            elif data is not None:
-                self._hung_up()
+        except (MeshdError, trio.ClosedResourceError):
+            self._disconnected()
+            return
+        if data:
+            transport.buffer = data
+        elif data is not None:
+            self._hung_up()
 
     def _hung_up(self) -> None:
         """The client has ended its stream: either it waits for the response, or it has disconnected."""
