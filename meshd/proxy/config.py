@@ -26,6 +26,7 @@ from meshd.protocol.snapshot.chains import needs_inspection, select_listener, te
 from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import PASSTHROUGH_CHAIN
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.logins import Logins
@@ -361,7 +362,7 @@ def has_shared_tcp_ports(snapshot: Snapshot) -> bool:
         if listener.direction is Direction.OUTBOUND
         and not listener.host
         and not listener.bound
-        and any(chain.http is None for chain in listener.chains)
+        and any(chain.http is None and chain.name != PASSTHROUGH_CHAIN for chain in listener.every_chain)
     }
     if not tcp_ports or any(listener.host.startswith(VIRTUAL_PREFIX) for listener in snapshot.listeners):
         return False

@@ -181,7 +181,7 @@ def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
         if address is None or cluster.subset or not cluster.name.startswith(OUTBOUND):
             continue
         shared = by_address.get(("", cluster.port))
-        if cluster.port not in http_ports and shared is not None:
+        if shared is not None and (cluster.port not in http_ports or _is_displaced(cluster, shared)):
             added.append(_virtual_listener(address, cluster, shared))
     return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
 
@@ -210,6 +210,12 @@ def _all_http(listener: Listener) -> bool:
         and not listener.host
         and all(chain.http is not None for chain in listener.chains)
     )
+
+
+def _is_displaced(cluster: Cluster, shared: Listener) -> bool:
+    """Whether a service has no declared protocol, and another one gets the TCP connections of its port."""
+    owner = shared.default_chain.name if shared.default_chain is not None else ""
+    return cluster.client_protocol and owner.startswith(OUTBOUND) and owner != cluster.name
 
 
 def _virtual_listener(address: str, cluster: Cluster, shared: Listener) -> Listener:

@@ -19,7 +19,7 @@ from tests.support.builders.documents import documents
 from tests.support.builders.envoy import manager, patch
 from tests.support.builders.envoy_filters import envoy_filter, security, within
 from tests.support.builders.pki import RATINGS, REVIEWS
-from tests.support.builders.resources import resource, route_to
+from tests.support.builders.resources import resource, route_to, static_service
 from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
 from tests.support.mesh.engine import RunningProxy
 
@@ -42,9 +42,9 @@ UNUSUAL = [
 ]
 
 
-def service(protocol=""):
+def service(protocol="", addresses=(SERVICE.host,)):
     port = {"number": 3128, "name": "own", **({"protocol": protocol} if protocol else {})}
-    entry = {"hosts": ["web.test"], "addresses": [SERVICE.host], "ports": [port], "resolution": "STATIC"}
+    entry = {"hosts": ["web.test"], "addresses": addresses, "ports": [port], "resolution": "STATIC"}
     labels = {"app": "web", "security.istio.io/tlsMode": "istio"}
     workload = {"address": SERVER.host, "labels": labels, "serviceAccount": RATINGS.rpartition("/")[2]}
     selector = {"workloadSelector": {"labels": {"app": "web"}}, "location": "MESH_INTERNAL"}
@@ -109,6 +109,24 @@ async def test_the_application_gets_the_bytes_of_its_client(nursery, autojump_cl
     assert (await sidecars.send(USUAL.replace(b"/ ", b"/%00 "))).startswith(b"GET /%00 ")
     offer = await sidecars.send(USUAL[:-2] + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
     assert (b"x-request-id" in offer, b"h2c" in offer) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("text", "passes"),
+    [
+        (service("", ()), True),
+        (service("HTTP", ()), False),
+        (service("", ()) + route_to("a", "web.test", "web.test"), False),
+    ],
+    ids=["undeclared", "declared", "route"],
+)
+@pytest.mark.parametrize(
+    "other", ["", static_service("db.test", "10.0.0.4", number=3128, protocol="TCP")], ids=["", "db"]
+)
+async def test_a_virtual_address_selects_its_service(nursery, autojump_clock, text, other, passes):
+    sidecars = await Sidecars().start(nursery, text + other)
+    (address,) = sidecars.proxies[0].engine.config.names().find("web.test")
+    assert await sidecars.send(CONNECT, await sidecars.connect(Address(address, 3128))) == (CONNECT if passes else b"")
 
 
 ADMIN = {"name": "admin", "match": {"prefix": "/admin"}, "direct_response": {"status": 403}}
