@@ -106,6 +106,8 @@ class Engine:
         )
         self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock)
         """Runs in ``run``. With another data plane, that one must run it."""
+        self.checks_certificates = True
+        """False in workers, because their supervisor checks the same certificates."""
         self._filter_state = FilterStateStore()
         self._services: LoadedServices | None = None
         self._sweep_timer: Timer | None = None
@@ -311,7 +313,8 @@ class Engine:
         # concerns one connection and is reported to the exchange that waits for it.
         async with trio.open_nursery() as upstream_nursery:
             self._upstreams.start(upstream_nursery)
-            upstream_nursery.start_soon(self.certificate_check.run)
+            if self.checks_certificates:
+                upstream_nursery.start_soon(self.certificate_check.run)
             upstream_nursery.start_soon(self.deps.tasks.run)
             upstream_nursery.start_soon(self.deps.backlog.run)
             self._admission.on_first = self._overload.start

@@ -10,7 +10,7 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
@@ -22,6 +22,7 @@ from meshd.app.workers import messages
 from meshd.app.workers.limits import WorkerPosition
 from meshd.app.workers.messages import Credentials, Order, Report, Start
 from meshd.app.workers.sockets import SharedListener
+from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.internals.switch import without_settings
@@ -55,9 +56,10 @@ class DesiredConfiguration:
     manifest: bytes = b""
     parts: Mapping[str, bytes] = attrs.field(factory=dict)
     slots: tuple[tuple[str, int], ...] = ()
-    credentials: Credentials = Credentials(None, ())
     catalog: Catalog | None = None
     """The packs that the manifest lists."""
+    identity: Identity | None = None
+    secrets: Mapping[str, SecretMaterial] = attrs.field(factory=dict)
 
 
 class SupervisorServices(Protocol):
@@ -102,7 +104,8 @@ class _SentState:
     """The data that a process has received."""
 
     sockets: set[SharedListener] = attrs.field(factory=set)
-    credentials: Credentials | None = None
+    identity: Identity | None = None
+    secrets: Mapping[str, SecretMaterial] = attrs.field(factory=dict)
     parts: frozenset[str] = frozenset()
     packs: frozenset[str] = frozenset()
     serial: int = -1
@@ -225,9 +228,9 @@ class WorkerHandle:
         if wanted.serial == sent.serial:
             return
         await self._send_sockets(channel, sent)
-        if wanted.credentials != sent.credentials:
-            await channel.send(messages.encode(wanted.credentials))
-            sent.credentials = wanted.credentials
+        for credentials in _changed_credentials(sent, wanted):
+            await channel.send(messages.encode(credentials))
+        sent.identity, sent.secrets = wanted.identity, wanted.secrets
         if wanted.manifest:
             await _send_parts(channel, [part for name, part in wanted.parts.items() if name not in sent.parts])
             sent.packs = await _send_packs(channel, wanted.catalog, sent.packs)
@@ -314,6 +317,20 @@ class WorkerHandle:
         """Wait until the process runs the configuration with this number, or has ended."""
         while self.applied_serial < serial and not self._drained.is_set():
             await self._progress.wait()
+
+
+def _changed_credentials(sent: _SentState, wanted: DesiredConfiguration) -> Iterator[Credentials]:
+    """The messages that bring a process up to date. They have a limited size, as those with parts."""
+    before, removed = sent.secrets, tuple(sent.secrets.keys() - wanted.secrets.keys())
+    changed = [each for name, each in wanted.secrets.items() if (old := before.get(name)) is not each and old != each]
+    for batch in split_by_size(changed, _size_of, MAX_BATCH_SIZE):
+        yield Credentials(wanted.identity, tuple(batch))
+    if removed or wanted.identity != sent.identity:
+        yield Credentials(wanted.identity, (), removed)
+
+
+def _size_of(secret: SecretMaterial) -> int:
+    return len(secret.certificate_pem) + len(secret.key_pem) + len(secret.ca_pem) + len(secret.crl_pem)
 
 
 async def _send_parts(channel: Channel, parts: list[bytes]) -> None:

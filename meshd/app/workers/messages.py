@@ -62,10 +62,11 @@ class Sockets:
 
 @attrs.frozen
 class Credentials:
-    """To a worker: its identity from now on, and the secrets that the configuration names."""
+    """To a worker: its identity from now on, and the new, changed and removed secrets of the configuration."""
 
     identity: Identity | None
     secrets: tuple[SecretMaterial, ...]
+    removed: tuple[str, ...] = ()
 
 
 @attrs.frozen

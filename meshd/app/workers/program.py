@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import json
 import logging
+import math
 import os
 import socket
 import sys
@@ -129,7 +130,7 @@ class Worker:
         self._ending = False
         self._events, self._queued_events = trio.open_memory_channel[
             messages.Ejected | messages.EjectionEnded | messages.ResourceProblem
-        ](MAX_QUEUED_EJECTIONS)
+        ](math.inf)
         self._pool = SupervisorPool(self._send)
         self._call_counter = OnDemandCallCounter(deps.wall_clock)
         self._count_calls(start.counted)
@@ -166,6 +167,7 @@ class Worker:
         """Serve until the supervisor has ended."""
         # If one of traffic, log and counts fails, the process ends.
         async with trio.open_nursery() as worker_nursery:
+            self._engine.checks_certificates = False
             await worker_nursery.start(self._engine.run)
             if self._log is not None:
                 worker_nursery.start_soon(self._log.run)
@@ -197,10 +199,10 @@ class Worker:
                 for address, descriptor in zip(addresses, descriptors, strict=True):
                     self._resources.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
                     self._unused_addresses.add(address)
-            case messages.Credentials(identity, secrets):
+            case messages.Credentials(identity, secrets, removed):
                 self._identity.current = identity
-                # Both change in one step, so that no handshake sees only one of them.
-                self._secrets.clear()
+                for name in removed:
+                    del self._secrets[name]
                 self._secrets.update((secret.name, secret) for secret in secrets)
                 self._engine.deps.tls.close_revoked()
             case messages.Parts():
@@ -296,12 +298,12 @@ class Worker:
         if ejection is not None:
             seconds = ejection.until - trio.current_time()
             report = messages.Ejected(cluster, host, ejection.row, ejection.length, seconds)
-        with suppress(trio.WouldBlock):
+        if self._events.statistics().current_buffer_used < MAX_QUEUED_EJECTIONS:
             self._events.send_nowait(report)
 
     def _on_problem(self, resource: str, part: str, problem: str) -> None:
-        with suppress(trio.WouldBlock):
-            self._events.send_nowait(messages.ResourceProblem(resource, part, problem))
+        # A problem is reported only when it changes, so none may be lost.
+        self._events.send_nowait(messages.ResourceProblem(resource, part, problem))
 
     async def _send_events(self) -> None:
         with suppress(ConnectionLost):

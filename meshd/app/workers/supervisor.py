@@ -35,11 +35,11 @@ from meshd.app.settings import ProxySettings
 from meshd.app.workers import messages
 from meshd.app.workers.handle import DesiredConfiguration, WorkerHandle
 from meshd.app.workers.limits import Slots, WorkerPosition, clear, make_memory, worker_limits
-from meshd.app.workers.messages import Credentials, Report, Start
+from meshd.app.workers.messages import Report, Start
 from meshd.app.workers.pages import WorkerAdminPages
 from meshd.app.workers.relay import RateLimitRelay
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
-from meshd.certs.spiffe.svid import Identity, SecretMaterial
+from meshd.certs.spiffe.svid import Identity
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
 from meshd.policy.limits.leases.ledger import NoLeaseStore
@@ -214,15 +214,14 @@ class WorkerSupervisor:
 
             catalog = catalog_of(snapshot)
         self._publish(
-            DesiredConfiguration(
-                wanted.serial, snapshot.version, encoded.manifest, encoded.parts, slots, wanted.credentials, catalog
-            )
+            DesiredConfiguration(wanted.serial, snapshot.version, encoded.manifest, encoded.parts, slots, catalog)
         )
 
     def _publish(self, wanted: DesiredConfiguration) -> None:
         self._identity = self._feed.identity.current
-        credentials = Credentials(self._identity, _materials(self._feed.secrets))
-        self.wanted = attrs.evolve(wanted, serial=wanted.serial + 1, credentials=credentials)
+        secrets = self._feed.secrets
+        present = {name: each for name in secrets if (each := secrets.get(name)) is not None}
+        self.wanted = attrs.evolve(wanted, serial=wanted.serial + 1, identity=self._identity, secrets=present)
         for worker in self._workers:
             worker.wake()
 
@@ -248,6 +247,7 @@ class WorkerSupervisor:
                 workers_nursery.start_soon(self._watch)
                 workers_nursery.start_soon(self._open)
                 workers_nursery.start_soon(self._relay.run)
+                workers_nursery.start_soon(self._engine.certificate_check.run)
                 task_status.started()
                 await self._workers_created.wait()
                 for worker in self._workers:
@@ -370,15 +370,6 @@ class WorkerSupervisor:
 
     def pages(self) -> dict[str, Action]:
         return self._pages.pages()
-
-
-def _materials(secrets: Mapping[str, SecretMaterial]) -> tuple[SecretMaterial, ...]:
-    pairs = ((name, secrets.get(name)) for name in secrets)
-    return tuple(
-        SecretMaterial(name, "", secret.certificate_pem, secret.key_pem, secret.ca_pem, secret.crl_pem)
-        for name, secret in pairs
-        if secret is not None
-    )
 
 
 def create_shared_network(resources: TransferableResources, workers: int) -> SharedNetwork:

@@ -142,7 +142,10 @@ class CertificateReporter:
         versions, now = {each.name: each.version for each in snapshot.secrets}, self._wall_clock()
         examined: dict[str, _Examined] = {}
         for name in servers.names:
-            chain, version, result = self._tls.chain(name), versions.get(name, ""), self._examined.get(name)
+            version, result = versions.get(name, ""), self._examined.get(name)
+            # Only a file changes without a new version.
+            is_known = result is not None and result.chain and result.version == version != ""
+            chain = result.chain if result is not None and is_known else self._tls.chain(name)
             if result is None or result[:2] != (chain, version) or not result.since <= now < result.until:
                 result = self._examine_certificate(name, chain, version, now)
                 await trio.lowlevel.checkpoint()
