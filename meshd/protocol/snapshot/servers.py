@@ -18,7 +18,8 @@ class ServerCertificates(NamedTuple):
     hosts: tuple[str, ...] = ()
     """The hosts of the server; ``*`` for all."""
     routed: tuple[str, ...] = ()
-    """The host names with routes that only a wildcard in ``hosts`` includes."""
+    """Further hosts that get these certificates, but may not be meant for HTTPS: those of routes below a wildcard, and
+    those with the default certificate of ingress-nginx."""
 
 
 def server_certificates(*halves: Snapshot) -> tuple[ServerCertificates, ...]:
@@ -28,6 +29,7 @@ def server_certificates(*halves: Snapshot) -> tuple[ServerCertificates, ...]:
     tables = {each.name: each for half in halves for each in half.route_tables}
     for listener in (each for half in halves for each in half.listeners):
         named_hosts = {host for chain in listener.chains for host in chain.match.server_names}
+        defaults = {each.tls.certificate for each in listener.chains if each.tls and not each.match.server_names}
         for chain in listener.every_chain:
             # Only the authority sees the certificate of a challenge, and only for some seconds.
             if (
@@ -39,9 +41,13 @@ def server_certificates(*halves: Snapshot) -> tuple[ServerCertificates, ...]:
             named = (chain.tls.certificate, *chain.tls.certificates)
             names = tuple(single for each in named for single in single_secrets(each))
             server_names = chain.match.server_names or ("*",)
+            is_nginx = chain.http is not None and chain.http.shares_hosts
+            if is_nginx and chain.tls.certificate in defaults:
+                routed.setdefault(names, set()).update(chain.match.server_names)
+                server_names = ("*",)
             hosts.setdefault(names, set()).update(server_names)
             # The routes of ingress-nginx also have the hosts that are not meant for HTTPS.
-            table = None if chain.http is None or chain.http.shares_hosts else tables.get(chain.http.route_table)
+            table = None if chain.http is None or is_nginx else tables.get(chain.http.route_table)
             if table is not None and any("*" in each for each in server_names):
                 routed.setdefault(names, set()).update(each for each in _public_hosts(table) if each not in named_hosts)
     return tuple(

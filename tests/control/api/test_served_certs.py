@@ -184,3 +184,17 @@ def test_a_wildcard_server_has_the_public_hosts_of_its_routes(is_nginx: bool, ro
         route_tables=(RouteTable("table", tuple(VirtualHost(each, (each,), routes) for each in hosts)),),
     )
     assert server_certificates(snapshot) == (ServerCertificates(("any",), ("*",), routed),)
+
+
+def test_a_host_with_the_default_certificate_of_ingress_nginx_may_use_only_http() -> None:
+    def chain(certificate: str, *hosts: str) -> FilterChain:
+        http = HttpManager("table", shares_hosts=True)
+        return FilterChain("chain", FilterChainMatch(server_names=hosts), DownstreamTls(certificate), http=http)
+
+    chains = (chain("other", "plain.example.com"), chain("good", "secure.example.com"), chain("other"))
+    servers = server_certificates(Snapshot("1", listeners=(Listener("in", 443, Direction.GATEWAY, chains),)))
+    found = certificate_statuses([attrs.evolve(proxy("gw"), servers=servers)], NOW)
+    assert [(each.name, each.state) for each in found] == [
+        ("Secret edge/good", "error"),
+        ("Secret edge/other", "warning"),
+    ]
