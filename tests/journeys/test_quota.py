@@ -84,6 +84,7 @@ async def test_without_the_control_plane_a_proxy_gives_no_more_than_was_left(mes
     assert await statuses(mesh, 8, ALICE) == [200] * 6 + [429] * 2
 
 
+@pytest.mark.undisturbed(reason="its requests need the control plane")
 async def test_who_wants_it_is_refused_without_the_control_plane(mesh: Mesh) -> None:
     open_shop(mesh, more="failureModeDeny: true")
     assert await statuses(mesh, 1, ALICE) == [200]

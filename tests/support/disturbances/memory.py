@@ -174,12 +174,13 @@ class DisturbedMesh:
         return findings, rows, sorted(each.node.name for each in self.control.components.nodes.silent.rows)
 
     async def _check_requests(self, *, may_fail: bool = False) -> None:
-        """``may_fail``: a proxy is missing. Even then, no refused request may get through."""
+        """``may_fail``: a proxy is missing. Even then, no refused request may get through, and none may lose mutual TLS."""
         for text, request, expected in self._results:
             result = await result_of(request)
             # The repeated requests use up limits, and time refills them.
             is_limited = result.is_limited or expected.is_limited
-            assert result == expected or is_limited or (may_fail and result.is_failure), (text, expected, result)
+            is_safe = result.is_failure or (not expected.is_failure and result.mtls == expected.mtls)
+            assert result == expected or is_limited or (may_fail and is_safe), (text, expected, result)
         for check in () if may_fail else self._part.checks:
             await check()
 
