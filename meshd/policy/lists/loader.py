@@ -13,6 +13,7 @@ process.
 from __future__ import annotations
 
 import logging
+import math
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -173,6 +174,8 @@ class ListRefresher:
         if content.started < 0:
             content.started = trio.current_time()
         if content.members is None and (saved := self.copy.read(MAX_LIST_SIZE)) is not None:
+            # Mixer's listchecker must not use a list that may be older than its ``ttl``.
+            content.confirmed = -math.inf
             with suppress(ConfigError):
                 content.members = await self._parse(saved[0])
         failures = 0
