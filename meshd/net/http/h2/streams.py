@@ -169,9 +169,14 @@ class H2Body:
             if self._complete:
                 self._finish()
             return b""
-        if len(pieces) > 1:
+        if len(pieces) == 1:
+            piece = pieces.pop()
+        elif self._arrived - self.received <= MAX_PIECE_SIZE:
+            piece = b"".join(pieces)
+            pieces.clear()
+        else:
             pieces = self._pieces = _join_pieces(pieces)
-        piece = pieces.pop(0)
+            piece = pieces.pop(0)
         self.received += len(piece)
         if self._complete and not pieces:
             self._finish()
