@@ -14,6 +14,7 @@ In a large mesh, the services of a sidecar are in packs. Only those in use are c
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
 from functools import partial
@@ -24,6 +25,7 @@ import trio
 
 from meshd.errors import ConfigError
 from meshd.net.address import Address
+from meshd.net.http.handler import IDLE_GRACE
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
@@ -348,6 +350,10 @@ class Engine:
             await trio.sleep(limits.drain_grace)
         await self._end(trio.current_time() + (self.drain_timeout(stopping=True) if grace is None else grace))
 
+    def stop_inbound(self) -> None:
+        """Send the callers to other instances, because the application is about to stop. ``drain`` must follow."""
+        self._acceptors.drain_inbound(math.inf)
+
     async def hand_over(self) -> None:
         """Stop while another process accepts connections in place of this one (hot restart).
 
@@ -357,9 +363,10 @@ class Engine:
         self.draining = True
         self._acceptors.stop_listening()
         self._acceptors.announce()
-        with trio.move_on_after(self.drain_timeout(stopping=False)):
+        deadline = trio.current_time() + self.drain_timeout(stopping=False)
+        with trio.move_on_at(deadline - IDLE_GRACE):
             await self._acceptors.wait_done()
-        await self._end(trio.current_time())
+        await self._end(deadline)
 
     async def _end(self, deadline: float) -> None:
         was_running = self._acceptors.running

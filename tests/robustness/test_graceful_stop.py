@@ -238,6 +238,17 @@ async def test_a_post_that_is_aborted_at_the_deadline_is_not_repeated(nursery, a
     assert sum(len(app.requests) for app in service.apps) == len(service.statuses)
 
 
+async def test_no_post_reaches_an_application_that_is_about_to_stop(nursery, autojump_clock):
+    async def stop_application(service):
+        service.first.engine.stop_inbound()
+        await trio.sleep(0.5)
+        service.apps[0].stop()
+
+    service = await Service(nursery, Link(0.01)).start(FIRST, SECOND)
+    await service.post_around(stop_application)
+    service.check()
+
+
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_client_without_a_sidecar_has_a_short_time_for_one_more_post(nursery, autojump_clock, http2):
     service = await Service(nursery, Link(0.2)).start(FIRST)

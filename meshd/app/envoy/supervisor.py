@@ -283,6 +283,9 @@ class EnvoyDataPlane:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""
         self._manager.ending = True
 
+    def stop_inbound(self) -> None:
+        """Envoy can begin a graceful drain only once, so it keeps its listeners until ``drain``."""
+
     async def drain(self) -> None:
         """Drain: report "not ready", accept nothing new, let requests finish, and close the rest at the deadline.
 

@@ -65,6 +65,10 @@ class DataPlane(Protocol):
         """The proxy is about to stop."""
         ...
 
+    def stop_inbound(self) -> None:
+        """See ``Engine.stop_inbound``."""
+        ...
+
     async def drain(self) -> None:
         """Accept nothing new, and let active requests finish."""
         ...

@@ -415,6 +415,11 @@ class Proxy:
             self._unregistered = True
             await self.feed.leave()
 
+    def stop_inbound(self) -> None:
+        """See ``Engine.stop_inbound``."""
+        if (handler := self._data_plane or self.engine) is not None:
+            handler.stop_inbound()
+
     async def hand_over(self, *, renamed: bool = False) -> None:
         """The successor has our registration, configuration and certificates."""
         self._handed_over = True

@@ -107,7 +107,11 @@ class ApplicationRunner:
         if child is not None and child.poll() is None:
             await self.sidecar.proxy.leave()
             # Ctrl-C in a terminal also reaches the application, and it ends at once.
-            with trio.move_on_after(self.propagation_time):
+            with trio.move_on_after(self.propagation_time * 2 / 3):
+                await self._ended.wait()
+            # Some callers may not get the new endpoints, for example while the control plane is down.
+            self.sidecar.proxy.stop_inbound()
+            with trio.move_on_after(self.propagation_time / 3):
                 await self._ended.wait()
             child.terminate()
             with trio.move_on_after(self.stop_timeout):

@@ -140,6 +140,11 @@ class Open:
 
 
 @attrs.frozen
+class StopInbound:
+    """To a worker: see ``Engine.stop_inbound``."""
+
+
+@attrs.frozen
 class Ending:
     """To a worker: the proxy is about to stop. If the supervisor ends now, end at once."""
 
@@ -239,7 +244,7 @@ class Drained:
 
 Order = (
     Start | Sockets | Credentials | Parts | Pack | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
-    | LeaseResponse | CountCalls
+    | StopInbound | LeaseResponse | CountCalls
 )  # fmt: skip
 Report = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest
 

@@ -230,6 +230,8 @@ class Worker:
             case messages.Open():
                 if self._resources.opening is not None:
                     self._resources.opening.set()
+            case messages.StopInbound():
+                self._engine.stop_inbound()
             case messages.Ending():
                 self._ending = True
             case messages.DrainNow(succeeded):

@@ -312,6 +312,10 @@ class WorkerSupervisor:
         self._ending = True
         self._broadcast(messages.Ending())
 
+    def stop_inbound(self) -> None:
+        self._engine.stop_inbound()
+        self._broadcast(messages.StopInbound())
+
     async def drain(self) -> None:
         """Drain all workers; see ``Engine.drain``."""
         await self._end(self._engine.drain, succeeded=False)

@@ -402,15 +402,20 @@ class Acceptors:
             for acceptor in (*self.present.values(), *self._draining):
                 await acceptor.done.wait()
 
+    def drain_inbound(self, deadline: float) -> list[Acceptor]:
+        """Drain all acceptors except the outbound ones, and return them."""
+        acceptors = [*(each for each in self.present.values() if not each.is_outbound), *self._draining]
+        for acceptor in acceptors:
+            acceptor.drain(deadline)
+        return acceptors
+
     async def end(self, deadline: float) -> None:
         """Let running exchanges end, and close the rest at ``deadline`` (trio's clock). Then ``run`` returns.
 
         Outbound listeners end last, because the application may call other services for a running request.
         """
         outbound = [each for each in self.present.values() if each.is_outbound]
-        others = [each for each in (*self.present.values(), *self._draining) if each not in outbound]
-        for acceptor in others:
-            acceptor.drain(deadline)
+        others = self.drain_inbound(deadline)
         try:
             if outbound and self._nursery is not None:
                 with trio.move_on_at(deadline - IDLE_GRACE):

@@ -42,6 +42,9 @@ class FakeSidecar:
     async def leave(self) -> None:
         self.order.append("leave")
 
+    def stop_inbound(self) -> None:
+        self.order.append("stop_inbound")
+
     async def drain(self) -> None:
         self.order.append("drain")
 
@@ -73,7 +76,7 @@ async def test_both_are_told_to_end(tmp_path: Path) -> None:
             await eventually(started.exists)
             await runner.drain()
             nursery.cancel_scope.cancel()
-    assert (runner.code, sidecar.order) == (3, ["leave", "drain"])
+    assert (runner.code, sidecar.order) == (3, ["leave", "stop_inbound", "drain"])
 
 
 async def test_an_application_that_never_started_has_not_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
