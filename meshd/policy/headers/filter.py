@@ -260,12 +260,10 @@ def merge_header_operations(first: HeaderOperations, second: HeaderOperations) -
     )
 
 
-def is_independent_rule(rule: HeaderRule, earlier_rules: Sequence[HeaderRule]) -> bool:
-    """Tell whether a rule reads nothing that earlier rules change, and always replaces the values that it sets."""
-    written = {name for each in earlier_rules for name in _written_headers(each.request)}
+def is_independent_rule(rule: HeaderRule, written: set[str], response_headers: set[str]) -> bool:
+    """Tell whether a rule reads none of the headers that earlier rules change, and always replaces the values that it sets."""
     if written and any("%" in value for _, value in (*rule.request.set, *rule.request.add)):
         return False
-    response_headers = {name for each in earlier_rules for name in _written_headers(each.response)}
     if not response_headers.isdisjoint(_conditional_headers(rule.response)) or not written.isdisjoint(
         _conditional_headers(rule.request)
     ):
@@ -544,12 +542,16 @@ class HeaderRules:
 def _steps(rules: Iterable[_Rule]) -> Iterator[Batch | _Rule]:
     """Combine rules that change only headers into as few batches as possible; the others remain single."""
     batch: list[HeaderRule] = []
+    request: set[str] = set()
+    response: set[str] = set()
     for rule in rules:
-        if batch and not (rule.edits_only_headers and is_independent_rule(rule.specification, batch)):
+        if batch and not (rule.edits_only_headers and is_independent_rule(rule.specification, request, response)):
             yield Batch(batch)
-            batch = []
+            batch, request, response = [], set(), set()
         if rule.edits_only_headers:
             batch.append(rule.specification)
+            request.update(_written_headers(rule.specification.request))
+            response.update(_written_headers(rule.specification.response))
         else:
             yield rule
     if batch:

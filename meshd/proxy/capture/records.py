@@ -176,14 +176,34 @@ def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
     http_ports = {listener.port for listener in snapshot.listeners if _all_http(listener)}
     by_address = {(listener.host, listener.port): listener for listener in snapshot.listeners if not listener.bound}
     added: list[Listener] = []
+    indexes: dict[int, dict[str, list[int]]] = {}
     for cluster in snapshot.clusters:
         address = table.virtual.get(cluster.service)
         if address is None or cluster.subset or not cluster.name.startswith(OUTBOUND):
             continue
         shared = by_address.get(("", cluster.port))
         if shared is not None and (cluster.port not in http_ports or _is_displaced(cluster, shared)):
-            added.append(_virtual_listener(address, cluster, shared))
+            index = indexes[cluster.port] = indexes.get(cluster.port) or _chains_by_host(shared)
+            added.append(_virtual_listener(address, cluster, _for_service(shared, index, cluster.service)))
     return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
+
+
+def _chains_by_host(listener: Listener) -> dict[str, list[int]]:
+    """The positions of the filter chains by their server names and their services. Those for HTTP have the key ""."""
+    index: dict[str, list[int]] = {"": []}
+    for position, chain in enumerate(listener.chains):
+        services = ("",) if chain.tcp is None else (_service_of(name) for name, _ in chain.tcp.clusters)
+        for key in (*chain.match.server_names, *services):
+            index.setdefault(key, []).append(position)
+    return index
+
+
+def _for_service(listener: Listener, index: dict[str, list[int]], service: str) -> Listener:
+    """The listener without the filter chains that concern only other services. There may be thousands."""
+    labels = service.lower().split(".")
+    keys = ("", service, service.lower(), *(".".join(("*", *labels[at:])) for at in range(1, len(labels) + 1)))
+    positions = sorted({position for key in keys for position in index.get(key, ())})
+    return attrs.evolve(listener, chains=tuple(listener.chains[each] for each in positions))
 
 
 def packed_virtual_listeners(catalog: Catalog, address: Address, namespace: str) -> tuple[Listener, ...]:

@@ -6,6 +6,7 @@ Source for the instances that a handler accepts: ``SupportedTemplates`` in ``mix
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
 from typing import Any, Final
 
 import attrs
@@ -121,6 +122,14 @@ class HandlerOrInstance:
         return {self.name, *(f"{self.name}.{kind}{self.namespace}" for kind in ("", "instance.", f"{self.kind}."))}
 
 
+class _NamedParts(tuple[HandlerOrInstance, ...]):  # noqa: SLOT001 - the index needs a dictionary
+    """Handlers or instances with an index for ``find_part``."""
+
+    @cached_property
+    def by_name(self) -> Mapping[str, list[HandlerOrInstance]]:
+        return grouped((each.name, each) for each in self)
+
+
 @attrs.frozen(cache_hash=True)
 class Mixer:
     """All handlers, instances and rules."""
@@ -141,8 +150,8 @@ class Mixer:
         )
         return cls(
             tuple(kinds.get("rule", ())),
-            (*_parts(kinds, "handler", ADAPTERS), *remote.get("handler", ())),
-            (*_parts(kinds, "instance", TEMPLATES), *remote.get("instance", ())),
+            _NamedParts((*_parts(kinds, "handler", ADAPTERS), *remote.get("handler", ()))),
+            _NamedParts((*_parts(kinds, "instance", TEMPLATES), *remote.get("instance", ()))),
             tuple(kinds.get("QuotaSpec", ())),
             tuple(kinds.get("QuotaSpecBinding", ())),
         )
@@ -182,7 +191,7 @@ def _parts(
 def find_part(parts: Iterable[HandlerOrInstance], reference: str, namespace: str) -> HandlerOrInstance | None:
     """The part that a rule names as ``name``, ``name.kind``, ``name.namespace`` or ``name.kind.namespace``."""
     name, _, suffix = reference.partition(".")
-    for part in parts:
+    for part in parts.by_name.get(name, ()) if isinstance(parts, _NamedParts) else parts:
         suffixes = {"", part.kind, f"{part.kind}.{part.namespace}", part.namespace}
         names_namespace = suffix.endswith(part.namespace) and bool(suffix)
         if part.name == name and suffix in suffixes and (names_namespace or part.namespace == namespace):

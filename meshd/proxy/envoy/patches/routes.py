@@ -71,7 +71,7 @@ def _adds_host(patch: EnvoyPatch) -> bool:
 
 
 def _host_place(host: Json) -> TablePlace:
-    names = (*domains_of(host), str(host.get("name")).rstrip("'"))
+    names = (*domains_of(host), str(host.get("name")).partition("'")[0])
     return TablePlace(Direction.OUTBOUND, "", frozenset(port for each in names for port in ports_in_name(each)))
 
 
@@ -92,7 +92,7 @@ def _split_host(host: Json, place: TablePlace, patches: Iterable[EnvoyPatch]) ->
 def _is_host(condition: RouteCondition, host: Json, place: TablePlace) -> bool:
     domains = domains_of(host)
     with_ports = {f"{domain}:{port}" for domain in domains for port in place.ports}
-    names = {"", str(host.get("name")).rstrip("'"), *with_ports}
+    names = {"", str(host.get("name")).partition("'")[0], *with_ports}
     return condition.virtual_host in names and condition.domain.lower() in {"", *domains, *with_ports}
 
 

@@ -1,4 +1,4 @@
-"""The hosts that a server of a gateway refuses with 421, because they belong to another server. Pure."""
+"""The filter chains of a listener by server name, and the hosts that a gateway's server refuses with 421. Pure."""
 
 from __future__ import annotations
 
@@ -56,12 +56,14 @@ class ServerNames:
         refused = {each for each in (*routed, *unrouted, *names, "*") if self._belongs_to_other(chain, each)}
         return refused | {"*"} if is_large and "*" not in routed else refused
 
+    def narrowed(self, host: str) -> Listener:
+        """The listener without chains that cannot get connections with this server name."""
+        if not self._only_names_differ:
+            return self._listener
+        name = host.lower()
+        chains = {key: one for each in (name, *_wildcards_of(name)) for key, one in self._chains.get(each, {}).items()}
+        return attrs.evolve(self._listener, chains=tuple(chains.values()))
+
     def _belongs_to_other(self, chain: FilterChain, domain: str) -> bool:
-        host, listener = domain.replace("*", ANY_NAME), self._listener
-        if self._only_names_differ:
-            name = host.lower().removesuffix(".")
-            candidates = {
-                key: one for each in (name, *_wildcards_of(name)) for key, one in self._chains.get(each, {}).items()
-            }
-            listener = attrs.evolve(listener, chains=tuple(candidates.values()))
-        return other_owner(listener, chain, host) is not None
+        host = domain.replace("*", ANY_NAME)
+        return other_owner(self.narrowed(host.removesuffix(".")), chain, host) is not None

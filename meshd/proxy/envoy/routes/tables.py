@@ -81,11 +81,12 @@ def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
             proxies |= {f"{name}:{listener.port}": tcp for name in (address, *_services(listener, namespace))}
             continue
         proxies[f"*:{listener.port}"] = tcp
-        for chain in listener.chains:
-            for name in chain.match.server_names:
-                proxies[f"{name}:{listener.port}"] = _tunnel_target(
-                    listener, attrs.evolve(properties, server_name=name.replace("*", "x"))
-                )
+        servers = ServerNames(listener)
+        for name in (name for chain in listener.chains for name in chain.match.server_names):
+            host = name.replace("*", "x")
+            proxies[f"{name}:{listener.port}"] = _tunnel_target(
+                servers.narrowed(host), attrs.evolve(properties, server_name=host)
+            )
     return proxies
 
 
@@ -249,10 +250,8 @@ def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: 
         domains.setdefault((host, tunnel), []).append(domain)
     by_name: dict[str, Json] = {}
     for (host, tunnel), each in domains.items():
-        name = host.name
-        while name in by_name:
-            # It belongs to another port and differs.
-            name += "'"
+        # Another one with the same name belongs to another port or tunnel, and differs.
+        name = f"{host.name}'{len(by_name)}" if host.name in by_name else host.name
         port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
         result: Json = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
         if tunnel is not None:
