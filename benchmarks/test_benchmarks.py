@@ -65,6 +65,16 @@ def test_what_a_change_costs_runs() -> None:
     assert sources == ["WorkloadEntries", "ServiceEntries", "OneFile", "Kubernetes", "Registrations", "Instances"]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("flags", ["", "--workers 2 --config store"])
+def test_a_cold_start_and_a_renewal_are_measured(flags: str) -> None:
+    arguments = ["3", "--only=certificates", "--changes=1", f"--flags={flags}"]
+    command = [sys.executable, "-m", "benchmarks.resources", *arguments]
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.splitlines()[1].split()[:2] == ["certificates", "3"]
+
+
 @pytest.mark.slow
 def test_what_hosts_that_change_cost_runs() -> None:
     command = [sys.executable, "-m", "benchmarks.hosts", "20"]

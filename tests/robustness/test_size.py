@@ -1,0 +1,114 @@
+"""Many or large resources: with twice as many of any kind, no line of meshd runs four times as often."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import Counter
+from datetime import UTC, datetime
+
+import attrs
+import pytest
+
+import meshd
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.groups import document_order
+from meshd.analysis.analyzers.incremental import IncrementalAnalysis
+from meshd.analysis.analyzers.registry import run
+from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator
+from meshd.certs.tls import served
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.documents.merge import apply_source_set, combine_sources
+from meshd.config.documents.source import SourceSet, read_entries
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.kubernetes import Secret
+from meshd.config.model.gateway_api.status.evaluation import resource_statuses
+from meshd.config.model.mesh import MeshBuilder
+from meshd.config.model.secrets import find_secret
+from meshd.config.yaml.loader import Loader
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import MAX_SECRET_SIZE
+from meshd.protocol.snapshot.decoder import decode
+from meshd.protocol.snapshot.encoder import encode
+from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets
+from tests.support.builders.documents import documents
+from tests.support.builders.large_mesh import SCOPES
+from tests.support.builders.many import CASES
+from tests.support.mesh.engine import RunningProxy
+
+COUNT = 24
+
+
+@contextlib.contextmanager
+def counting_lines():
+    """How often each line runs. Calls would not show a loop that only compares."""
+    lines, before = Counter(), sys.gettrace()
+
+    def count(frame, _event, _argument):
+        lines[frame.f_code.co_filename, frame.f_lineno] += 1
+        return count
+
+    sys.settrace(lambda frame, *_: count if frame.f_code.co_filename.startswith(meshd.__path__[0]) else None)
+    try:
+        yield lines
+    finally:
+        sys.settrace(before)
+
+
+async def lines_of_a_start(nursery, name, count):
+    """From the files to a proxy, and to its Envoy."""
+    case = CASES[name]
+    text, now = "".join(case.texts(count, 9000)), datetime.now(UTC)
+    scope = attrs.evolve(SCOPES[case.gateway], namespace="istio-system" if case.gateway else "default")
+    proxy = await RunningProxy.start(nursery)
+    with counting_lines() as lines:
+        sources = SourceSet("files", read_entries(Loader(), text, "mesh.yaml"))
+        merged = combine_sources([apply_source_set({}, sources)]).documents
+        mesh = MeshBuilder().build(merged)
+        IncrementalAnalysis().update(merged, now, mesh)
+        run(AnalyzerContext.of(merged, now=now))
+        resource_statuses(merged, mesh, {})
+        sent = encode(compile_snapshot(mesh, scope))
+        snapshot = decode(sent.manifest, sent.parts.__getitem__)
+        proxy.apply(snapshot)
+        try:
+            SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "").translate(
+                snapshot, proxy.engine.addresses, None
+            )
+            SecretTranslator().translate(snapshot, None, {})
+        except ConfigError:
+            assert not name.startswith("certificates-"), "only other kinds may be unsupported in Envoy"
+    assert snapshot.listeners
+    return lines
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", CASES)
+async def test_a_start_grows_with_the_resources(nursery, monkeypatch, name):
+    monkeypatch.setattr("meshd.proxy.envoy.routes.servers.MAX_LISTED_SERVERS", 1)
+    few, many = [await lines_of_a_start(nursery, name, count) for count in (COUNT, 2 * COUNT)]
+    assert not {place: count for place, count in many.items() if count > max(3 * few[place], 1.5 * COUNT**2)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name, case in CASES.items() if "$secret" in case.each])
+def test_the_analysis_of_a_renewal_examines_one_certificate(monkeypatch, name):
+    case, now, chains, examine = CASES[name], datetime.now(UTC), set(), served._examine
+    monkeypatch.setattr(served, "_examine", lambda each: chains.add(each.chain) or examine(each))
+    first = {each.key: each for each in documents("".join(case.texts(3, 9000)))}
+    renewed = first | {each.key: each for each in documents(case.text(0, 2)) if each.kind == "Secret"}
+    analysis = IncrementalAnalysis()
+    for version, count in ((first, 3), (renewed, 1)):
+        chains.clear()
+        analysis.update(sorted(version.values(), key=document_order), now)
+        assert len(chains) == count
+
+
+def test_a_secret_that_is_too_large_is_empty_and_stops_no_other():
+    def found(size):
+        secret = Secret(stringData=Map({"cert": "C", "key": "K", "cacert": "R", "crl": "L" * size}))
+        response = find_secret({("default", "web"): secret}, SCOPES[1], "kubernetes://web")
+        return response.certificate, response.ca, len(response.crl)
+
+    assert found(MAX_SECRET_SIZE) == ("C", "R", MAX_SECRET_SIZE)
+    assert found(MAX_SECRET_SIZE + 1) == ("", "", 0), "without its list, the authority would accept revoked clients"
