@@ -79,8 +79,8 @@ _UPGRADE_REFUSED: Final = Reply(
     403,
     b"",
     detail="upgrade_failed",
-    reason="this listener does not allow this change of protocol: allow an upgrade with upgrade_configs of an EnvoyFilter,"
-    " and declare the port of a forward proxy as tcp; the outbound port of a sidecar accepts CONNECT, unless --limit connect=off",
+    reason="this listener does not allow a change of protocol (Upgrade or CONNECT): allow an upgrade with upgrade_configs;"
+    " use CONNECT only at the outbound port of a sidecar, without --limit connect=off, or at a port that is declared as tcp",
 )
 
 
