@@ -20,7 +20,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.poller import BRIEF_WAIT
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_client, wrap_server
-from tests.net.http.servers import receive_response
+from tests.net.http.servers import ok, receive_response, wait_abort
 from tests.support.builders.pki import REVIEWS, make_ca
 from tests.support.fakes.connections import LOOPBACK, both, open_sockets, receive_body
 
@@ -123,6 +123,52 @@ async def send_parts(connection, parts):
         else:
             await connection.send(part)
         await settle()
+
+
+def post(*lines):
+    return b"\r\n".join([b"POST / HTTP/1.1", b"Host: h", *lines, b"", b""])
+
+
+@pytest.mark.parametrize(
+    ("parts", "expected"),
+    [
+        ([post(b"Content-Length: 4")], []),
+        ([post(b"Content-Length: 4"), b"body"], [b"body"]),
+        ([post(b"Content-Length: 4") + b"b", b"o", b"dy" + post(b"Content-Length: 1"), b"2"], [b"body", b"2"]),
+        ([post(b"Content-Length: 4"), b"bo", "later"], [b"bo"]),
+        ([post(b"Content-Length: 16384")], []),
+        ([post(b"Content-Length: 16385")], [b""]),
+        ([post(b"Content-Length: 4", b"Expect: 100-continue")], [b""]),
+        ([post(b"Transfer-Encoding: chunked")], [b""]),
+    ],
+)
+def test_a_request_waits_briefly_for_a_small_body(run, parts, expected):
+    bodies = []
+
+    async def handler(stream):
+        bodies.append(stream.body.receive_nowait())
+        await ok(stream)
+
+    async def call(nursery, timers, near, far):
+        nursery.start_soon(lambda: serve_connection(far, handler, timers=timers))
+        await send_parts(near, parts)
+
+    run(call)
+    assert bodies == expected
+
+
+def test_a_client_that_disconnects_during_the_wait_reaches_the_handler(run):
+    errors = []
+
+    async def handler(stream):
+        errors.extend(await wait_abort(stream))
+
+    async def call(nursery, timers, near, far):
+        nursery.start_soon(lambda: serve_connection(far, handler, timers=timers))
+        await send_parts(near, [post(b"Content-Length: 4"), "reset"])
+
+    run(call)
+    assert [str(each) for each in errors] == ["the client disconnected"]
 
 
 def head(*lines):

@@ -355,8 +355,7 @@ class H1ServerConnection:
     async def run(self) -> bool:
         """Serve until no further exchange is possible. Then the connection must be closed gracefully.
 
-        Returns:
-            True when the client uses HTTP/2 (its data is unread).
+        Returns True when the client uses HTTP/2 (its data is unread).
 
         Raises:
             ConnectionLost: the connection failed.
@@ -386,6 +385,8 @@ class H1ServerConnection:
                     return False
                 if stream is None:
                     return self._is_h2
+                if isinstance(stream.body, LengthBody) and stream.body.follows_soon():
+                    await stream.body.wait_briefly()
                 try:
                     await handler(stream)
                 except Exception as error:  # noqa: BLE001 - whatever it is, it ends this exchange and nothing else
