@@ -24,8 +24,11 @@ def cluster(tmp_path):
         yield started
 
 
-SAMPLE_SHARE = 0.0
-"""`make test-slow` has time for one disturbance in this share of the journeys. `--trio-seed` selects others."""
+SAMPLE_SHARE = 0.15
+"""`make test-slow` has time for one disturbance in each scenario of a state, and in this share of the other journeys.
+
+`--trio-seed` selects others.
+"""
 ENTRY_POINTS = {"mesh", "open_mesh", "play", "play_in_example_mesh", "last_part"}
 """A test with one of these names has a last part."""
 
@@ -68,7 +71,7 @@ def last_part(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch):
     names = disturbances_of(node) if node.get_closest_marker("slow") else []
     rng = Random(f"{request.config.getoption('--trio-seed')} {node.name}")
     part = LastPart(rng, names, is_sample=extent != "all")
-    part.is_left_out = part.is_sample and rng.random() >= SAMPLE_SHARE
+    part.is_left_out = part.is_sample and rng.random() >= SAMPLE_SHARE and not node.get_closest_marker("state")
     if names and extent:
         monkeypatch.setattr("tests.support.system.pages.end_of_page", partial(disturb_page, part))
         open_mesh = disturbing(part, monkeypatch)

@@ -10,7 +10,7 @@ from meshd.net.memory import Wire
 from meshd.testing import Mesh
 from tests.support.builders.resources import subsets, virtual_service
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.undisturbed(reason="a sidecar stays cut off from the control plane")]
 
 ROUTES = virtual_service("""
   - {match: [{uri: {exact: /v1}}], route: [{destination: {host: reviews, subset: v1}}]}
