@@ -24,6 +24,7 @@ def short_days(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("short_days")
+@pytest.mark.undisturbed(reason="its keys change each minute; test_restarts.py has keys of a day")
 async def test_the_mesh_knows_its_own_tokens(mesh: Mesh) -> None:
     payments = mesh.service("payments")
     mesh.service("client")

@@ -48,7 +48,7 @@ class Result:
 
     status: int = 0
     """0: there was no response."""
-    service: str = ""
+    is_forwarded: bool = False
     mtls: bool = False
     grpc_status: int | None = None
 
@@ -75,7 +75,7 @@ class Recording:
 
         async def send_again(client, call, to, records) -> Result:
             answer = await send(client, call, to, records)
-            return Result(answer.status, answer.service, answer.mtls, answer.grpc_status)
+            return Result(answer.status, bool(answer.served_by), answer.mtls, answer.grpc_status)
 
         async def connect_again(client, to) -> Result:
             connection = await connect(client, to)
