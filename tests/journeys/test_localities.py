@@ -19,6 +19,7 @@ def at(zone: str, **more: str) -> dict[str, str]:
     return {"topology.kubernetes.io/region": "earth", "topology.kubernetes.io/zone": zone, **more}
 
 
+@pytest.mark.undisturbed("each_proxy", "everything", reason="callers eject a restarting instance for a minute")
 async def test_callers_stay_in_their_zone_while_somebody_there_answers(mesh: Mesh) -> None:
     mesh.apply(SHOP)
     near = mesh.service("near", labels=at("a", sells="things"))
