@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from meshd.certs.tls.pinning import covers, leaf_of
-from meshd.certs.x509.parser import certificates_of
+from meshd.certs.x509.parser import certificates_of, fault_of_leaf, first_expiry, leaf_first
 from meshd.errors import IdentityError
 from meshd.protocol.messages.certs import (
     CERTIFICATES_HEADER,
@@ -126,16 +126,18 @@ class CertificateReporter:
 
     async def run(self) -> None:
         """Keep the reports current until cancelled."""
+        version = ""
         while True:
+            before, version = version, self._snapshot.version
             refreshed, self._refreshed, self._wanted = self._refreshed, trio.Event(), trio.Event()
-            await self._examine(self._snapshot)
+            await self._examine(self._snapshot, is_change=version != before)
             unknown = self._rows({*self._problems, *self._servers.files})
             self.headers = ((CERTIFICATES_HEADER, write(_report_of(unknown, with_hosts=False))),) if unknown else ()
             refreshed.set()
             with trio.move_on_after(REFRESH_INTERVAL):
                 await self._wanted.wait()
 
-    async def _examine(self, snapshot: Snapshot) -> None:
+    async def _examine(self, snapshot: Snapshot, *, is_change: bool) -> None:
         servers = self._servers
         if servers.source != (snapshot.listeners, snapshot.route_tables):
             servers = _Servers.of(snapshot)
@@ -143,8 +145,8 @@ class CertificateReporter:
         examined: dict[str, _Examined] = {}
         for name in servers.names:
             version, result = versions.get(name, ""), self._examined.get(name)
-            # Only a file changes without a new version.
-            is_known = result is not None and result.chain and result.version == version != ""
+            # A change must stay cheap, so only the regular rounds look whether the proxy still has each secret.
+            is_known = is_change and result is not None and result.chain and result.version == version != ""
             chain = result.chain if result is not None and is_known else self._tls.chain(name)
             if result is None or result[:2] != (chain, version) or not result.since <= now < result.until:
                 result = self._examine_certificate(name, chain, version, now)
@@ -171,11 +173,15 @@ class CertificateReporter:
             names = leaf_of(chain).hosts
         except (IdentityError, ValueError):
             certificates, names = [], ()
+        else:
+            leaf, _ = certificates_of(leaf_first(chain))[0]
+            # Clients may not use an expired CA of the chain. The reader of the report decides this.
+            if problem and problem == fault_of_leaf(chain, now):
+                problem = fault_of_leaf(leaf, now)
         public = "\n".join([*(text for text, _ in certificates), ""])
-        expiry = min((fields.not_after for _, fields in certificates), default=0.0)
         times = (each for _, fields in certificates for each in (fields.not_before, fields.not_after))
         until = now if problem and is_file else min((each for each in times if each >= now), default=math.inf)
-        return _Examined(chain, version, problem, names, expiry, now, until, public)
+        return _Examined(chain, version, problem, names, first_expiry(chain), now, until, public)
 
     def _rows(self, names: Iterable[str]) -> list[_Row]:
         """The rows of these certificates, the worst first."""

@@ -91,6 +91,12 @@ async def test_a_secret_is_reported_only_if_the_proxy_cannot_serve_it(nursery, a
     assert ("not received" in lost.problem, "expired" in short.problem, short.chain) == (True, True, "")
 
 
+async def test_an_expired_root_in_the_chain_is_no_problem(nursery, autojump_clock) -> None:
+    made, old_root = issue(), make_ca("Old Root", not_before=NOW - 1e6, not_after=NOW - 1)
+    reporter = await start(nursery, snapshot("shop"), shop=attrs.evolve(made, chain_pem=made.chain_pem + old_root.pem))
+    assert reporter.headers == ()
+
+
 @pytest.mark.slow
 async def test_a_report_is_never_too_large_and_begins_with_the_worst(tmp_path: Path, nursery, autojump_clock) -> None:
     made = [*[issue()] * 37, issue(seconds=1000), issue("other.example.com"), issue(seconds=-1)]
