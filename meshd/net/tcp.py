@@ -556,12 +556,13 @@ async def receive_briefly(
     try:
         await receive_while(connection, collector.add, wakes_tasks=not sock.poller.sleeps_in_clock)
     except MeshdError:
-        if collector.timer is None or sock.is_closed:
+        if collector.timer is None:
             raise
     finally:
         if collector.timer is not None:
             collector.timer.cancel()
-    return collector.data
+    # After ``abort`` or ``close``, the caller gets their error instead of the data.
+    return await connection.receive() if sock.is_closed else collector.data
 
 
 PIPE_SIZE: Final = 1 * MIB

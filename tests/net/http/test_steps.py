@@ -222,12 +222,16 @@ def test_a_response_and_its_small_body_wake_the_task_once(run, method, parts, ex
     assert (run(call)["receive"], bodies) == (2, expected)
 
 
-def test_a_timeout_during_the_wait_is_not_hidden_by_the_head(run):
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_timeout_during_the_wait_is_not_hidden_by_the_head(run, has_ended):
     async def call(nursery, _timers, near, far):
         stream = await open_second_request(nursery, near, far)
 
         async def time_out():
             await send_parts(far, [head(b"Content-Length: 4")])
+            if has_ended:
+                # The receiver was woken, but has not run yet.
+                near.stop_feeding()
             stream.abort(DeadlineExceeded("attempt"))
 
         nursery.start_soon(time_out)
