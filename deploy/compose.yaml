@@ -10,6 +10,7 @@
 # The file .env can set these variables:
 #
 #     MESHD_ACME                       your email address: public hosts get HTTPS, and you accept Let's Encrypt's terms
+#     MESHD_ACME_DNS, MESHD_ACME_DNS_CREDENTIALS  your DNS provider and its token, if the internet cannot reach this machine
 #     MESHD_HTTP_PORT, MESHD_HTTPS_PORT  the ports of the gateway, if 80 and 443 are not free
 #     MESHD_ADDRESS                    the IP address at which other machines of the mesh reach this one
 #     MESHD_CONTROL, MESHD_CA_HASH, MESHD_TOKEN  join the mesh of another machine
@@ -28,6 +29,10 @@ services:
     environment:
       MESHD_CONTROL_DOCKER_NODES: "*"
       MESHD_CONTROL_ACME: ${MESHD_ACME:-}
+      MESHD_CONTROL_ACME_DNS: ${MESHD_ACME_DNS:-}
+      MESHD_CONTROL_ACME_DNS_CREDENTIALS: ${MESHD_ACME_DNS_CREDENTIALS:-}
+      MESHD_CONTROL_ACME_DNS_DOMAINS: ${MESHD_ACME_DNS_DOMAINS:-}
+      MESHD_CONTROL_ACME_DNS_RESOLVER: ${MESHD_ACME_DNS_RESOLVER:-}
       # The proxies run in other containers.
       MESHD_TAP_MESH: "true"
       MESHD_WHY_MESH: "true"

@@ -20,6 +20,7 @@ MODULES = {
     "brotlicffi": "brotlicffi",
     "cattrs": "cattrs",
     "cryptography": "cryptography.x509",
+    "dnspython": "dns.asyncresolver",
     "google-re2": "re2",
     "h11": "h11",
     "idna": "idna",

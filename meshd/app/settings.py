@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import attrs
 
@@ -232,6 +232,21 @@ class PortMap:
 
 
 @attrs.frozen
+class AcmeDnsSettings:
+    """How the TXT records of challenges get into DNS. At most one source of the credentials is set."""
+
+    provider: Address | Path | Literal["cloudflare"]
+    """A server for dynamic updates, a program, or the name of an API."""
+    credentials: str = attrs.field(default="", repr=False)
+    credentials_file: Path | None = None
+    secret: tuple[str, str] | None = None
+    """The namespace and the name of a Secret."""
+    domains: tuple[str, ...] = ()
+    """Only their hosts use DNS; empty for all hosts."""
+    resolver: Address | None = None
+
+
+@attrs.frozen
 class AcmeSettings:
     """The authority for automatic certificates, and the operator's account there."""
 
@@ -242,6 +257,7 @@ class AcmeSettings:
     external_id: str = ""
     external_key: bytes = attrs.field(default=b"", repr=False)
     """The name and the key of an existing account, if the authority needs one."""
+    dns: AcmeDnsSettings | None = None
 
 
 @attrs.frozen(kw_only=True)

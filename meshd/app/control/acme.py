@@ -199,7 +199,14 @@ def open_gateway_certificates(
     assert settings.acme is not None
     name, delay = settings.instance_name(deps.hostname), PROPAGATION_DELAY if settings.shares_state else 0.0
     lease = StoredLease(components.state, name, components.authority.agreement, deps.wall_clock, delay)
-    certificates = create_certificates(settings.acme, components.state, deps, lambda: components.registry, lease)
+    certificates = create_certificates(
+        settings.acme,
+        components.state,
+        deps,
+        lambda: components.registry,
+        lambda: components.publisher.mesh,
+        lease=lease,
+    )
     shared = SharedHosts(components.state, name, deps.wall_clock)
     gateways = GatewayCertificates(certificates, components, shared, on_change)
     certificates.publish = gateways.publish

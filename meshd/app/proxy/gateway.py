@@ -110,11 +110,12 @@ class GatewayRole:
             # Only gateways with automatic certificates load the library for signatures.
             from meshd.app.proxy.certs.acme import create_snapshot_certificates
 
-            acme = create_snapshot_certificates(settings, state, deps, proxy)
+            acme = create_snapshot_certificates(settings, state, deps, proxy, lambda: feed.mesh)
             apply = acme.apply
-        return StaticFeed(
+        feed: StaticFeed = StaticFeed(
             paths, scope, apply, deps.wall_clock, settings.mesh, agent_identity, state, acme, settings.published
-        ).attach(proxy)
+        )
+        return feed.attach(proxy)
 
     def _control_feed(self, access: ControlAccess, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         from meshd.app.proxy.sources import control

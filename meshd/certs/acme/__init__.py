@@ -4,6 +4,7 @@ Only processes with ``--acme`` load the modules for orders, because the library 
 
 - ``jws.py``, ``messages.py`` and ``problems.py`` are the protocol: signatures, responses and errors.
 - ``orders.py`` sends the requests for one certificate.
+- ``dns/`` answers a challenge with a TXT record.
 - ``records.py`` and ``schedule.py`` decide what to do for a host, and when.
 - ``renewer.py`` runs the orders and renewals of all hosts.
 - ``snapshot.py`` adds the certificates, the responses to challenges and the redirect to a gateway's snapshot.

@@ -19,6 +19,7 @@ from meshd.text import json_object
 HTTP: Final = "http-01"
 TLS_ALPN: Final = "tls-alpn-01"
 """The types of challenges that a gateway answers (RFC 8555, section 8.3, and RFC 8737)."""
+DNS: Final = "dns-01"
 
 PENDING: Final = "pending"
 PROCESSING: Final = "processing"
@@ -141,7 +142,7 @@ def read_authorization(body: bytes) -> Authorization:
     identifier, listed = data.get("identifier"), data.get("challenges")
     if not isinstance(identifier, dict) or not isinstance(listed, list):
         raise AcmeError(INVALID, "the authorization of the authority has no host or no challenges")
-    known = (each for each in listed if isinstance(each, dict) and each.get("type") in {HTTP, TLS_ALPN})
+    known = (each for each in listed if isinstance(each, dict) and each.get("type") in {HTTP, TLS_ALPN, DNS})
     return Authorization(_text(data, "status"), _text(identifier, "value").lower(), tuple(map(_challenge, known)))
 
 

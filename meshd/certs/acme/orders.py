@@ -10,7 +10,8 @@ first.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Final
 from urllib.parse import urljoin
 
@@ -20,7 +21,7 @@ import trio
 from meshd.certs.acme import messages
 from meshd.certs.acme.csr import create_key, create_request
 from meshd.certs.acme.jws import AccountKey, ExternalAccount
-from meshd.certs.acme.messages import PENDING, PROCESSING, READY, VALID, Authorization, Challenge, Directory, Order
+from meshd.certs.acme.messages import DNS, PENDING, PROCESSING, READY, VALID, Authorization, Challenge, Directory, Order
 from meshd.certs.acme.problems import (
     BAD_NONCE,
     INVALID,
@@ -70,8 +71,8 @@ class Account:
     contact: str = ""
 
 
-Publish = Callable[[Proof], Awaitable[None]]
-"""Serves the response to a challenge. Returns when all workers serve it."""
+Publish = Callable[[Proof], AbstractAsyncContextManager[None]]
+"""Serves the response to a challenge. Within the block, the authority can read it."""
 
 
 class Authority:
@@ -358,13 +359,16 @@ class OrderRequests:
             return
         if authorization.status != PENDING:
             raise authorization.error
-        if authorization.host != self.host:
+        if authorization.host != self.host.removeprefix("*."):
             raise AcmeError(INVALID, f"the authority asks for a proof for another host: {authorization.host}")
         challenge = self._choose(authorization)
         proof = self.account.key.authorize(challenge.token)
-        await self.publish(Proof(challenge.kind, challenge.token, proof))
-        if challenge.status == PENDING:
-            await self._start(url, challenge)
+        async with self.publish(Proof(challenge.kind, challenge.token, proof)):
+            if challenge.status == PENDING:
+                await self._start(url, challenge)
+            await self._wait_validated(url, challenge)
+
+    async def _wait_validated(self, url: str, challenge: Challenge) -> None:
         pause, polls, error = MIN_POLL_INTERVAL, 0, None
         with trio.move_on_after(STEP_TIMEOUT):
             while True:
@@ -405,7 +409,8 @@ class OrderRequests:
 
     def _choose(self, authorization: Authorization) -> Challenge:
         # A challenge that is already in progress must continue, because the authority accepts no other one.
-        started = next((each for each in authorization.challenges if each.status == PROCESSING), None)
+        possible = (each for each in authorization.challenges if each.kind != DNS or DNS in self.kinds)
+        started = next((each for each in possible if each.status == PROCESSING), None)
         offered = [each for kind in self.kinds if (each := authorization.challenge(kind)) is not None]
         chosen = started or min(offered, key=lambda each: each.failed, default=None)
         if chosen is None:

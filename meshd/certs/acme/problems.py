@@ -29,6 +29,11 @@ INVALID: Final = "invalid"
 """The authority sent a response that violates the protocol."""
 STORAGE: Final = "storage"
 """The state directory cannot be written."""
+DNS_PROVIDER: Final = "dnsProvider"
+DNS_LOOKUP: Final = "dnsLookup"
+DNS_DELAY: Final = "dnsDelay"
+DNS_RECORD: Final = "dnsRecord"
+"""The steps of DNS-01: the change of the zone, the search for the zone, the wait for its servers, and the validation."""
 
 CAUSES: Final[Mapping[str, str]] = {
     "dns": "the authority cannot resolve the name: create a DNS entry with the address of this gateway",
@@ -54,6 +59,12 @@ CAUSES: Final[Mapping[str, str]] = {
     UNSUPPORTED: "use another authority, or a certificate from files",
     INVALID: "check that --acme-directory is the address of an ACME directory",
     STORAGE: "free space on the disk, or choose another directory with --state",
+    DNS_PROVIDER: "the TXT record cannot be created: check --acme-dns and its credentials",
+    DNS_LOOKUP: "the zone of the host cannot be found: check that the domain exists, or set --acme-dns-resolver",
+    DNS_DELAY: "the TXT record does not reach the servers of the zone: check that --acme-dns changes the zone that they "
+    "serve. If your resolver has a private copy of the zone, set --acme-dns-resolver to a public one",
+    DNS_RECORD: "the authority does not find the TXT record: check that the domain is delegated to the servers that "
+    "--acme-dns changes, and that its DNSSEC signatures are valid",
 }
 """The cause of each type of error, with its solution."""
 
@@ -86,14 +97,21 @@ class AcmeError(MeshdError):
 
     @property
     def outage(self) -> bool:
-        """Whether the authority or the disk failed. Nothing was refused, so the attempt counts for no rate limit."""
-        failed = self.kind in {UNREACHABLE, STORAGE} or self.status >= 500
+        """Whether the authority, the disk or DNS failed. Nothing was refused, so the attempt counts for no rate limit."""
+        failed = self.kind in {UNREACHABLE, STORAGE, DNS_PROVIDER, DNS_LOOKUP, DNS_DELAY} or self.status >= 500
         return failed and not self.validation and self.kind != RATE_LIMITED
 
     @property
     def lost(self) -> bool:
         """Whether the response did not arrive. The authority may have carried out the request."""
         return self.kind == UNREACHABLE and not self.retry_after
+
+
+def as_dns_error(error: AcmeError) -> AcmeError:
+    """The error of a failed DNS-01 challenge. Authorities use the same types for it as for a wrong web server."""
+    if error.validation and error.kind in {"dns", UNAUTHORIZED, "incorrectResponse"}:
+        return AcmeError(DNS_RECORD, error.detail, validation=True, status=error.status)
+    return error
 
 
 def read_problem(body: bytes, status: int, retry_after: float = 0.0) -> AcmeError:

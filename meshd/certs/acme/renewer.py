@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager
 from functools import cached_property
 from typing import Final, Protocol
 
@@ -22,10 +23,11 @@ import attrs
 import trio
 
 from meshd.certs.acme.csr import check_issued, create_challenge_certificate
+from meshd.certs.acme.dns.proofs import DnsProofs
 from meshd.certs.acme.jws import AccountKey, ExternalAccount
-from meshd.certs.acme.messages import HTTP, TLS_ALPN, read_renewal_window
+from meshd.certs.acme.messages import DNS, HTTP, TLS_ALPN, read_renewal_window
 from meshd.certs.acme.orders import Account, Authority, OrderRequests, change_contact, fetch_account, register
-from meshd.certs.acme.problems import CAUSES, NO_ACCOUNT, SERVER_ERROR, UNAUTHORIZED, AcmeError
+from meshd.certs.acme.problems import CAUSES, NO_ACCOUNT, SERVER_ERROR, UNAUTHORIZED, AcmeError, as_dns_error
 from meshd.certs.acme.records import (
     CertificateRecord,
     IssuedCertificate,
@@ -56,6 +58,10 @@ SAVE_RETRY_DELAY: Final = 300 * SECONDS
 """The pause before a record is stored again after a failure."""
 FOLLOW_INTERVAL: Final = 1 * SECONDS
 """The pause between two readings of records that another process writes."""
+FIRST_CLEANUP_DELAY: Final = 10 * SECONDS
+"""The time after the start in which orders can continue with the TXT records of the last process."""
+CLEANUP_INTERVAL: Final = 900 * SECONDS
+"""The pause between two attempts to remove TXT records that no order uses."""
 MAX_CONCURRENT_ORDERS: Final = 4
 """The maximum number of orders at the same time."""
 
@@ -117,6 +123,8 @@ class AutomaticCertificates:
     """Puts the current additions into force. The owner replaces it."""
     lease: OrderLease | None = None
     """Decides which one of several processes with the same state orders the certificates. None: there is one."""
+    dns: DnsProofs | None = None
+    """Answers the challenges of its hosts instead of the gateway."""
     _records: dict[str, CertificateRecord] = attrs.field(factory=dict, init=False)
     _host_problems: dict[str, str] = attrs.field(factory=dict, init=False)
     _credentials: dict[str, tuple[Proof, Credential]] = attrs.field(factory=dict, init=False)
@@ -142,7 +150,9 @@ class AutomaticCertificates:
     def set_hosts(self, hosts: Iterable[str]) -> None:
         """Set the hosts that need certificates. Certificates of other hosts are not renewed any more."""
         hosts = tuple(hosts)
-        problems = {host: problem for host in hosts if (problem := problem_of_host(host))}
+        problems = {
+            host: problem for host in hosts if (problem := problem_of_host(host, uses_dns=self._uses_dns(host)))
+        }
         for host in sorted(problems.keys() - self._host_problems.keys()):
             logger.warning("no certificate can be ordered for %s: %s", host, problems[host])
         self._host_problems = problems
@@ -153,6 +163,9 @@ class AutomaticCertificates:
             for record in self._records.values():
                 self._export_expiry(record)
             self._wakeup.set()
+
+    def _uses_dns(self, host: str) -> bool:
+        return self.dns is not None and self.dns.serves(host)
 
     def _read(self, host: str) -> CertificateRecord:
         try:
@@ -241,6 +254,8 @@ class AutomaticCertificates:
         try:
             # The end of each step is recorded. Every other error is a bug and ends the process.
             async with trio.open_nursery() as step_nursery:
+                if self.dns is not None:
+                    step_nursery.start_soon(self._clean_dns, self.dns)
                 while True:
                     self._wakeup = trio.Event()
                     if self.lease is not None and not await self.lease.take():
@@ -263,6 +278,14 @@ class AutomaticCertificates:
                         await self._wakeup.wait()
         finally:
             self._authority.close()
+
+    async def _clean_dns(self, dns: DnsProofs) -> None:
+        await trio.sleep(FIRST_CLEANUP_DELAY)
+        while True:
+            # The records of the process that orders are in the same directory.
+            if self._files.read_dns() and (self.lease is None or await self.lease.take()):
+                await dns.remove_leftovers()
+            await trio.sleep(CLEANUP_INTERVAL)
 
     async def _follow(self) -> None:
         """Use the records that another process has stored."""
@@ -301,12 +324,18 @@ class AutomaticCertificates:
             # The host may be removed from the configuration during the order.
             return self._records.get(host, record)
 
-        async def publish(proof: Proof) -> None:
+        @asynccontextmanager
+        async def publish(proof: Proof) -> AsyncIterator[None]:
             tried_kinds.append(proof.kind)
+            if self.dns is not None and proof.kind == DNS:
+                async with self.dns.publish(host, proof.key_authorization):
+                    yield
+                return
             self._update(attrs.evolve(current_record(), proof=proof))
             await self.publish()
             if self.lease is not None:
                 await trio.sleep(self.lease.propagation_delay)
+            yield
 
         def save_order(pending: PendingOrder) -> None:
             self._update(attrs.evolve(current_record(), order=pending))
@@ -324,7 +353,8 @@ class AutomaticCertificates:
             if certificate.renewal_id and recommends:
                 certificate = attrs.evolve(certificate, ask_at=now())
         except AcmeError as error:
-            self._fail(host, error, tried_kinds[-1] if tried_kinds and error.validation else "")
+            challenge = tried_kinds[-1] if tried_kinds and error.validation else ""
+            self._fail(host, as_dns_error(error) if challenge == DNS else error, challenge)
         else:
             self._succeed(host, certificate)
         if host in self._records:
@@ -332,6 +362,9 @@ class AutomaticCertificates:
 
     def _ordered_kinds(self, record: CertificateRecord) -> tuple[str, ...]:
         """The possible challenges. One that failed comes last."""
+        if self._uses_dns(record.host):
+            # Such a host is usually private, and the failure of another challenge would hide the cause.
+            return (DNS,)
         failed = record.failure.challenge if record.failure is not None else ""
         return tuple(sorted(self.kinds, key=lambda kind: kind == failed))
 

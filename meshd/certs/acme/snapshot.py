@@ -86,13 +86,16 @@ def hosts_without_certificate(snapshot: Snapshot) -> tuple[str, ...]:
     return tuple(sorted({host for chain in chains for host in chain.match.server_names or ("*",)}))
 
 
-def problem_of_host(host: str) -> str:
-    """Why no certificate can be ordered for a host, "" if one can."""
-    if "*" in host:
+def problem_of_host(host: str, *, uses_dns: bool = False) -> str:
+    """Why no certificate can be ordered for a host, "" if one can. ``uses_dns``: whether DNS-01 is possible for it."""
+    if host == "*":
+        return "a wildcard needs a domain: write each host name under hosts, or use a certificate from files"
+    if "*" in host and not uses_dns:
         return (
-            "an authority verifies a wildcard only through DNS, which meshd does not support: write each host name "
+            "an authority verifies a wildcard only through DNS: set --acme-dns for this domain, write each host name "
             "under hosts, or use a certificate from files"
         )
+    host = host.removeprefix("*.")
     if not _HOST.fullmatch(host) or _ADDRESS.fullmatch(host):
         return "this is not a host name: write a DNS name under hosts, or use a certificate from files"
     return ""
@@ -111,7 +114,7 @@ def with_additions(snapshot: Snapshot, additions: SnapshotAdditions) -> Snapshot
     if additions.redirect:
         for listener in snapshot.listeners:
             if SECURE_PORT in {listener.port, *listener.server_ports}:
-                snapshot = _with_redirect(snapshot, listener, opens_port=additions.opens_port)
+                snapshot = _with_redirect(snapshot, listener, additions)
     if additions.tls_challenges:
         snapshot = attrs.evolve(snapshot, route_tables=_by_name((*snapshot.route_tables, _CHALLENGE_TABLE)))
     listeners = tuple(_with_chains(each, additions) for each in snapshot.listeners)
@@ -181,13 +184,14 @@ def _with_responses(chain: FilterChain, challenges: Sequence[tuple[str, str]]) -
     return attrs.evolve(chain, http=attrs.evolve(chain.http, filters=(responses, *chain.http.filters)))
 
 
-def _with_redirect(snapshot: Snapshot, secure: Listener, *, opens_port: bool) -> Snapshot:
+def _with_redirect(snapshot: Snapshot, secure: Listener, additions: SnapshotAdditions) -> Snapshot:
     """Redirect the hosts that have no server on port 80. Without a listener for this port, add one."""
     served = [chain for chain in secure.chains if _lacks_certificate(chain) and chain.http is not None]
-    hosts = sorted({host for chain in served for host in chain.match.server_names if not problem_of_host(host)})
+    names = {host for chain in served for host in chain.match.server_names}
+    hosts = sorted(host for host in names if host in additions.certificates or not problem_of_host(host))
     listener = next((each for each in snapshot.listeners if PLAIN_PORT in {each.port, *each.server_ports}), None)
     chain = next(iter(served if listener is None else filter(_is_plain, listener.chains)), None)
-    if not hosts or chain is None or chain.http is None or not (opens_port or listener):
+    if not hosts or chain is None or chain.http is None or not (additions.opens_port or listener):
         # There is no HTTPS for a host name, or port 80 belongs to a TCP server.
         return snapshot
     name = chain.http.route_table if listener is not None else f"http.{PLAIN_PORT}"

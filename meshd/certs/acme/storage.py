@@ -18,6 +18,7 @@ import attrs
 
 from meshd.certs import files
 from meshd.certs.acme import records
+from meshd.certs.acme.dns.abc import TxtRecord
 from meshd.certs.acme.jws import AccountKey
 from meshd.certs.acme.orders import Account
 from meshd.certs.acme.problems import STORAGE, AcmeError
@@ -115,13 +116,30 @@ class StateFiles:
 
     def read_all(self) -> Iterator[CertificateRecord]:
         """Return the readable records of all hosts. ``read`` reports a damaged one when its host needs it."""
-        for path in self._directory.glob(self._file_of("*")):
+        for path in self._directory.glob(f"{self._prefix}.host.*.json"):
             with suppress(ConfigError):
                 yield records.decode(self._read(path.name) or b"")
 
     def write(self, record: CertificateRecord) -> None:
         """Store the record of a host."""
         self._write(self._file_of(record.host), records.encode(record))
+
+    def read_dns(self) -> list[TxtRecord]:
+        """Return the TXT records that may exist, also those for other authorities."""
+        found = []
+        for path in self._directory.glob("dns.*.json"):
+            with suppress(ConfigError):
+                found.append(read_json(self._read(path.name) or b"", TxtRecord))
+        return found
+
+    def write_dns(self, record: TxtRecord) -> None:
+        """Store a TXT record before it is created."""
+        self._write(_dns_file(record), json.dumps(attrs.asdict(record)).encode())
+
+    def remove_dns(self, record: TxtRecord) -> None:
+        """Forget a TXT record. If this fails, the record is only removed again."""
+        with suppress(OSError):
+            files.remove(self._directory / _dns_file(record))
 
     def _read(self, name: str) -> bytes | None:
         try:
@@ -140,5 +158,9 @@ class StateFiles:
             ) from error
 
     def _file_of(self, host: str) -> str:
-        short = host if len(host) <= _MAX_NAME_LENGTH else hashlib.sha256(host.encode()).hexdigest()
+        short = host.replace("*", "_") if len(host) <= _MAX_NAME_LENGTH else hashlib.sha256(host.encode()).hexdigest()
         return f"{self._prefix}.host.{short}.json"
+
+
+def _dns_file(record: TxtRecord) -> str:
+    return f"dns.{hashlib.sha256(f'{record.name} {record.value}'.encode()).hexdigest()[:24]}.json"

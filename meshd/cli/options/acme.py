@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 import typer
 
-from meshd.app.settings import LETS_ENCRYPT, AcmeSettings
+from meshd.app.settings import LETS_ENCRYPT, AcmeDnsSettings, AcmeSettings
 from meshd.cli.options import parsers
+from meshd.net.address import Address, is_ip_literal
 from meshd.text import from_base64url
 
 EAB_KEY_FLAG = "--acme-eab-key-file"
+DNS_FLAG = "--acme-dns"
 
 
 def email(text: str) -> str:
@@ -83,10 +86,58 @@ class AcmeFlags(NamedTuple):
         ),
     ] = None
 
+    acme_dns: Annotated[
+        str,
+        typer.Option(
+            DNS_FLAG,
+            metavar="PROVIDER",
+            help="Prove the control over hosts with TXT records (DNS-01), for wildcards and private hosts: cloudflare, "
+            "rfc2136://HOST[:PORT] or command:PROGRAM.",
+        ),
+    ] = ""
+    acme_dns_credentials: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-credentials",
+            metavar="TEXT",
+            help="The API token or TSIG key of the provider. Use the variable or a file, because other users can see "
+            "a command line.",
+        ),
+    ] = ""
+    acme_dns_credentials_file: Annotated[
+        Path | None, parsers.file_option("--acme-dns-credentials-file", help="A file that holds these credentials.")
+    ] = None
+    acme_dns_secret: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-secret",
+            metavar="NAMESPACE/NAME",
+            help="A Secret that holds these credentials under the key `credentials`.",
+        ),
+    ] = ""
+    acme_dns_domains: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-domains",
+            metavar="DOMAIN,...",
+            help="Use DNS only for the hosts in these domains.",
+            show_default="all hosts",
+        ),
+    ] = ""
+    acme_dns_resolver: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-resolver",
+            metavar="IP[:PORT]",
+            help="The resolver that finds the zones. Name a public one if yours has a private copy of a zone.",
+            show_default="that of the system",
+        ),
+    ] = ""
+
     def settings(self) -> AcmeSettings | None:
         """The settings of these flags; None without ``--acme``."""
         if not self.acme:
-            if self.acme_ca_file or self.acme_eab_kid or self.acme_eab_key_file or self.acme_directory != LETS_ENCRYPT:
+            if self != AcmeFlags():
                 raise typer.BadParameter("the options of ACME need --acme EMAIL", param_hint="--acme")
             return None
         if bool(self.acme_eab_kid) != bool(self.acme_eab_key_file):
@@ -94,7 +145,71 @@ class AcmeFlags(NamedTuple):
         if self.acme_ca_file is not None and "BEGIN CERTIFICATE" not in parsers.read_file(self.acme_ca_file):
             raise typer.BadParameter(f"{self.acme_ca_file} contains no PEM certificate", param_hint="--acme-ca-file")
         key = b"" if self.acme_eab_key_file is None else _decode_key(parsers.read_file(self.acme_eab_key_file))
-        return AcmeSettings(self.acme, self.acme_directory, self.acme_ca_file, self.acme_eab_kid, key)
+        return AcmeSettings(self.acme, self.acme_directory, self.acme_ca_file, self.acme_eab_kid, key, self._dns())
+
+    def _dns(self) -> AcmeDnsSettings | None:
+        file = self.acme_dns_credentials_file
+        sources = sum(map(bool, (self.acme_dns_credentials, file, self.acme_dns_secret)))
+        if not self.acme_dns:
+            if sources or self.acme_dns_domains or self.acme_dns_resolver:
+                raise typer.BadParameter(f"the options of DNS-01 need {DNS_FLAG} PROVIDER", param_hint=DNS_FLAG)
+            return None
+        provider = _dns_provider(self.acme_dns)
+        if sources > 1 or not (sources or isinstance(provider, Path)):
+            raise typer.BadParameter(
+                "give one of --acme-dns-credentials, --acme-dns-credentials-file and --acme-dns-secret",
+                param_hint=DNS_FLAG,
+            )
+        if file is not None and not parsers.read_file(file).strip():
+            raise typer.BadParameter(f"{file} is empty", param_hint="--acme-dns-credentials-file")
+        return AcmeDnsSettings(
+            provider,
+            self.acme_dns_credentials.strip(),
+            file,
+            _secret_name(self.acme_dns_secret) if self.acme_dns_secret else None,
+            _domains(self.acme_dns_domains),
+            _resolver(self.acme_dns_resolver) if self.acme_dns_resolver else None,
+        )
+
+
+def _dns_provider(text: str) -> Address | Path | Literal["cloudflare"]:
+    kind, _, rest = text.strip().partition(":")
+    if kind.lower() == "cloudflare" and not rest:
+        return "cloudflare"
+    if kind.lower() == "rfc2136" and rest.strip("/"):
+        return parsers.remote_address(rest.strip("/"))
+    if kind.lower() == "command" and rest:
+        program = Path(rest).absolute()
+        if not program.is_file() or not os.access(program, os.X_OK):
+            problem = f"{program} is not an executable file: give its path without arguments, and run `chmod +x` on it"
+            raise typer.BadParameter(problem, param_hint=DNS_FLAG)
+        return program
+    expected = "expected cloudflare, rfc2136://HOST[:PORT], or command:PROGRAM for all others"
+    raise typer.BadParameter(f"{text!r} is not a DNS provider: {expected}", param_hint=DNS_FLAG)
+
+
+def _secret_name(text: str) -> tuple[str, str]:
+    match = re.fullmatch(r"([a-z0-9-]+)/([a-z0-9.-]+)", text)
+    if match is None:
+        # The text may be the token itself.
+        raise typer.BadParameter("expected the NAMESPACE/NAME of a Secret", param_hint="--acme-dns-secret")
+    return match[1], match[2]
+
+
+def _domains(text: str) -> tuple[str, ...]:
+    domains = tuple(each.removeprefix("*").strip(".") for each in text.lower().replace(",", " ").split())
+    for domain in domains:
+        if re.fullmatch(r"[a-z0-9-]+(\.[a-z0-9-]+)*", domain) is None:
+            problem = f"{domain!r} is not a domain: expected names as example.com, with commas between them"
+            raise typer.BadParameter(problem, param_hint="--acme-dns-domains")
+    return domains
+
+
+def _resolver(text: str) -> Address:
+    address = parsers.remote_address(text)
+    if not is_ip_literal(address.host):
+        raise typer.BadParameter(f"{text!r} is not an IP address, such as 1.1.1.1", param_hint="--acme-dns-resolver")
+    return address
 
 
 def _decode_key(text: str) -> bytes:

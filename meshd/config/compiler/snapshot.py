@@ -123,8 +123,8 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tu
     flow.advance_to(mesh)
     proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     if proxy_part.shared_view is None:
-        own = flow.call(_with_ordered_certificates, flow.mesh, scope, flow)
-        return own, flow.call(_gateway_destinations, proxy_part.mesh, scope, flow)
+        half = flow.call(_with_ordered_certificates, flow.mesh, scope, flow)
+        return half, flow.call(_gateway_destinations, proxy_part.mesh, scope, flow)
     tracing, changes = proxy_part.sending, proxy_part.changes
     shared = flow.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, tracing, changes, flow)
     half = proxy_part.half if proxy_part.pod_cluster is None else flow.call(_with_pods, flow.mesh, scope, flow)

@@ -29,6 +29,7 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.app.proxy.program import Proxy
+    from meshd.config.model.mesh import Mesh
 
 logger = logging.getLogger(__name__)
 
@@ -64,6 +65,8 @@ def create_certificates(
     state: Path,
     deps: ProcessDependencies,
     registry: Callable[[], Registry],
+    mesh: Callable[[], Mesh | None],
+    *,
     lease: OrderLease | None = None,
 ) -> AutomaticCertificates:
     """Create the automatic certificates of a process.
@@ -73,6 +76,7 @@ def create_certificates(
         state: The state directory of the process.
         deps: The process.
         registry: Returns its metrics, which exist after the start.
+        mesh: Returns its resources, among them the Secret of a DNS provider.
         lease: The right to order, if several processes share the state.
     """
     context = client_context(deps)
@@ -80,7 +84,15 @@ def create_certificates(
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)
     account_settings = AccountSettings(settings.email, external)
-    return AutomaticCertificates(authority, files, account_settings, context, lambda: AcmeMetrics(registry()), lease)
+    dns = None
+    if settings.dns is not None:
+        # dnspython needs 9 MB.
+        from meshd.app.acme_dns import create_proofs
+
+        dns = create_proofs(settings.dns, files, context, mesh)
+    return AutomaticCertificates(
+        authority, files, account_settings, context, lambda: AcmeMetrics(registry()), lease, dns
+    )
 
 
 @attrs.frozen(eq=False)
@@ -170,11 +182,11 @@ class SnapshotCertificates:
 
 
 def create_snapshot_certificates(
-    settings: GatewaySettings, state: Path, deps: ProcessDependencies, proxy: Proxy
+    settings: GatewaySettings, state: Path, deps: ProcessDependencies, proxy: Proxy, mesh: Callable[[], Mesh | None]
 ) -> SnapshotCertificates:
     """Create the automatic certificates of a gateway, and its page for `meshd cert list`."""
     assert settings.acme is not None
-    certificates = create_certificates(settings.acme, state, deps, proxy.registry)
+    certificates = create_certificates(settings.acme, state, deps, proxy.registry, mesh)
     snapshot_certificates = SnapshotCertificates(certificates, proxy)
     proxy.pages = {**proxy.pages, CERTIFICATES_PAGE: Action(snapshot_certificates.page)}
     certificates.publish = snapshot_certificates.publish

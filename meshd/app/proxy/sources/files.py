@@ -158,6 +158,11 @@ class StaticFeed:
     def secrets(self) -> Mapping[str, SecretMaterial]:
         return self._secrets if self.acme is None else self.acme.with_secrets(self._secrets)
 
+    @property
+    def mesh(self) -> Mesh | None:
+        """The resources in use."""
+        return self._secrets.mesh
+
     def attach(self, proxy: Proxy) -> StaticFeed:
         """Show the problems of the files at the proxy's page ``/findings``, for `meshd check`. Returns this feed."""
         proxy.pages = {**proxy.pages, "/findings": Action(self._page)}

@@ -1,0 +1,58 @@
+"""The program of a user gets the record as arguments."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from meshd.certs.acme.dns import command
+from meshd.certs.acme.dns.abc import TxtRecord
+from meshd.certs.acme.problems import AcmeError
+
+RECORD = TxtRecord("example.com", "_acme-challenge.example.com", "-a b;$(c)")
+
+
+def provider(directory, script, credentials="user=me key=a-long-secret"):
+    program = directory / "my hook"
+    program.write_text(f"#!/bin/sh\ncd '{directory}'\n{script}\n")
+    program.chmod(0o700)
+    return command.Command(program, lambda: credentials, {"PATH": os.environ["PATH"]})
+
+
+async def test_the_arguments_pass_no_shell(tmp_path):
+    hook = provider(
+        tmp_path, 'printf "%s|" "$@" "$ACME_DNS_ZONE" "$ACME_DNS_CREDENTIALS" >> calls; echo >> calls', "key"
+    )
+    await hook.add(RECORD)
+    await hook.remove(RECORD)
+    expected = [f"{action}|{RECORD.name}.|{RECORD.value}|example.com|key|" for action in ("present", "cleanup")]
+    assert (tmp_path / "calls").read_text().splitlines() == expected
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [
+        (
+            "echo first; echo 'wrong key a-long-secret' >&2; exit 3",
+            "present ended with the code 3: wrong key CREDENTIALS ",
+        ),
+        ('echo "$ACME_DNS_CREDENTIALS"; exit 1', "code 1: CREDENTIALS "),
+        ("head -c 300000 /dev/zero; printf '\\nlast\\033\\377'; exit 1", "code 1: last"),
+    ],
+)
+async def test_an_error_has_the_last_line_without_credentials(tmp_path, script, message):
+    with pytest.raises(AcmeError, match=message) as raised:
+        await provider(tmp_path, script).add(RECORD)
+    assert str(raised.value).isprintable()
+
+
+async def test_a_program_that_hangs_or_is_missing(tmp_path, monkeypatch):
+    monkeypatch.setattr(command, "COMMAND_TIMEOUT", 0.05)
+    hook = provider(tmp_path, "exec sleep 600")
+    with pytest.raises(AcmeError, match="did not end within"):
+        await hook.add(RECORD)
+    monkeypatch.undo()
+    (tmp_path / "my hook").unlink()
+    with pytest.raises(AcmeError, match="cannot be started"):
+        await hook.add(RECORD)

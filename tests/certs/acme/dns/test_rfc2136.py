@@ -1,0 +1,100 @@
+"""The forms of TSIG keys, and lookups and updates with a real Knot."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.certs.acme.dns import lookup
+from meshd.certs.acme.dns.abc import TxtRecord
+from meshd.certs.acme.dns.rfc2136 import DynamicUpdates, read_key
+from meshd.certs.acme.problems import AcmeError
+from meshd.net.address import Address
+from meshd.net.memory import StaticResolver
+from tests.support.servers.acme import dns_records, home, knot
+
+__all__ = ["home"]
+
+SECRET = "c2VjcmV0LXNlY3JldC1zZWNyZXQ="
+SERVER = Address("127.0.0.1", 0)
+RECORD = TxtRecord("example.com", "_acme-challenge.example.com", "one")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"hmac-sha512:acme.key:{SECRET}",
+        f"HMAC-SHA512:acme.key.:{SECRET} \r\n",
+        f"# hmac-sha512:acme.key:{SECRET}\nkey:\n  - id: acme.key\n    algorithm: hmac-sha512\n    secret: {SECRET}",
+        f'key "acme.key" {{\r\n\talgorithm hmac-sha512;\r\n\tsecret "{SECRET}";\r\n}};',
+        f'key acme.key {{ secret "{SECRET}"; algorithm "hmac-sha512"; }};',
+    ],
+)
+def test_the_forms_of_a_key(text):
+    key = read_key(text)
+    assert (str(key.algorithm), str(key.name), key.secret) == ("hmac-sha512.", "acme.key.", b"secret-secret-secret")
+
+
+@pytest.mark.parametrize("text", ["", SECRET, f"hmac-md5:a:{SECRET}", f"hmac-sha256:a..b:{SECRET}", "hmac-sha256:a:x"])
+def test_an_error_does_not_repeat_the_key(text):
+    with pytest.raises(AcmeError, match="TSIG key") as raised:
+        read_key(text)
+    assert SECRET not in str(raised.value)
+
+
+@pytest.fixture
+def key(home):
+    with knot(home) as path:
+        yield path.read_text()
+
+
+@pytest.mark.slow
+async def test_the_zone_and_the_aliases(key):
+    zones = lookup.ZoneLookup(SERVER)
+    for host, zone, name in (
+        ("example.com", "example.com", ""),
+        ("a.b.example.com", "example.com", ""),
+        ("a.sub.example.com", "sub.example.com", ""),
+        ("a.apps.example.com", "example.com", ""),
+        ("apps.example.com", "example.com", ""),
+        ("alias.example.com", "example.com", "proofs.example.com"),
+        ("delegated.example.com", "example.net", "proofs.example.net"),
+    ):
+        challenge = f"_acme-challenge.{host}"
+        assert await zones.locate(challenge, "v") == TxtRecord(zone, name or challenge, "v")
+    for host, message in (("loop", "more than 8 CNAME"), ("odd", "invalid name"), ("a." * 115 + "a", "too long")):
+        with pytest.raises(AcmeError, match=message):
+            await zones.locate(f"_acme-challenge.{host}.example.com", "v")
+    with pytest.raises(AcmeError, match="the resolver has no answer"):
+        await zones.locate("_acme-challenge.unknown.test", "v")
+
+
+@pytest.mark.slow
+async def test_updates_keep_other_values(key, monkeypatch):
+    monkeypatch.setattr(lookup, "QUERY_TIMEOUT", 2.0)
+    updates, zones = DynamicUpdates(SERVER, lambda: key, StaticResolver()), lookup.ZoneLookup(SERVER)
+    assert await zones.ask_servers(RECORD) == {"ns.example.com": False}
+    for record in (RECORD, RECORD, attrs.evolve(RECORD, value="two")):
+        await updates.add(record)
+    assert dns_records(RECORD.name) == ["one", "two"]
+    assert await zones.ask_servers(RECORD) == {"ns.example.com": True}
+    for _ in range(2):
+        await updates.remove(RECORD)
+        assert dns_records(RECORD.name) == ["two"]
+    assert await zones.ask_servers(RECORD) == {"ns.example.com": False}
+    answers = await zones.ask_servers(TxtRecord("example.net", "proofs.example.net", "v"))
+    assert answers == {"ns.example.com": False, "silent.example.net": None}
+
+
+@pytest.mark.slow
+async def test_refused_updates_name_the_cause(key):
+    for server, credentials, zone, message in (
+        (SERVER, f"hmac-sha256:other:{SECRET}", "example.com", "does not know the name"),
+        (SERVER, f"hmac-sha256:acme:{SECRET}", "example.com", "has another secret"),
+        (SERVER, key, "example.org", "let the key change TXT records|does not know the name"),
+        (Address("127.0.0.1", 54), key, "example.com", "gives no valid response"),
+    ):
+        with pytest.raises(AcmeError, match=message):
+            await DynamicUpdates(server, lambda text=credentials: text, StaticResolver()).add(
+                TxtRecord(zone, f"_acme-challenge.{zone}", "v")
+            )
