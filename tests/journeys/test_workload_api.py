@@ -53,6 +53,7 @@ def door() -> Iterator[Path]:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, who can become other users")
 @pytest.mark.state("identities of a node agent")
+@pytest.mark.undisturbed("without_control", reason="an agent without --keep-keys needs the control plane at its start")
 def test_the_page_works(environ: dict[str, str], tmp_path: Path, door: Path) -> None:
     runuser = tmp_path / "bin" / "runuser"
     runuser.write_text(RUNUSER)
