@@ -63,7 +63,7 @@ PARTS = {
     "proxy.agent": f"{PROTOCOL} certs certs.workload_api net net.http net.grpc net.protobuf",
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
     "proxy.envoy": "protocol.snapshot policy telemetry certs net.protobuf net.clients",
-    "proxy.envoy.patches": "protocol.snapshot proxy.envoy",
+    "proxy.envoy.patches": "protocol.snapshot proxy.envoy net.http",
     "control.kubernetes.injection": "protocol.messages",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
     "analysis.analyzers": f"{MODEL} config.compiler control.kubernetes.injection certs",

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.gateway_pair import Case, gateway_pair
-from tests.net.http.heads import BAD_RESPONSES, REFUSED, request
+from tests.support.builders.heads import BAD_RESPONSES, REFUSED, request
 from tests.support.servers.web import caddy, nginx
 from tests.support.system.programs import PATIENCE
 

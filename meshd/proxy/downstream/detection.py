@@ -63,7 +63,7 @@ def _destination(config: CompiledSnapshot, info: ConnectionInfo) -> str:
 
 def _needs_http(http: HttpManager, tcp: FilterChain) -> bool:
     limits = http.limits or HttpOverrides()
-    if limits.max_head or limits.max_headers or limits.underscores is False:
+    if "websocket" not in http.upgrades or limits.max_head or limits.max_headers or limits.underscores is False:
         return True
     return not all(
         isinstance(each, Tracing) or (each in tcp.filters and _reads_only_the_connection(each)) for each in http.filters

@@ -13,8 +13,8 @@ from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import parser
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.heads import request_head
 from tests.net.http.servers import Serve, Served, ok_after_body, recording
+from tests.support.builders.heads import request_head
 from tests.support.fakes.http2 import POST, REQUEST
 
 LIMITS = HttpLimits(header_timeout=10, idle_timeout=10, stream_idle_timeout=10)

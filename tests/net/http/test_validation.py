@@ -9,7 +9,7 @@ from meshd.net.http.body import CHUNKED
 from meshd.net.http.h1.parser import parse_request_with_h11, parse_response_with_h11
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.validation import check_authority, refuse_request, refuse_response, refuse_start, split_target
-from tests.net.http.heads import BAD_RESPONSES, REFUSED, request
+from tests.support.builders.heads import BAD_RESPONSES, REFUSED, request
 
 GET = RequestHead(b"GET", b"/", b"h")
 

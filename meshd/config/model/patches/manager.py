@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
+from meshd.config.model.patches.upgrades import read_upgrades
 from meshd.config.model.patches.values import Message
 from meshd.policy.headers.edits import check_operations
 from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
@@ -55,11 +56,7 @@ def _read(config: Message) -> Iterator[Effect]:
         yield Change(HttpManager, _with_limits, limits)
     if level := _normalization(config):
         yield Change(HttpManager, _with_normalization, (level,))
-    for each in config.messages("upgrade_configs"):
-        # meshd always allows WebSockets, and removes the offer of any other protocol from a request.
-        each.only("enabled", True)  # noqa: FBT003 - a value of the field
-        if each.text("upgrade_type").lower() != "websocket":
-            each.refuse("upgrade_type", "with this value")
+    yield from read_upgrades(config, HttpManager)
 
 
 def read_header_case(http1: Message) -> None:
@@ -118,5 +115,5 @@ MANAGER: Final = SettingsTranslator(
     "`server_name`, `server_header_transformation`, `max_request_headers_kb`, `stream_idle_timeout`, "
     "`request_timeout`, `request_headers_timeout`, `normalize_path`, `merge_slashes`; "
     "`idle_timeout`, `max_connection_duration`, `max_headers_count`, `max_requests_per_connection`, refusal of "
-    "underscores; `accept_http_10`, `preserve_case`; the streams and windows of HTTP/2",
+    "underscores; `accept_http_10`, `preserve_case`, `upgrade_configs`; the streams and windows of HTTP/2",
 )

@@ -19,6 +19,7 @@ from meshd.proxy.envoy.patches.clusters import patch_clusters
 from meshd.proxy.envoy.patches.extensions import Download, WasmModule, complete_patches
 from meshd.proxy.envoy.patches.merge import get, messages
 from meshd.proxy.envoy.patches.places import TablePlace, chain_place, listener_place, ports_in_name
+from meshd.proxy.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route_upgrades
 from meshd.proxy.envoy.resources import LISTENERS, Resource, Resources, discovery_response, encode_resource
 from meshd.proxy.envoy.values import Json, ReportOmission
 
@@ -100,6 +101,8 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     )
     outbound = Direction.GATEWAY if gateway else Direction.OUTBOUND
     result += attempt.added("LISTENER", outbound)
+    for chain in (chain for listener in result for chain in _chains(listener)):
+        restrict_chain_upgrades(chain, omit)
     others = {key: each for key, each in resources.others.items() if key[0] != "routes"}
     others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in result))
     # Envoy never requests the routes of a removed filter chain, so it would never confirm them.
@@ -108,6 +111,7 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
         if name in used:
             (table,) = _content(resources.others["routes", name])
             routes.patch_table(table, table_place, attempt, explicit=explicit)
+            restrict_route_upgrades(table, omit)
             if explicit:
                 routes.close_bypasses(table, attempt, omit)
             others["routes", name] = discovery_response("routes", [encode_resource("routes", table | {"name": name})])

@@ -44,7 +44,7 @@ def test_statistics_filters_need_nothing(unnecessary: dict[str, Any]) -> None:
             "the fields via, proxy100Continue",
         ),
         (manager({"upgrade_configs": [{"upgrade_type": "CONNECT"}]}), "the field upgrade_type with this value"),
-        (manager({"upgrade_configs": [{"upgrade_type": "spdy/3.1"}]}), "the field upgrade_type with this value"),
+        (manager({"upgrade_configs": [{"upgrade_type": "h2c"}]}), "would bypass the policies"),
         (manager({"server_name": "a\r\nb: c"}), "line break"),
         (route_patch("a", {"route": {"prefix_rewrite": "/a b"}}), "the field prefix_rewrite, which may only"),
         (route_patch("a", {"route": {"retry_policy": {"retry_on": "sometimes"}}}), "the field retry_on"),

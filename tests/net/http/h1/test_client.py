@@ -16,8 +16,8 @@ from meshd.net.http.h1.client import H1ClientConnection, render_request
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
-from tests.net.http.heads import BAD_RESPONSES
 from tests.net.http.servers import receive_response
+from tests.support.builders.heads import BAD_RESPONSES
 from tests.support.fakes.connections import begin_request, receive_body
 
 GET = RequestHead(b"GET", b"/x", b"h")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from meshd.net.http.h1 import parser
 from meshd.net.http.headers import MAX_CACHED_NAME_LENGTH, MAX_CACHED_NAMES, RequestHead, ResponseHead
-from tests.net.http.heads import request_head, response_head
+from tests.support.builders.heads import request_head, response_head
 
 ORDINARY = (
     b"GET /productpage?u=normal HTTP/1.1\r\nHost: bookinfo.example.com:8080\r\nUser-Agent: curl/8\r\nAccept: */*\r\n"

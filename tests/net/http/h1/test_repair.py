@@ -12,7 +12,7 @@ from meshd.net.http.body import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE
 from meshd.net.http.h1.parser import parse_response_with_h11
 from meshd.net.http.h1.repair import repair_response
 from meshd.net.http.headers import RequestHead
-from tests.net.http.heads import response_head
+from tests.support.builders.heads import response_head
 
 CODING, FIVE = b"Transfer-Encoding: chunked", b"Content-Length: 5"
 

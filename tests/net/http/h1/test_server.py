@@ -12,8 +12,8 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1.server import DISCARD_IDLE_TIMEOUT, DISCARD_TIMEOUT
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.heads import REFUSED
 from tests.net.http.servers import GET, Serve, echo, ok, recording, responding
+from tests.support.builders.heads import REFUSED
 
 POST = b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello"
 CHUNKED = b"POST /c HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n"

@@ -1,0 +1,33 @@
+"""Translates ``upgrade_configs`` of Envoy's HTTP connection manager and of routes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+
+from meshd.config.model.patches.effects import Change
+from meshd.config.model.patches.values import Message
+from meshd.net.http.validation import may_upgrade
+from meshd.protocol.snapshot.listener import HttpManager
+
+
+def read_upgrades(config: Message, part: type[HttpManager]) -> Iterator[Change]:
+    """One change for each protocol. Of two entries for a protocol, the later one counts."""
+    for each in config.messages("upgrade_configs"):
+        protocol, enabled = each.required("upgrade_type").lower(), each.flag("enabled", default=True)
+        if protocol == "connect":
+            # In Envoy, it needs a route with ``connect_matcher``.
+            each.refuse("upgrade_type", "with this value")
+        if enabled and not may_upgrade(protocol.encode()):
+            each.refuse("upgrade_type", "with this value, because a tunnel for HTTP or TLS would bypass the policies")
+        yield Change(part, _with_upgrade, (protocol, enabled))
+
+
+def _with_upgrade(part: HttpManager, protocol: str, enabled: bool) -> HttpManager:  # noqa: FBT001 - a change passes no keywords
+    """The settings with a protocol that is allowed or forbidden."""
+    states = dict.fromkeys(part.upgrades, True) | {protocol: enabled}
+    upgrades = tuple(name for name, state in states.items() if state)
+    if enabled and protocol != "websocket":
+        part = attrs.evolve(part, any_upgrade=True)
+    return attrs.evolve(part, upgrades=upgrades)
