@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import shutil
 import socket
 import ssl
@@ -217,3 +218,21 @@ def test_a_status_is_not_written_again(cluster: Cluster, tmp_path: Path, last_pa
 
         last_part.final_checks.append(writes_status)
         disturb(last_part, [control], lambda: cluster.ask("GET", path) == before)
+
+
+@pytest.mark.long
+@state("identities of a node agent")
+def test_programs_get_their_kept_certificates(tmp_path: Path, last_part: LastPart) -> None:
+    spec = f"{{serviceAccount: orders, nodes: ['*'], selectors: {{uids: [{os.getuid()}]}}}}"
+    with (
+        running_control(tmp_path, config=resource("WorkloadIdentity", "orders", spec, api="meshd.dev/v1")) as control,
+        running(tmp_path, "agent", "--keep-keys", "--socket", "run/agent.sock") as agent,
+    ):
+
+        def has_identity() -> bool:
+            return "/sa/orders" in finished(tmp_path, "cert", "fetch")[1]
+
+        agent.wait_for("programs get their identities")
+        until(has_identity)
+        until(lambda: "PRIVATE KEY" in (tmp_path / ".local/state/meshd/agent/keys.json").read_text(), ignoring=OSError)
+        disturb(last_part, [control, agent], has_identity)

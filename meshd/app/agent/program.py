@@ -15,9 +15,10 @@ from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.process.systemd import Service
 from meshd.app.proxy import discovery
+from meshd.app.proxy.identity import has_valid_identity
 from meshd.app.proxy.sources.late_join import NO_CONTROL_PLANE, SEARCH_INTERVAL
 from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
-from meshd.app.state import agent_socket, remember_control, state_home
+from meshd.app.state import agent_socket, read_control, remember_control, state_home
 from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe import x509pop
 from meshd.certs.workload_api.server import AcceptedConnection, ServerLimits, WorkloadApiServer, open_socket
@@ -53,7 +54,7 @@ class AgentProgram:
     async def run(self, deps: ProcessDependencies) -> None:
         settings = self.settings
         state = settings.state or state_home(os.environ) / "agent"
-        access = await self._find_control(deps)
+        access = await self._find_control(state, deps)
         agent = self.agent = self._create_agent(access, state, deps)
         # `meshd check` reads the address.
         remember_control(state, access)
@@ -88,10 +89,14 @@ class AgentProgram:
     def reload(self) -> None:
         """There is nothing to reload, because the agent receives all changes itself."""
 
-    async def _find_control(self, deps: ProcessDependencies) -> ControlAccess:
+    async def _find_control(self, state: Path, deps: ProcessDependencies) -> ControlAccess:
         """The control plane of the flags, or this user's own on this machine as soon as it runs."""
         logged = False
         while (access := discovery.find_control(self.settings.control, os.environ, deps.wall_clock)) is None:
+            has_keys = self.settings.keep_keys and has_valid_identity(state, deps.wall_clock())
+            if has_keys and (last := read_control(state)) is not None:
+                # Programs get the stored certificates until that control plane returns.
+                return last
             if not logged:
                 logger.warning("waiting: %s", NO_CONTROL_PLANE)
             logged = True
