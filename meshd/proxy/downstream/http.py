@@ -141,7 +141,9 @@ class HttpConnection:
     def is_proxy(self) -> bool:
         """Whether the client is another proxy of the mesh, as far as its certificate or its requests have shown it."""
         info = self.info
-        return info.direction is not Direction.OUTBOUND and (bool(info.principal) or self._forwarding.has_seen_proxy)
+        if info.direction is Direction.OUTBOUND or self._is_unread:
+            return False
+        return bool(info.principal) or self._forwarding.has_seen_proxy
 
     def handle(self, stream: ServerStream) -> Awaitable[None]:
         """One exchange, from the request head to the last byte.

@@ -33,6 +33,7 @@ from meshd.net.http.body import (
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import SEND_SLICE_SIZE, ConnectionDeadlines, H1Body, H1Transport, LengthBody
 from meshd.net.http.h1.ending import receive_last
+from meshd.net.http.h1.half_close import HalfClosedProbe, PartiallySentConnection
 from meshd.net.http.h1.states import CLOSED, CUT, DONE, IDLE, RESPONDED, SWITCHED
 from meshd.net.http.handler import BlockedExchange, Service
 from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead
@@ -134,9 +135,6 @@ class H1ServerStream:
     def _hung_up(self) -> None:
         """The client has ended its stream: either it waits for the response, or it has disconnected."""
         if self._on_abort is not None:
-            # Loaded here because few clients do this during a request.
-            from meshd.net.http.h1.half_close import HalfClosedProbe
-
             HalfClosedProbe(self, self._transport, self._disconnected)
 
     def disconnect(self, error: Exception) -> None:
@@ -483,6 +481,9 @@ class H1ServerConnection:
         None for an HTTP/2 client, and after ``Service.takeover`` has served the connection.
         """
         transport, takeover, raw = self._transport, self._service.takeover, b""
+        if isinstance(transport.connection, PartiallySentConnection):
+            # The client already has the first byte of a response from this server.
+            takeover = None
         transport.state = transport.state.begin
         try:
             raw = await self._receive_head(data)
@@ -492,12 +493,14 @@ class H1ServerConnection:
                 return None
             request, keep_alive = self._parse(raw)
         except ProtocolError as error:
-            if takeover is not None and error.status != 408 and await takeover(raw + transport.buffer, None):
+            invalid = error
+        else:
+            if takeover is not None and _would_change(raw, request) and await takeover(raw + transport.buffer, request):
                 return None
-            raise
-        if takeover is not None and _would_change(raw, request) and await takeover(raw + transport.buffer, request):
-            return None
-        return self._begin(request, keep_alive=keep_alive)
+            return self._begin(request, keep_alive=keep_alive)
+        if takeover is None or invalid.status == 408 or not await takeover(raw + transport.buffer, None):
+            raise invalid
+        return None
 
     def _parse(self, raw: bytes) -> parser.ParsedRequest:
         parsed = parser.parse_ordinary_request(raw, secure=self._secure) if self._may_be_ordinary(raw) else None
