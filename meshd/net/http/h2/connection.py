@@ -320,9 +320,7 @@ class H2Engine:
             while self._writer is not None:
                 await self._drained.wait()
         finally:
-            self._nursery = None
-            if self._writer is not None:
-                self._writer.cancel()
+            self._stop_writer()
             self.closed = True
             self._stop_timer()
             # Without these references, the side needs no garbage collection.
@@ -332,6 +330,12 @@ class H2Engine:
     def _stop_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
+
+    def _stop_writer(self) -> None:
+        # Inside ``run``, compiled code would expect the None that ends the loop, also after a cancellation.
+        self._nursery = None
+        if self._writer is not None:
+            self._writer.cancel()
 
     def _wake_writer(self) -> None:
         if self._writer is not None:
