@@ -9,15 +9,15 @@ This module loads ``cryptography``, so a sidecar must not import it.
 from __future__ import annotations
 
 import hashlib
-import json
 import warnings
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.x509.oid import NameOID
 
 from meshd.caches import put_or_reset
@@ -29,6 +29,8 @@ from meshd.errors import IdentityError
 from meshd.text import first_names
 from meshd.units import DAYS
 
+T = TypeVar("T")
+
 EXPIRY_WARNING_PERIOD: Final = 14 * DAYS
 """Certificates of 90 days are usually renewed 30 days before their end. After 16 more days, the renewal has failed."""
 MISSED_RENEWAL_FRACTION: Final = 0.2
@@ -37,7 +39,7 @@ MISSED_RENEWAL_FRACTION: Final = 0.2
 MAX_NAMES_SHOWN: Final = 5
 """Names of a certificate in one message."""
 MAX_CACHED_RESULTS: Final = 1 << 14
-"""A certificate has up to three results, of about 0.5 kB each."""
+"""The number of cached chains, and of keys. A chain with its key needs about 2 kB."""
 
 PUBLIC_AUTHORITIES: Final = "2.23.140.1."
 """Policies of the CA/Browser Forum. Only intermediate authorities issue such certificates, never a root (Baseline
@@ -143,7 +145,7 @@ def expiry_of(chain: str) -> float:
     Raises:
         IdentityError: the chain cannot be read.
     """
-    return min(each.not_valid_after_utc.timestamp() for each in _chain(chain))
+    return _cached(_CHAINS, _read_chain, chain).expiry
 
 
 def _load(pem: str) -> list[x509.Certificate]:
@@ -199,48 +201,76 @@ class _Lifetime:
             )
 
 
-_Result = tuple[tuple[_Lifetime, ...], tuple[CertificateProblem, ...]]
-_RESULTS: Final[dict[bytes, _Result]] = {}
-"""By a digest, because an ordinary cache would keep thousands of private keys in memory."""
+@attrs.frozen
+class _Chain:
+    """What the checks need of a chain, whatever it is used for."""
+
+    lifetimes: tuple[_Lifetime, ...]
+    """Those of the leaf and of the intermediates. Clients use their own copy of a root."""
+    renewed: _Lifetime
+    """That of the leaf, if a program renews it."""
+    expiry: float
+    names: tuple[str, ...]
+    public_key: bytes
+    issuer: x509.Name | None
+    """The issuer of its last certificate; None if that is a root."""
+    is_below_intermediate: bool
 
 
-def _examine(served: ServedCertificate) -> _Result:
-    """Signatures are slow to verify, and the same certificates are checked after each change of the configuration."""
-    digest = hashlib.sha256(json.dumps(attrs.astuple(served, recurse=False)).encode()).digest()
-    return _RESULTS.get(digest) or put_or_reset(_RESULTS, digest, _examine_anew(served), MAX_CACHED_RESULTS)
+# Signatures and keys are slow to read, and the analysis and each status check the same ones again. The keys of these
+# caches are digests, because an ordinary cache would keep thousands of private keys in memory.
+_CHAINS: Final[dict[bytes, _Chain]] = {}
+_PUBLIC_KEYS: Final[dict[bytes, bytes]] = {}
 
 
-def _examine_anew(served: ServedCertificate) -> _Result:
-    """Return the validity of each certificate, and the problems that do not depend on the time."""
-    chain = _chain(served.chain)
-    lifetimes = [_Lifetime.of(chain[0], "it", renewed=served.renewed)]
-    # Clients use their own copy of a root.
+def _cached(cache: dict[bytes, T], read: Callable[[str], T], pem: str) -> T:
+    digest = hashlib.sha256(pem.encode(errors="replace")).digest()
+    return cache.get(digest) or put_or_reset(cache, digest, read(pem), MAX_CACHED_RESULTS)
+
+
+def _read_chain(pem: str) -> _Chain:
+    chain = _chain(pem)
+    leaf, top = chain[0], chain[-1]
     intermediates = (each for each in chain[1:] if each.subject != each.issuer)
-    lifetimes += [_Lifetime.of(each, f"the intermediate CA {_quoted(each.subject)} above it") for each in intermediates]
+    above = (_Lifetime.of(each, f"the intermediate CA {_quoted(each.subject)} above it") for each in intermediates)
+    try:
+        public_key = spki(leaf)
+    except (ValueError, UnsupportedAlgorithm):
+        public_key = b""
+    return _Chain(
+        lifetimes=(_Lifetime.of(leaf, "it"), *above),
+        renewed=_Lifetime.of(leaf, "it", renewed=True),
+        expiry=min(each.not_valid_after_utc.timestamp() for each in chain),
+        names=_names(leaf),
+        public_key=public_key,
+        issuer=None if top.issuer == top.subject else top.issuer,
+        is_below_intermediate=_names_another_issuer(top) or (len(chain) == 1 and _is_below_intermediate(top)),
+    )
+
+
+def _read_public_key(pem: str) -> bytes:
+    encrypted = "its private key is encrypted, and gateways have no passphrase"
+    return spki(load_private_key(pem, encrypted=encrypted, unreadable="its private key cannot be read", signs=False))
+
+
+def _examine(served: ServedCertificate) -> tuple[tuple[_Lifetime, ...], tuple[CertificateProblem, ...]]:
+    """Return the validity of each certificate, and the problems that do not depend on the time."""
+    chain = _cached(_CHAINS, _read_chain, served.chain)
     permanent = (
-        *_key_problems(chain[0], served.key),
-        *_host_problems(_names(chain[0]), served),
+        *_key_problems(chain, served.key),
+        *_host_problems(chain.names, served),
         *_chain_problems(chain, served.known),
     )
-    return tuple(lifetimes), permanent
+    return (chain.renewed, *chain.lifetimes[1:]) if served.renewed else chain.lifetimes, permanent
 
 
-def _key_problems(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProblem]:
-    if not pem:
-        return
+def _key_problems(chain: _Chain, pem: str) -> Iterator[CertificateProblem]:
     hint = "use the key with which the certificate was requested, or request a new certificate"
     try:
-        key = load_private_key(
-            pem,
-            encrypted="its private key is encrypted, and gateways have no passphrase",
-            unreadable="its private key cannot be read",
-            signs=False,
-        )
+        if pem and _cached(_PUBLIC_KEYS, _read_public_key, pem) != chain.public_key:
+            yield CertificateProblem(CertificateFault.OTHER_KEY, "its private key belongs to another certificate", hint)
     except IdentityError as error:
         yield CertificateProblem(CertificateFault.OTHER_KEY, str(error), hint)
-        return
-    if spki(key) != spki(leaf):
-        yield CertificateProblem(CertificateFault.OTHER_KEY, "its private key belongs to another certificate", hint)
 
 
 def _names(leaf: x509.Certificate) -> tuple[str, ...]:
@@ -272,27 +302,26 @@ def _host_problems(names: Sequence[str], served: ServedCertificate) -> Iterator[
 
 def _names_of_other(chain: str) -> tuple[str, ...]:
     try:
-        return _names(_chain(chain)[0])
+        return _cached(_CHAINS, _read_chain, chain).names
     except IdentityError:
         return ()
 
 
-def _chain_problems(chain: Sequence[x509.Certificate], known: Iterable[str]) -> Iterator[CertificateProblem]:
+def _chain_problems(chain: _Chain, known: Iterable[str]) -> Iterator[CertificateProblem]:
     """Find a chain that ends below an intermediate authority.
 
     A chain without its root is normal, and a root may sign servers itself. So there must be a sign that the issuer is
     not a root.
     """
-    top = chain[-1]
-    if top.issuer == top.subject:
+    if chain.issuer is None:
         return
-    issuers = [each for text in known for each in _load_or_empty(text) if each.subject == top.issuer and is_ca(each)]
+    issuers = [each for text in known for each in _load_or_empty(text) if each.subject == chain.issuer and is_ca(each)]
     if any(each.subject == each.issuer for each in issuers):
         return
-    if issuers or _names_another_issuer(top) or (len(chain) == 1 and _is_below_intermediate(top)):
+    if issuers or chain.is_below_intermediate:
         yield CertificateProblem(
             CertificateFault.INCOMPLETE_CHAIN,
-            f"the certificate of the intermediate CA {_quoted(top.issuer)}, which signed it, is missing in the chain",
+            f"the certificate of the intermediate CA {_quoted(chain.issuer)}, which signed it, is missing in the chain",
             "append the certificate of that CA to the server's certificate",
         )
 
