@@ -48,7 +48,7 @@ from meshd.net.handover import BoundSocket, Channel
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import decoder, merkle
 from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.protocol.snapshot.root import FILE_CERTIFICATE
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, FILE_LISTS, FILE_ROOT
 from meshd.proxy.admin.server import Admin
 from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.logs.writer import LogWriter
@@ -275,6 +275,10 @@ class Worker:
             self._config_error = str(error)
             return
         self._config_error = ""
+        for each in snapshot.secrets:
+            if each.name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
+                # A worker can continue with the last valid files only if it has read them.
+                self._engine.deps.tls.secrets.get(each.name)
         # Decoded values are kept. Only the tree above them is decoded again next time.
         self._parts = used
         if self._spool is not None:

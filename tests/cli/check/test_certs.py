@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from meshd.cli.check.certs import certificates_of_proxy
+from meshd.cli.check.certs import certificates_of_proxy, certificates_of_report
+from meshd.protocol.messages.certs import CertificateReport, ReportedCertificate
 from tests.support.builders.pki import DAY
 from tests.support.builders.tls import CA
 from tests.support.mesh.engine import EPOCH
@@ -35,6 +36,22 @@ def page(**row: object) -> bytes:
 def test_each_certificate_has_a_state(row: dict[str, str], name: str, state: str, problem: str) -> None:
     (found,) = certificates_of_proxy(page(chain_pem=CHAIN, **row), PROXY, "default", EPOCH)
     assert (found.name, found.state, found.problem) == (name, state, problem)
+
+
+@pytest.mark.parametrize(
+    ("fields", "state"),
+    [
+        ({}, "ok"),
+        ({"hosts": ("blog.example.com",)}, "error"),
+        ({"routed": ("blog.example.com",)}, "warning"),
+        ({"problem": "Envoy has not loaded it"}, "error"),
+        ({"warning": "the key is wrong"}, "warning"),
+    ],
+)
+def test_the_report_of_a_proxy(fields: dict, state: str) -> None:
+    report = CertificateReport((ReportedCertificate("file-cert:/a.pem~/a.key", CHAIN, **fields),))
+    (found,) = certificates_of_report(report, PROXY, "default", EPOCH)
+    assert (found.state, bool(found.fix)) == (state, state != "ok")
 
 
 def test_an_expired_certificate_is_an_error() -> None:

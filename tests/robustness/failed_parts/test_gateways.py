@@ -125,8 +125,8 @@ class Site:
 
     def children(self) -> list[int]:
         """The workers, or the Envoy."""
-        pid = self.program.process.pid
-        return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+        threads = Path(f"/proc/{self.program.process.pid}/task").glob("*/children")
+        return [int(each) for thread in threads for each in thread.read_text().split()]
 
     def expect_fault(self, host: str, cause: str, fix: str) -> None:
         until(lambda: not self.serves(host), f"{host} still works: {cause}")
@@ -173,7 +173,7 @@ def test_each_fault_of_a_secret(tmp_path: Path, data_plane: str, source: str) ->
         site.expect_health()
 
 
-@variants("process", "workers", "envoy", in_ci=("workers", "files"))
+@variants("process", "workers", "envoy")
 def test_each_fault_of_certificate_files(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
         for make, cause, fix in CERTIFICATE_FAULTS.values():
@@ -187,7 +187,7 @@ def test_each_fault_of_certificate_files(tmp_path: Path, data_plane: str, source
         site.expect_health()
 
 
-@variants("workers")
+@variants("workers", in_ci=("workers", "files"))
 def test_a_new_worker_lacks_the_last_valid_files(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
         replace_file(site.files / "site.key", issue(FILE_HOST)[1])
