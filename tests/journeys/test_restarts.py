@@ -198,9 +198,11 @@ async def test_old_registrations_remove_no_instance(mesh: Mesh, cause: str, monk
     (first.state / "nodes.json").write_bytes(b"" if cause == "lost_file" else old)
     if cause == "backup":
         (first.state / "nodes.restored").touch()
-    await mesh.sleep(20)
     if cause == "replica":
         await second.kill()
+    await mesh.sleep(20)
+    # A new process has short pauses, so it finds the control plane before the others.
+    await mesh.workload("productpage").proxy.restart()
     first.start()
     await assert_no_gap(mesh)
 
