@@ -221,7 +221,9 @@ class Nodes:
 
     def incomplete_until(self, node: Node) -> float:
         """Until when a proxy may know endpoints that have not registered here yet, on trio's clock."""
-        return -math.inf if node.key in self._restored and not self.is_from_backup else self._returns_end
+        has_polled_here = (left := self._unregistered.get(node.key)) is not None and bool(left.sent_bundle)
+        is_known = has_polled_here or (node.key in self._restored and not self.is_from_backup)
+        return -math.inf if is_known else self._returns_end
 
     def get(self, key: NodeKey) -> Node | None:
         """Return a registered proxy."""
