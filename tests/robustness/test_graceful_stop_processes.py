@@ -59,7 +59,7 @@ record = open("executed", "ab", buffering=0)
 ThreadingHTTPServer.request_queue_size = 128
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Orders).serve_forever()
 """
-INGRESS = http_gateway("door", port=8080) + route_to("door", "*", "orders", gateway="door")
+INGRESS = http_gateway("door", port=8080) + route_to("door", "*", "orders", gateway="door", port=80)
 LAST_RELEASE = "1cb6eff8e"
 """It has no ``net/http/h1/ending.py``."""
 THREADS = 4
