@@ -52,9 +52,11 @@ from meshd.analysis.explain.request import MESH_OFFERS, WEB_ALPN, Call, ExplainR
 from meshd.analysis.explain.routing import accept_connection, decide_http_request
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import KnownWorkload
+from meshd.config.model.discovery.localities import NODE
 from meshd.config.model.discovery.services import Port, Service, Source
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend
 from meshd.config.model.proxy import ProxyAttributes, peer_of
+from meshd.config.model.resource import selector_labels
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Peer, TlsMode
 from meshd.protocol.snapshot.listener import TcpProxy
@@ -130,11 +132,8 @@ def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Dec
     return attrs.evolve(decision, gateways=gateways) if gateways else decision
 
 
-MAX_HOPS: Final = 5
-"""A client, an egress gateway, an east-west gateway, a server: a longer path is a loop."""
-
-MAX_CHECKED_SERVERS: Final = 50
-"""The maximum number of checked workloads of one service. They usually differ only in their version."""
+MAX_HOPS: Final = 8
+"""A usual path has at most four proxies, so a longer one than this is a loop."""
 
 
 @attrs.frozen
@@ -190,7 +189,7 @@ def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, f
     """The hops of a call, beginning with the first proxy. Only one, unless ``further`` is set."""
     first_config = _without_rules(config) if proxy.absent else config
     hops = [_direct_hop(first_config, proxy, call) if proxy.absent else decide_hop(config, proxy, call)]
-    while further and len(hops) < MAX_HOPS and hops[-1].view.mode is not Direction.INBOUND:
+    while further and hops[-1].view.mode is not Direction.INBOUND:
         destination = _destination(first_config if len(hops) == 1 else config, hops[-1])
         if destination is None:
             break
@@ -198,9 +197,12 @@ def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, f
         servers = _servers(config, hops[-1], cluster, service)
         if not servers:
             hops[-1] = _with_unchecked_policies(config, hops[-1], service)
-        with_sidecar = [each for each in servers if each.sidecar][:MAX_CHECKED_SERVERS]
+        with_sidecar = [each for each in servers if each.sidecar]
         hops[-1] = _with_missing_sidecars(config, hops[-1], service, servers)
         if not with_sidecar:
+            break
+        if len(hops) == MAX_HOPS:
+            hops[-1] = hops[-1].with_note(f"the call goes on after {MAX_HOPS} proxies: the routes probably form a loop")
             break
         hops.append(_next_hop(config, hops[-1], cluster, service, with_sidecar))
     return tuple(hops)
@@ -264,8 +266,13 @@ def _with_unchecked_policies(config: MeshConfiguration, last: Hop, service: Serv
 def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
     """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
     by_server: dict[tuple[object, ...], Hop] = {}
+    mesh = config.mesh
+    policies = (*mesh.authorization_policies, *mesh.peer_authentications, *mesh.request_authentications)
+    # The replicas of a workload may be on hundreds of nodes, and each check compiles a snapshot.
+    selects_nodes = len(servers) > 1 and any(NODE in selector_labels(each.resource) for each in policies)
     for server in servers:
-        key = (server.namespace, server.labels, server.account, server.port)
+        labels = tuple(each for each in server.labels if selects_nodes or each[0] != NODE)
+        key = (server.namespace, labels, server.account, server.port)
         if key not in by_server:
             by_server[key] = _server_hop(config, last, cluster, server)
     hops = list(by_server.values())

@@ -37,7 +37,9 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
 
 MAX_SCANNED_SIZE: Final = 64 * 1024
-"""The number of bytes of a skipped file that are searched for names. Larger files are usually schemas."""
+"""The bytes of a skipped file in which each word may be a name. Larger files are usually schemas with many common
+words, so only the values of ``name`` count in their rest."""
+_NAME: Final = re.compile(rb"""name["']?: +["']?([a-z0-9-]+)""")
 
 _WORD: Final = re.compile(rb"[a-z0-9][a-z0-9-]*")
 
@@ -91,7 +93,8 @@ class Content:
         paths.update(
             [each.path for each in self.results if has_suffix(each.path) and str(Path(each.path).parent) in paths]
         )
-        return {word for file in paths for word in _WORD.findall(read_bytes(file)[:MAX_SCANNED_SIZE])}
+        texts = map(read_bytes, paths)
+        return {word for text in texts for word in (*_WORD.findall(text[:MAX_SCANNED_SIZE]), *_NAME.findall(text))}
 
 
 def read_store(paths: Sequence[Path], loader: Loader) -> Content:

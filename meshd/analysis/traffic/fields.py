@@ -22,8 +22,6 @@ from meshd.config.model.resource import NamedResource
 Examples = Mapping[str, tuple[str, ...]]
 """Examples by the name of the part."""
 
-MAX_EXAMPLES: Final = 20
-"""The maximum number of examples for one part."""
 ISSUER: Final = "iss"
 SUBJECT: Final = "sub"
 
@@ -162,9 +160,7 @@ def _add_example(part: dict[str, dict[str, None]], name: str, example: str) -> N
     if name.startswith(":") or name == "host":
         # The record has the method, the path and the host.
         return
-    examples = part.setdefault(name, {})
-    if len(examples) < MAX_EXAMPLES:
-        examples.setdefault(example or ANY_TEXT)
+    part.setdefault(name, {}).setdefault(example or ANY_TEXT)
 
 
 def _walk_objects(value: Any) -> Iterator[object]:

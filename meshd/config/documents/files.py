@@ -8,12 +8,14 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from meshd.config.yaml.parser import DEFAULT_LIMITS
+
 YAML_SUFFIXES = (".yaml", ".yml")
 SUFFIXES = (*YAML_SUFFIXES, ".json")
 
 
 LARGE_FILE_SIZE = 4 * 1024 * 1024
-"""Bytes. Larger files of a directory are often data of other programs, so the beginning decides whether to read them."""
+"""Bytes. Larger files of a directory are often data of other programs, so they are read only if they have a resource."""
 PEEK_SIZE = 64 * 1024
 """The number of bytes that are read from a large file, to decide whether it is configuration."""
 
@@ -78,11 +80,20 @@ def _peek(file: Path) -> bytes:
 
 
 def begins_with_an_object(path: Path | str) -> bool:
-    """Whether a large file is probably configuration."""
+    """Whether a large file is probably configuration. Schemas have the marker, too, but later and with indentation."""
+    marker = b"\n%b:" % _OBJECT_MARKER
     try:
-        return _OBJECT_MARKER in _peek(Path(path))
+        if _OBJECT_MARKER in _peek(Path(path)):
+            return True
+        with Path(path).open("rb") as stream:
+            end = b""
+            while stream.tell() < DEFAULT_LIMITS.max_bytes and (piece := stream.read(LARGE_FILE_SIZE)):
+                if marker in end + piece:
+                    return True
+                end = piece[-len(marker) :]
     except OSError:
         return True
+    return False
 
 
 def as_typed(path: Path | str) -> str:

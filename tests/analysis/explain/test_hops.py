@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import SERVED_VERDICTS, Verdict
-from meshd.analysis.explain.hops import explain
+from meshd.analysis.explain.hops import MAX_HOPS, explain
 from meshd.analysis.explain.request import MODES, ExplainRequest, InvalidRequestSpec, RequestOptions
 from meshd.analysis.explain.text import explanation_text
 from tests.support.builders.analysis import DATABASES, configuration, explained
@@ -54,6 +54,14 @@ def test_a_wish_for_another_protocol_chooses_a_route_and_travels_on() -> None:
     assert client.decision.cluster == "outbound|80|v1|reviews.default.svc.cluster.local"
     assert ("upgrade", "websocket") in server.call.headers
     assert explained(rule).verdict is Verdict.NO_ROUTE
+
+
+@pytest.mark.parametrize("label", ["kubernetes.io/hostname: n59", "version: v9"])
+def test_the_last_of_many_workloads_is_checked(label: str) -> None:
+    others = [deployment(f"a{number}", "app: reviews") for number in range(59)]
+    last = deployment("z", f"app: reviews, {label}")
+    nobody = resource("AuthorizationPolicy", "nobody", f"{{selector: {{matchLabels: {{{label}}}}}}}")
+    assert explained(joined(*others, last, nobody), from_="default/web").verdict is Verdict.DENY
 
 
 def test_one_of_several_workloads_that_refuses_is_told() -> None:
@@ -256,7 +264,9 @@ def test_a_circle_is_given_up() -> None:
         "route: [{destination: {host: api.example.com}}]",
         "route: [{destination: {host: egress.istio-system.svc.cluster.local}}]",
     )
-    assert len(explained(circle, "http://api.example.com/x", from_="default/web").hops) == 5
+    hops = explained(circle, "http://api.example.com/x", from_="default/web").hops
+    assert len(hops) == MAX_HOPS
+    assert "form a loop" in hops[-1].note
 
 
 def test_a_control_plane_knows_that_there_is_nobody() -> None:

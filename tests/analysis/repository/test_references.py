@@ -46,6 +46,12 @@ def test_what_a_skipped_chart_may_define(tmp_path: Path, host: str, level: str) 
     assert f"{level} IST0101 a.yaml" in found(tmp_path)
 
 
+def test_a_name_at_the_end_of_a_large_template(tmp_path: Path) -> None:
+    template = "# {{ .Values.host }}\n" * 4000 + SERVICE.replace("shop", "billing")
+    write(tmp_path, {**CHART, "chart/templates/all.yaml": template, "a.yaml": ROUTE.replace("shop}", "billing}")})
+    assert "Info IST0101 a.yaml" in found(tmp_path)
+
+
 AUTHORIZER = """\
 apiVersion: install.istio.io/v1alpha1
 kind: IstioOperator

@@ -115,6 +115,12 @@ def test_a_missing_part_is_named(rule: str, condition: str) -> None:
     assert any("The record does not have everything" in line for line in comparison_text(found))
 
 
+def test_a_change_of_the_last_of_many_values_is_found() -> None:
+    rule = '[{when: [{key: "request.headers[x-team]", values: [%s]}]}]'
+    old, new = (policy(rule % ", ".join(f"team-{number}" for number in range(count)), "DENY") for count in (21, 22))
+    assert effects(changed(new, old=old)) == [("would get 403", 100, "with header x-team: team-21")]
+
+
 def test_a_recorded_header_is_used() -> None:
     rule = policy('[{when: [{key: "request.headers[x-team]", values: [a]}]}]', "DENY")
     has, lacks = (attrs.evolve(GET, headers=(("x-team", value),)) for value in ("a", ""))

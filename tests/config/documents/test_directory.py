@@ -214,6 +214,12 @@ def test_a_missing_path(tmp_path: Path) -> None:
     assert found.uncertain == (str(missing), f"{missing}/")
 
 
+def test_a_large_file_may_begin_with_anything(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshd.config.documents.directory.LARGE_FILE_SIZE", 1000)
+    (tmp_path / "a.yaml").write_text(f"# {'x' * 70_000}\n{namespace('a')}")
+    assert names(store(tmp_path).read()) == ["a"]
+
+
 @pytest.mark.slow
 def test_large_files_are_read_only_if_they_are_configuration(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(namespace("a"))

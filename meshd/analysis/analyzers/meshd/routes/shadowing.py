@@ -265,7 +265,7 @@ def _proxy_conditions(
 MAX_COMPARISONS: Final = 50_000
 """The maximum number of comparisons between the matches of one list of rules.
 
-Usual lists need some hundreds. The rest is not checked.
+Usual lists need some hundreds. The rest is not checked, and a warning says so.
 """
 
 Route = HTTPRoute | TLSRoute | TCPRoute
@@ -382,6 +382,12 @@ def _check_rule_list(document: Document, routes: Sequence[Route], path: Path) ->
         rule_path = (*path, index)
         matches = covered_matches_of_route(route, document)
         covers = [earlier.covering(covered) for covered in matches]
+        if earlier.comparisons >= MAX_COMPARISONS:
+            message = (
+                f"rule {index} and later ones may be unused: they are too many to compare; use prefixes or delegates"
+            )
+            yield SHADOWED_RULE.problem(rule_path, message)
+            return
         if all(covers):
             yield _shadowed_rule_problem(rule_path, route, routes, [each for each in covers if each is not None])
         elif route.match:

@@ -133,3 +133,10 @@ def test_comparing_ends_somewhere() -> None:
         earlier.covering(taken)
         earlier.add(taken, MatchPosition(number))
     assert earlier.comparisons == MAX_COMPARISONS
+
+
+def test_rules_that_are_not_compared_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshd.analysis.analyzers.meshd.routes.shadowing.MAX_COMPARISONS", 3)
+    text = virtual_service(*(match(f"{{uri: {{regex: '.*[{number}]'}}}}") for number in range(5)))
+    [line] = lines(shadowed_rules, text)
+    assert line.startswith("MD0010 9:5 rule 2 and later ones may be unused")
