@@ -18,11 +18,13 @@ from meshd.app.control.backup import archive
 from meshd.app.control.backup.archive import Backup, Permissions, check_ca, pack, unpack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.directory import read_directory, read_stable
-from meshd.app.control.backup.location import Location, read_location
+from meshd.app.control.backup.location import LOCATION_FILE, Location, read_location
 from meshd.app.control.backup.restore import Restore, RestoreOptions
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.replication import run_command
 from meshd.certs.x509.ca_keys import make_root
+from meshd.config.documents.directory import DirectoryStore
+from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError, StartError
 from tests.support.fakes.disk import record_flushes
 from tests.support.fakes.etcd import FakeEtcd
@@ -207,6 +209,53 @@ def test_the_store_has_the_files_that_a_control_plane_reads(tmp_path):
     store = installation.location.store
     (store / "loop").symlink_to(store)
     assert set(backup_of(attrs.evolve(installation, state=store / "state")).store) == {"team/policy.yaml"}
+
+
+def put_each_kind(directory, outside):
+    """Create each kind of file. Return the contents that a control plane reads."""
+    (outside / "team").mkdir(parents=True)
+    for name in ("soft", "hard", "team/inner.yaml"):
+        (outside / name).write_text(name)
+    (outside / "chain").symlink_to("soft")
+    (outside / "team/link.yaml").symlink_to("../soft")
+    # Kubernetes mounts a ConfigMap in this way.
+    (directory / "..2026").mkdir(parents=True)
+    (directory / "..2026/mounted.yaml").write_text("mounted")
+    (directory / "..data").symlink_to("..2026")
+    (directory / "mounted.yaml").symlink_to("..data/mounted.yaml")
+    (directory / "empty.yaml").touch()
+    (directory / "ü b.JSON").write_text("1")
+    (directory / "soft.yaml").symlink_to(outside / "soft")
+    (directory / "chain.yml").symlink_to(os.path.relpath(outside / "chain", directory))
+    (directory / "hard.yaml").hardlink_to(outside / "hard")
+    (directory / "linked").symlink_to(outside / "team")
+    (directory / "dangling.yaml").symlink_to("missing")
+    (directory / "parent").symlink_to(".")
+    os.mkfifo(directory / "pipe.yaml")
+    return {
+        **dict.fromkeys(("soft.yaml", "chain.yml", "linked/link.yaml"), b"soft"),
+        "mounted.yaml": b"mounted",
+        "empty.yaml": b"",
+        "ü b.JSON": b"1",
+        "hard.yaml": b"hard",
+        "linked/inner.yaml": b"team/inner.yaml",
+    }
+
+
+@pytest.mark.parametrize("below", ["", "team/deep/"])
+@pytest.mark.parametrize(
+    ("part", "place"), [("store", "etc/meshd/store"), ("state", "var/control"), ("settings", "etc/meshd/certs")]
+)
+def test_each_kind_of_file_is_restored(tmp_path, part, place, below):
+    old, new = install(tmp_path / "old", "own"), install(tmp_path / "new")
+    expected = put_each_kind(old.root / place / below, tmp_path / "outside")
+    if part == "store":
+        read = DirectoryStore([old.location.store], Loader(), wall_clock=lambda: 2e9).read()
+        with_text = {str(old.root / place / below / name) for name, data in expected.items() if data}
+        assert {each.file for each in read.entries} == with_text
+    restore(backup_of(old), new)
+    restored = read_directory(new.root / place / below, lambda _path: True)
+    assert {name: data for name, data in restored.items() if name not in {*ca_files("own"), LOCATION_FILE}} == expected
 
 
 @pytest.mark.parametrize(
