@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 from pathlib import Path
 
@@ -19,10 +20,12 @@ def read_pem(path: Path | str) -> str:
     A file with a damaged block, or without any block, is returned unchanged, so that the caller can report the error.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: it cannot be read, or is too large.
     """
     with Path(path).open("rb") as stream:
-        source = stream.read(MAX_PEM_SIZE)
+        source = stream.read(MAX_PEM_SIZE + 1)
+    if len(source) > MAX_PEM_SIZE:
+        raise OSError(errno.EFBIG, f"The file has more than {MAX_PEM_SIZE} bytes", str(path))
     try:
         text = read_text(source)
     except NotText:

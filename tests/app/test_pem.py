@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.pem import read_pem
+from meshd.app.pem import MAX_PEM_SIZE, read_pem
 
 KEY = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAAAA\n-----END RSA PRIVATE KEY-----"
 CERTIFICATE = "-----BEGIN CERTIFICATE-----\nBBBB\n-----END CERTIFICATE-----"
@@ -40,3 +40,9 @@ def test_no_text(tmp_path: Path) -> None:
     file = tmp_path / "a.der"
     file.write_bytes(b"\x30\x82")
     assert read_pem(file) == "0\ufffd"
+
+
+def test_a_large_file_is_refused_and_not_cut(tmp_path: Path) -> None:
+    (tmp_path / "a.pem").write_text(f"{CERTIFICATE}{' ' * MAX_PEM_SIZE}{CERTIFICATE}")
+    with pytest.raises(OSError, match="has more than"):
+        read_pem(tmp_path / "a.pem")

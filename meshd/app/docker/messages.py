@@ -16,8 +16,8 @@ from meshd.protocol.messages.proxy import ContainerPort
 
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
-MAX_PORT_EXCEPTIONS: Final = 128
-MAX_INBOUND_PORTS_SIZE: Final = 8 * MAX_PORT_EXCEPTIONS
+MAX_INBOUND_PORTS_SIZE: Final = 6 * 65536
+"""Enough for all ports."""
 PROXY_USER: Final = 1337
 """The connections of this user are not captured. Source: Istio."""
 OUTBOUND_PORT: Final = 15001

@@ -148,7 +148,7 @@ def inbound_ports(snapshot: Snapshot) -> messages.InboundPorts:
     return messages.InboundPorts(
         are_forwarded=not all(each.captured_port and each.name == f"inbound|{each.port}||" for each in clusters),
         are_plaintext=0 in plaintext,
-        exceptions=tuple(sorted(with_tls if 0 in plaintext else plaintext)[: messages.MAX_PORT_EXCEPTIONS]),
+        exceptions=tuple(sorted(with_tls if 0 in plaintext else plaintext)),
     )
 
 

@@ -22,8 +22,6 @@ MIN_RSA_BITS: Final = 2048
 """Bits (RFC 7518, section 3.3)."""
 MAX_RSA_BITS: Final = 8192
 """Bits. Larger keys would make the verification slow."""
-MAX_KEYS: Final = 64
-"""The number of keys in one set. A token without a key name is tried with each of them."""
 
 _HASHES: Final[Mapping[str, hashes.HashAlgorithm]] = {
     "256": hashes.SHA256(),
@@ -68,7 +66,7 @@ def read_keys(data: Any) -> tuple[Key, ...]:
     listed = data.get("keys", [data]) if isinstance(data, dict) else None
     if not isinstance(listed, list):
         return ()
-    found = (_read_key(each) for each in listed[:MAX_KEYS] if isinstance(each, dict))
+    found = (_read_key(each) for each in listed if isinstance(each, dict))
     return tuple(key for key in found if key is not None)
 
 

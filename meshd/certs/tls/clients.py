@@ -66,6 +66,9 @@ def client_tls(trust: Trust, alpn: tuple[str, ...], wall_clock: Callable[[], flo
 def _read_roots(roots: Path) -> str:
     try:
         with roots.open("rb") as file:
-            return file.read(MAX_ROOTS_SIZE).decode("ascii", "replace")
+            data = file.read(MAX_ROOTS_SIZE + 1)
     except OSError as error:
         raise ConfigError(f"cannot read the trusted root certificates: {error.strerror}", origin=str(roots)) from error
+    if len(data) > MAX_ROOTS_SIZE:
+        raise ConfigError(f"the trusted root certificates have more than {MAX_ROOTS_SIZE} bytes", origin=str(roots))
+    return data.decode("ascii", "replace")

@@ -304,15 +304,17 @@ class ConfigurationChanger:
         registered = {each.key: each for each in self.deps.documents() if each.name in names and each.marks is None}
         content = self.deps.content()
         entries = [each for each in content.entries if each.key is not None and each.key.name in names]
-        changed = (each for change in self.history.recorded.changes for each in change.objects)
-        deleted = {name for action, name in changed if action == Action.DELETED}
+        changes = self.history.recorded.changes
+        deleted = {name for change in changes for action, name in change.objects if action == Action.DELETED}
+        # A change lists only its first resources, but all its texts.
+        removed = {name for change in changes for name, (_, after) in change.texts.items() if not after}
         return StoreView(
             StoreContent(entries, content.digests),
             place_of,
             self.deps.name_of,
             store.read_text,
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
-            was_deleted=lambda key: str(key) in deleted,
+            was_deleted=lambda key: str(key) in deleted or place_of(key) in removed,
         )
 
     async def _change(

@@ -41,6 +41,8 @@ from meshd.protocol.snapshot.matching import text
 from meshd.request.exchange import Exchange, HeadFilter, Next, Reply, Response
 from meshd.text import to_base64url
 
+MAX_TRIED_KEYS: Final = 64
+"""The number of keys that may fit one token. Every client can send a token without a key name, which fits them all."""
 MAX_CACHED_TOKENS: Final = 512
 """The maximum number of cached tokens for one location, about 4 KiB each. Beyond it, the oldest one is removed."""
 MAX_REALM_SIZE: Final = 256
@@ -96,6 +98,8 @@ class _Rule:
             raise BadToken(
                 "Jwks doesn't have key to match kid or alg from Jwt", f"kid {token.key!r:.80}, alg {token.algorithm}"
             )
+        if len(matching) > MAX_TRIED_KEYS:
+            raise BadToken("Jwt verification fails", f"more than {MAX_TRIED_KEYS} keys fit it: the issuer must set kid")
         if any(key.verifies(token.algorithm, token.signature, token.signed) for key in matching):
             return self.accept(token)
         raise BadToken("Jwt verification fails", "the issuer's keys do not match its signature")

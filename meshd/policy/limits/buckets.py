@@ -12,10 +12,10 @@ from meshd.protocol.snapshot.filters import RateLimit
 from meshd.request.exchange import Exchange
 
 MAX_BUCKETS: Final = 10_000
-"""The maximum number of buckets for one limit with ``by``: 3 MB of memory. Beyond it, those with the oldest requests are
-forgotten."""
+"""The maximum number of buckets for one limit with ``by``: 3 MB of memory. Beyond it, those that have used
+the smallest part of the limit are forgotten."""
 EVICTION_FRACTION: Final = 0.02
-"""The share of buckets that is forgotten at once, because the search for the oldest takes some milliseconds."""
+"""The share of buckets that is forgotten at once, because the search for them takes some milliseconds."""
 ROUNDING_TOLERANCE: Final = 1e-6
 """The allowed rounding error in requests."""
 
@@ -54,11 +54,14 @@ class Buckets:
     def _add_bucket(self, key: bytes, now: float) -> list[float]:
         levels = self._levels
         if len(levels) >= MAX_BUCKETS:
-            oldest = sorted(levels, key=lambda each: levels[each][1])
-            for each in oldest[: max(1, int(MAX_BUCKETS * EVICTION_FRACTION))]:
+            # All levels fall at the same rate, so this is the order of the present levels.
+            emptiest = sorted(levels, key=lambda each: levels[each][0] + self.rate * levels[each][1])
+            for each in emptiest[: max(1, int(MAX_BUCKETS * EVICTION_FRACTION))]:
                 del levels[each]
         bucket = levels[key] = [0.0, now]
         return bucket
 
-    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
-        self._levels[key][0] += 1.0
+    def take(self, key: bytes, exchange: Exchange) -> None:
+        # The bucket for another key of the same request may have displaced this one.
+        bucket = self._levels.get(key) or self._add_bucket(key, exchange.started)
+        bucket[0] += 1.0

@@ -53,15 +53,17 @@ def test_a_sidecar_resource_can_lead_a_closed_port_to_the_application(endpoint, 
 @pytest.mark.parametrize("mode", ["STRICT", "PERMISSIVE", "DISABLE"])
 @pytest.mark.parametrize("port_mode", ["STRICT", "DISABLE"])
 def test_only_the_mode_disable_makes_other_ports_plaintext(mode, port_mode):
+    ports = ", ".join(f"{port}: {{mode: {port_mode}}}" for port in range(81, 210 if mode == "DISABLE" else 82))
     text = f"""
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata: {{name: a}}
-spec: {{selector: {{matchLabels: {{a: b}}}}, mtls: {{mode: {mode}}}, portLevelMtls: {{81: {{mode: {port_mode}}}}}}}
+spec: {{selector: {{matchLabels: {{a: b}}}}, mtls: {{mode: {mode}}}, portLevelMtls: {{{ports}}}}}
 """
     snapshot = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(labels=(("a", "b"),), app_host=CALLED_HOST))
     ports = InboundPorts.decode(inbound_ports(snapshot).encode())
     assert (ports.accepts_mtls(40000), ports.accepts_mtls(81)) == (mode != "DISABLE", port_mode != "DISABLE")
+    assert mode != "DISABLE" or ports.accepts_mtls(209) == ports.accepts_mtls(81)
 
 
 SCRIPT = """

@@ -164,7 +164,10 @@ async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -
     assert (shop.store / "mine.yaml").read_text() == f"# mine, later, with a remark\n{OTHER}"
 
 
-async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_shop: Open) -> None:
+@pytest.mark.parametrize("listed", [100, 0])
+async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_shop: Open, monkeypatch, listed) -> None:
+    # The history does not list the later resources of a large change.
+    monkeypatch.setattr("meshd.control.store.changes.MAX_OBJECTS_PER_CHANGE", listed)
     shop = await open_shop(mesh)
     service = "apiVersion: v1\nkind: Service\nmetadata: {name: shop}\nspec: {ports: [{name: http, port: 80}]}\n"
     await shop.apply(f"{service}---\n{ROUTE.replace('{host: reviews}', '{host: shop}')}")

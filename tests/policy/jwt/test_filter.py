@@ -12,7 +12,7 @@ import pytest
 from meshd.certs.jwt.keys import read_keys
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.context import FilterContext
-from meshd.policy.jwt.filter import make_tokens
+from meshd.policy.jwt.filter import MAX_TRIED_KEYS, make_tokens
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
@@ -63,6 +63,13 @@ def test_every_algorithm(algorithm: str) -> None:
     other = b64(json.dumps({"iss": "me", "sub": "eve"}).encode())
     assert words(made, bearer(f"{head}.{other}.{signature}")) == (401, "Jwt verification fails")
     assert words(made, bearer(f"{head}.{payload}.AAAA{signature}")) == (401, "Jwt verification fails")
+
+
+def test_the_last_of_many_keys_is_used() -> None:
+    others = [{**Signer().jwk, "kid": "old"}] * MAX_TRIED_KEYS
+    made = check(rule(keys=json.dumps({"keys": [*others, KEY.jwk]})))
+    assert made.request(bearer(KEY.token())) is None
+    assert "the issuer must set kid" in made.request(bearer(KEY.token({"kid": None}))).reason
 
 
 MISMATCH = "Jwks doesn't have key to match kid or alg from Jwt"

@@ -214,11 +214,11 @@ def test_what_one_limit_refuses_uses_no_other() -> None:
 
 def test_the_number_of_buckets_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buckets, "MAX_BUCKETS", 3)
-    item = limiter(attrs.evolve(LIMIT, burst=1, by=("request.path",)))
-    for number, path in enumerate("abcad"):
-        item.request(exchange_at(number / 10, path=path))
-    # Whose request is longest ago was forgotten: b.
-    assert [admitted(item, [0.5], path=path) for path in "cadb"] == [0, 0, 0, 1]
+    item = limiter(attrs.evolve(LIMIT, burst=2, by=("request.path",)))
+    for number, path in enumerate("aabcdef"):
+        item.request(exchange_at(number / 100, path=path))
+    # Many other keys do not give a used-up limit back.
+    assert [admitted(item, [0.1, 0.1], path=path) for path in "afb"] == [0, 1, 2]
     assert len(levels(item)) == 3
 
 

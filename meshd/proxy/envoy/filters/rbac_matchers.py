@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 import attrs
 
+from meshd.errors import ConfigError
 from meshd.policy.authz.rules import OVERRIDES
 from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.claims import claim_path
@@ -26,8 +27,8 @@ from meshd.proxy.envoy.values import Json, regex_matcher, string_match_regex, st
 T = TypeVar("T")
 
 ANY: Final[Json] = {"any": True}
-MAX_NAME_PARTS: Final = 4
-"""Envoy needs one matcher for each spelling of a header name. A longer name gets only those with one kind of separator."""
+MAX_NAME_PARTS: Final = 8
+"""Envoy needs one matcher for each spelling of a header name. Each further part doubles their number."""
 
 
 @attrs.frozen
@@ -231,5 +232,7 @@ def _equivalent_names(name: str) -> tuple[str, ...]:
     """All names of one header in CGI, WSGI and similar interfaces, which treat ``x_user`` as ``x-user``."""
     first, *rest = parts = re.split("[-_]", name)
     if len(parts) > MAX_NAME_PARTS:
-        return tuple(dict.fromkeys((name, "-".join(parts), "_".join(parts))))
+        raise ConfigError(
+            f"Envoy cannot deny all spellings of the header {name}: use a name with at most {MAX_NAME_PARTS} parts"
+        )
     return tuple(map("".join, itertools.product((first,), *((f"-{each}", f"_{each}") for each in rest))))

@@ -137,12 +137,18 @@ def test_each_field_and_its_negation(field, matching, others, action):
         ("request.headers[x-a]", "b", {"x-a": "a, b, c"}),
         ("request.headers[x-a-b]", "b", {"x_a-b": "b"}),
         ("request.headers[x-a-b-c-d]", "b", {"x_a_b_c_d": "b"}),
+        ("request.headers[x-a-b-c-d]", "b", {"x-a_b-c-d": "b"}),
     ],
 )
 def test_an_ambiguous_request_is_refused_by_every_form_of_a_rule(field, value, changes):
     for action in ("ALLOW", "DENY"):
         for negated in (False, True):
             assert not is_allowed(translate(action, rule_with(field, value, negated=negated)), changes)
+
+
+def test_a_header_with_too_many_spellings_is_rejected():
+    with pytest.raises(ConfigError, match="all spellings"):
+        translate("DENY", rule_with("request.headers[x-a-b-c-d-e-f-g-h]", "b"))
 
 
 def test_an_override_with_an_allowed_method_is_allowed():
