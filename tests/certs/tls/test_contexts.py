@@ -64,6 +64,25 @@ def contexts(clock):
     return TlsContexts(IdentityHolder(), wall_clock=clock)
 
 
+def test_each_setting_that_decides_about_peers_has_its_own_context(ca, contexts):
+    one, other = (Credential(each.chain_pem, each.key_pem) for each in (ca.issue(REVIEWS), ca.issue(RATINGS)))
+    roots, crl = ca.root_pem + make_ca().root_pem, make_crl(ca)
+
+    def server(credential=one, **more):
+        return gateway_server(contexts, credential, **{"client_roots_pem": ca.root_pem, **more})
+
+    def client(**more):
+        return contexts.web_client(**{"roots_pem": ca.root_pem, **more})
+
+    servers = [{"client_roots_pem": roots}, {"require_client_certificate": True}, {"revocations_pem": crl}]
+    clients = [{"roots_pem": roots}, {"verify_host": False}, {"insecure_skip_verify": True}, {"crl_pem": crl}]
+    for make, changes in ((server, servers), (client, clients)):
+        first = make()
+        for change in (*changes, {"credential": other}, {"minimum_version": "TLSv1_3"}):
+            assert make(**change) is not first, change
+        assert make() is first
+
+
 def test_a_context_is_kept_until_the_identity_is_swapped(ca, clock):
     source = IdentityHolder(ca.issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)
