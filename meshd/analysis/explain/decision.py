@@ -211,6 +211,7 @@ class Decision:
                 "on": list(retry.on) if retry else [],
                 "status_codes": list(retry.status_codes) if retry else [],
                 "per_try_timeout": retry.per_try_timeout if retry else 0.0,
+                "min_interval": retry.min_interval if retry else 0.0,
             },
             "rewritten": attrs.asdict(self.rewritten),
             "location": self.location,

@@ -328,7 +328,8 @@ def retries_text(retry: RetryPolicy | None) -> str:
         return "none"
     timeout = f", {retry.per_try_timeout:g} s for each attempt" if retry.per_try_timeout else ""
     codes = [str(code) for code in retry.status_codes]
-    return f"{retry.attempts}, on {', '.join((*retry.on, *codes))}{timeout}"
+    pause = f", after at least {retry.min_interval:g} s" if retry.min_interval else ""
+    return f"{retry.attempts}, on {', '.join((*retry.on, *codes))}{timeout}{pause}"
 
 
 def _mirror_text(share: DestinationShare) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
@@ -63,6 +63,25 @@ class RetryPolicy:
     """A retry prefers priorities that were not used yet (Envoy's previous_priorities)."""
     read_timeout: float = 0.0
     """The idle timeout of the request. An attempt that can be repeated ends just before it (ingress-nginx)."""
+    min_interval: float = 0.0
+    """No retry begins earlier (``backoff`` of the Gateway API)."""
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether only this policy repeats a request whose connection has ended, and not also the server's sidecar.
+
+        Otherwise their attempts would multiply. The default policy does without this, because it costs a header.
+        """
+        is_default = (self.attempts, self.on) == (_DEFAULT_RETRIES.attempts, _DEFAULT_RETRIES.on)
+        covers_resets = not {"connect-failure", *RESET_CONDITIONS}.isdisjoint(self.on)
+        return self.attempts > 0 and covers_resets and not is_default and not self.read_timeout
+
+
+_DEFAULT_RETRIES: Final = RetryPolicy()
+RESET_CONDITIONS: Final = frozenset(("reset", "5xx", "gateway-error"))
+"""The conditions that include each attempt without a response, also one that has timed out."""
+CALLER_RETRIES_HEADER: Final = "x-envoy-retry-by-caller"
+"""Tells a sidecar that the caller has an exclusive policy. Gateways of all releases remove names with this prefix."""
 
 
 @attrs.frozen

@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
-from meshd.protocol.snapshot.route import RouteTable
+from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
 from meshd.proxy.envoy import endpoints
 from meshd.proxy.envoy.context import EnvoyLimits, TranslationContext
 from meshd.proxy.envoy.filters.chain import http_filters, session_filters
@@ -32,6 +32,7 @@ from meshd.proxy.envoy.routes.hosts import IDEMPOTENT
 from meshd.proxy.envoy.sans import exclusion_regex
 from meshd.proxy.envoy.tracing import tracing
 from meshd.proxy.envoy.values import (
+    HEADER_MUTATION,
     Json,
     duration,
     extension,
@@ -39,6 +40,7 @@ from meshd.proxy.envoy.values import (
     non_empty,
     request_mutation_filter,
 )
+from meshd.request.exchange import REASON_HEADER
 from meshd.telemetry import peers
 
 OVERRIDE_HEADERS: Final = (
@@ -148,7 +150,27 @@ def retry_after_reset() -> Json:
         "input": _header_input(":method"),
         "value_match": {"safe_regex": {"google_re2": {}, "regex": "|".join(IDEMPOTENT)}},
     }
-    return _with_skip_matcher({"not_matcher": {"single_predicate": methods}}, edit)
+    caller_retries = {"input": _header_input(CALLER_RETRIES_HEADER), "value_match": {"exact": "1"}}
+    exceptions = [{"not_matcher": {"single_predicate": methods}}, {"single_predicate": caller_retries}]
+    return _with_skip_matcher({"or_matcher": {"predicate": exceptions}}, edit)
+
+
+def report_failures() -> Json:
+    """The HTTP filter with which a sidecar tells the caller that its application has not responded.
+
+    The caller then retries as it would without the sidecar. Only responses of the application have a service time.
+    """
+
+    def has_header(name: str, pattern: str) -> Json:
+        header = extension(name, "envoy.type.matcher.v3.HttpResponseHeaderMatchInput", header_name=name)
+        return {
+            "single_predicate": {"input": header, "value_match": {"safe_regex": {"google_re2": {}, "regex": pattern}}}
+        }
+
+    reason = {"append": header_option(REASON_HEADER.decode(), "%RESPONSE_FLAGS%", "ADD_IF_ABSENT")}
+    edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
+    others = [{"not_matcher": has_header(":status", "503")}, has_header("x-envoy-upstream-service-time", ".+")]
+    return _with_skip_matcher({"or_matcher": {"predicate": others}}, edit)
 
 
 def private_connections() -> Json:
@@ -221,6 +243,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),
+            *([report_failures()] if chain.direction is Direction.INBOUND else []),
             retry_after_reset(),
             ROUTER,
         ],

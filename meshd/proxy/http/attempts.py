@@ -33,10 +33,11 @@ from meshd.net.http.h1.client import termination_error
 from meshd.net.http.headers import Headers, ResponseHead, read_grpc_timeout, write_grpc_timeout
 from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
-from meshd.protocol.snapshot.route import Forward, RetryPolicy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, Forward, RetryPolicy
 from meshd.proxy.http.headers import has_login
 from meshd.proxy.http.logins import LoginAttempts
-from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout
+from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
 from meshd.proxy.http.request import ProxyExchange, arriving_body
 from meshd.proxy.http.retries import IDEMPOTENT, MAX_REPEATS, RetryPlan, failed_on_closing_connection
 from meshd.proxy.http.router import RoutePlan, is_final
@@ -50,12 +51,14 @@ from meshd.proxy.upstream.views import caller_view, pooled_view
 _IDLE_MARGIN: Final = 0.05
 """Seconds by which an attempt ends before the idle timeout, which would end the whole exchange."""
 _EXPECTED_TIMEOUT: Final = b"x-envoy-expected-rq-timeout-ms"
+_CALLER_RETRIES: Final = CALLER_RETRIES_HEADER.encode()
 
 
 class UpstreamAttempts:
     """The attempts of one exchange."""
 
     __slots__ = (
+        "_caller_retries",
         "_is_simple",
         "attempt_started",
         "avoid",
@@ -99,6 +102,13 @@ class UpstreamAttempts:
         ):
             self.login = LoginAttempts(exchange, upstream, config.logins, config.timers)
             self._is_simple = False
+        self._caller_retries = _CALLER_RETRIES in headers.names
+        """Whether the previous proxy repeats the request if the server may have seen it."""
+        if self._caller_retries:
+            headers.remove(_CALLER_RETRIES)
+        is_exclusive = plan.retry is not None and plan.retry.is_exclusive and exchange.request.method in IDEMPOTENT
+        if is_exclusive and exchange.connection.direction is not Direction.INBOUND:
+            headers.put(_CALLER_RETRIES, _CALLER_RETRIES + b": 1")
         self.avoid: list[Host] = []
         self.earlier_hosts: list[Host] = []
         """The hosts of earlier attempts, when retries must use other localities."""
@@ -109,7 +119,7 @@ class UpstreamAttempts:
         self.attempt_started = exchange.started
         """When the current attempt began."""
         self.repeated = 0
-        """The number of attempts that failed because their connections were closing. They do not count as retries."""
+        """The number of attempts that failed because their connections were closing, and do not count as retries."""
         self.retrying = False
         """Whether the exchange is counted among the cluster's concurrent retries."""
         self.flags: tuple[ResponseFlag, ...] = ()
@@ -167,6 +177,8 @@ class UpstreamAttempts:
             return False
         if self.flags:
             self.exchange.flags.extend(self.flags)
+            if self.retry is not None and self.retry.is_exclusive:
+                add_reason_flags(head, self.flags)
         if not self._is_simple:
             self._set_cookies(head)
             if self.login is not None:
@@ -284,7 +296,8 @@ class UpstreamAttempts:
     def _may_repeat(self, failure: Exception) -> bool:
         """Whether the connection closed by chance.
 
-        Then the attempt may be repeated immediately, whatever the retry policy is.
+        Then the attempt may be repeated immediately, whatever the conditions of the retry policy are. If the server may
+        have seen the request, the repetition counts as one of the policy's retries.
         """
         exchange, lease = self.exchange, self.exchange.lease
         reused = lease is not None and lease.pooled.client.requests > 1
@@ -295,7 +308,14 @@ class UpstreamAttempts:
             return False
         if self.upload is not None and not self.upload.replayable:
             return False
-        self.repeated += 1
+        retry, seen = self.retry, isinstance(failure, UpstreamError) and failure.sent
+        if seen and (self._caller_retries or (retry is not None and retry.is_exclusive)):
+            return False
+        # nginx does not count such an attempt.
+        if not seen or retry is None or not retry.attempts or retry.read_timeout:
+            self.repeated += 1
+        elif exchange.attempts - self.repeated > retry.attempts:
+            return False
         exchange.note_try(failure, elapsed)
         return True
 

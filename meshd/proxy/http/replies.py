@@ -307,6 +307,15 @@ def reason_flags(head: ResponseHead) -> list[str]:
     return [] if flags == b"-" else flags.decode("latin-1").split(",")
 
 
+def add_reason_flags(head: ResponseHead, flags: tuple[ResponseFlag, ...]) -> None:
+    """Add flags to the reason of another proxy, if the response has one."""
+    if earlier := reason_flags(head):
+        _, separator, text = (head.headers.get(REASON_HEADER) or b"").partition(b";")
+        head.headers.set(
+            REASON_HEADER, ",".join(dict.fromkeys((*earlier, *flags))).encode("latin-1") + separator + text
+        )
+
+
 def local_response(exchange: Exchange, reply: Reply) -> Response:
     """Create the response for a reply, and record the reply in the exchange.
 

@@ -18,7 +18,7 @@ import attrs
 
 from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.http.headers import ResponseHead, read_grpc_status
-from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.protocol.snapshot.route import RESET_CONDITIONS, RetryPolicy
 from meshd.proxy.http.replies import reason_flags
 
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
@@ -65,7 +65,6 @@ _GRPC_CONDITIONS: Final = {
     "internal": 13,
     "unavailable": 14,
 }
-_ANY_RESET: Final = frozenset(("reset", "5xx", "gateway-error"))
 
 
 @attrs.frozen
@@ -95,6 +94,8 @@ class RetryPlan:
     remote_localities: bool
     """Whether retries use priorities that have not been tried yet."""
     read_timeout: float
+    min_interval: float
+    is_exclusive: bool
 
     @classmethod
     def of(cls, policy: RetryPolicy, header_names: Iterable[bytes] = ()) -> RetryPlan:
@@ -108,13 +109,15 @@ class RetryPlan:
         if "retriable-status-codes" in on:
             statuses.update(policy.status_codes)
         names = frozenset(header_names if "retriable-headers" in on else ())
+        any_reset = bool(on & RESET_CONDITIONS)
+        reads_reasons = any_reset or "connect-failure" in on
         return cls(
             attempts=policy.attempts,
             statuses=frozenset(statuses),
-            checked_statuses=frozenset((*statuses, UNREACHABLE_STATUS) if "connect-failure" in on else statuses),
+            checked_statuses=frozenset((*statuses, UNREACHABLE_STATUS) if reads_reasons else statuses),
             server_errors="5xx" in on,
             grpc_statuses=frozenset(code for word, code in _GRPC_CONDITIONS.items() if word in on),
-            any_reset=bool(on & _ANY_RESET),
+            any_reset=any_reset,
             before_request="reset-before-request" in on,
             connect_failure="connect-failure" in on,
             refused_stream="refused-stream" in on,
@@ -128,6 +131,8 @@ class RetryPlan:
             host_selection_attempts=policy.host_selection_attempts,
             remote_localities=policy.remote_localities,
             read_timeout=policy.read_timeout,
+            min_interval=policy.min_interval,
+            is_exclusive=policy.is_exclusive,
         )
 
     def wants_status(self, status: int) -> bool:
@@ -140,10 +145,26 @@ class RetryPlan:
             return self.rate_limited
         if self.wants_status(head.status) or any(name in head.headers for name in self.header_names):
             return True
-        if self.connect_failure and head.status == UNREACHABLE_STATUS and _application_unreachable(head, method):
+        if head.status == UNREACHABLE_STATUS and self._wants_reason(reason_flags(head), method):
             return True
         grpc_status = read_grpc_status(head.headers) if grpc and self.grpc_statuses else None
         return grpc_status is not None and self.wants_grpc(grpc_status)
+
+    def _wants_reason(self, flags: list[str], method: bytes) -> bool:
+        """Whether the sidecar of the server reports a failure that would be retried without that sidecar.
+
+        An application that is stopping often closes connections with requests that it has not processed.
+        """
+        if not (self.connect_failure or self.any_reset):
+            return False
+        if ResponseFlag.UPSTREAM_CONNECTION_FAILURE in flags:
+            return True
+        # A gateway on the way may have used all the attempts that its route allows.
+        if method not in IDEMPOTENT or ResponseFlag.RETRY_LIMIT_EXCEEDED in flags:
+            return False
+        return ResponseFlag.UPSTREAM_TERMINATION in flags or (
+            self.any_reset and ResponseFlag.UPSTREAM_REMOTE_RESET in flags
+        )
 
     def wants_grpc(self, grpc_status: int) -> bool:
         """Whether a gRPC status in response headers is retried.
@@ -177,24 +198,15 @@ class RetryPlan:
     def backoff(self, retry: int, uniform: float) -> float:
         """Seconds before a retry: a random time below a bound that doubles with each retry, up to a maximum.
 
+        The time is at least ``min_interval``.
+
         Source: Envoy's ``JitteredExponentialBackOffStrategy``.
 
         Args:
             retry: The number of the retry, beginning with 1.
             uniform: A random number in [0, 1).
         """
-        return uniform * min(self.base_interval * 2.0 ** min(retry - 1, 30), self.max_interval)
-
-
-def _application_unreachable(head: ResponseHead, method: bytes) -> bool:
-    """Whether the sidecar of the server reports that the application was unreachable, or closed the connection.
-
-    An application that is stopping often closes connections with requests that it has not processed.
-    """
-    flags = reason_flags(head)
-    if ResponseFlag.UPSTREAM_CONNECTION_FAILURE in flags:
-        return True
-    return ResponseFlag.UPSTREAM_TERMINATION in flags and method in IDEMPOTENT
+        return max(self.min_interval, uniform * min(self.base_interval * 2.0 ** min(retry - 1, 30), self.max_interval))
 
 
 _FINAL_FLAGS: Final = (ResponseFlag.UPSTREAM_OVERFLOW, ResponseFlag.NO_HEALTHY_UPSTREAM)

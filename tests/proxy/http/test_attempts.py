@@ -71,9 +71,8 @@ async def test_how_often(nursery, autojump_clock, policy, values, tries, exhaust
     assert (await get(proxy, **values)).status == 503
     assert len(backend.requests) == tries
     assert ("URX" in (await proxy.logs())[0]["response_flags"]) is exhausted
-    assert {name for name, _ in backend.requests[0].headers.items() if name.startswith(b"x-envoy")} == {
-        b"x-envoy-attempt-count"
-    }
+    names = {name for name, _ in backend.requests[0].headers.items() if name.startswith(b"x-envoy")}
+    assert names - {b"x-envoy-retry-by-caller"} == {b"x-envoy-attempt-count"}
 
 
 async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> None:

@@ -197,6 +197,7 @@ def outbound_retry_policy(retries: HTTPRetry | None, *, hashed: bool = False) ->
     return policy and attrs.evolve(
         policy,
         per_try_timeout=retries.perTryTimeout or 0.0,
+        min_interval=retries.min_backoff or 0.0,
         ignore_previous_hosts=not hashed if avoids is None else avoids,
         remote_localities=bool(retries.retryRemoteLocalities),
     )

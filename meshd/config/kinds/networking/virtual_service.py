@@ -173,6 +173,8 @@ class HTTPRetry:
     retryRemoteLocalities: bool | None = None
     retryIgnorePreviousHosts: bool | None = None
     backoff: Duration | None = None
+    min_backoff: Duration | None = attrs.field(default=None, metadata={"derived": True})
+    """Istio's ``backoff`` limits a random pause. That of the Gateway API is a minimum."""
 
 
 @attrs.frozen

@@ -220,7 +220,8 @@ def _backend(backend: GRPCBackendRef) -> HTTPBackendRef:
 
 # Conversion of an HTTPRoute's rules to routes of a VirtualService: one for each match.
 
-RETRY_ON: Final = ("connect-failure", "refused-stream", "unavailable", "cancelled")
+RETRY_ON: Final = ("connect-failure", "refused-stream", "reset", "unavailable", "cancelled")
+"""The Gateway API (GEP-1731) retries after each disconnect, reset and timeout. Istio's list lacks ``reset``."""
 RETRY_ATTEMPTS: Final = 2
 """The number of attempts of a ``retry`` without a number (Istio)."""
 
@@ -416,7 +417,7 @@ def _with_timeouts(http: IstioHTTPRoute, rule: HTTPRouteRule) -> IstioHTTPRoute:
     if rule.timeouts is not None:
         timeout = rule.timeouts.request
         per_try = rule.timeouts.backendRequest
-        if per_try is not None and retries is not None:
+        if per_try is not None and retries is not None and retries.attempts:
             retries = attrs.evolve(retries, perTryTimeout=per_try)
         elif per_try is not None and per_try > 0:
             timeout = per_try
@@ -428,4 +429,5 @@ def _retries(retry: HTTPRouteRetry) -> HTTPRetry:
         attempts=RETRY_ATTEMPTS if retry.attempts is None else retry.attempts,
         retryOn=",".join((*RETRY_ON, *(str(code) for code in retry.codes))),
         backoff=retry.backoff,
+        min_backoff=retry.backoff,
     )

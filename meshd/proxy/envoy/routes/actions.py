@@ -127,6 +127,8 @@ _UNSENT_CONDITIONS: Final = ("connect-failure", "refused-stream", "reset-before-
 
 _UNREACHABLE: Final = {"name": "x-meshd-reason", "string_match": {"prefix": "UF"}}
 """The response of another proxy that has not passed the request to its application. It counts as a failed connection."""
+_UNANSWERED: Final = {"name": "x-meshd-reason", "string_match": {"safe_regex": {"regex": "U[CR](;.*)?|(URX,)?UF.*"}}}
+"""The response of a sidecar that has got none from its application. It counts as a reset."""
 
 _MAX_HOST_SELECTIONS: Final = 60
 """Maximum number of attempts to select another endpoint for a retry.
@@ -163,8 +165,8 @@ def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
 
 def retry_policy(policy: RetryPolicy) -> Json:
     """A ``RetryPolicy``."""
-    retries_connections = "connect-failure" in policy.on
-    on = (*policy.on, "retriable-headers") if retries_connections else policy.on
+    reasons = [_UNREACHABLE] * ("connect-failure" in policy.on) + [_UNANSWERED] * retries_processed_requests(policy)
+    on = (*policy.on, "retriable-headers") if reasons else policy.on
     result: Json = {
         "retry_on": ",".join(on),
         "num_retries": policy.attempts,
@@ -176,7 +178,7 @@ def retry_policy(policy: RetryPolicy) -> Json:
     }
     return result | non_empty(
         retriable_status_codes=list(policy.status_codes),
-        retriable_headers=[_UNREACHABLE] if retries_connections else None,
+        retriable_headers=reasons,
         per_try_timeout=duration(policy.per_try_timeout) if policy.per_try_timeout else None,
         retry_host_predicate=[_PREVIOUS_HOSTS] if policy.ignore_previous_hosts else None,
         retry_priority=_PREVIOUS_PRIORITIES if policy.remote_localities else None,

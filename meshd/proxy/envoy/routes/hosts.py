@@ -20,6 +20,7 @@ from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
 from meshd.protocol.snapshot.route import (
+    CALLER_RETRIES_HEADER,
     DirectResponse,
     Forward,
     Redirect,
@@ -89,10 +90,19 @@ def _split_by_method(route: Route) -> Iterator[Route]:
     """Requests that the server may have processed are only repeated if this is safe."""
     assert isinstance(route.action, Forward)
     retry, method = route.action.retry, route.match.method
-    if retry is None or not retries_processed_requests(retry):
+    if retry is None or not (retry.is_exclusive or retries_processed_requests(retry)):
         yield route
         return
-    safe = attrs.evolve(route, action=attrs.evolve(route.action, retry=safe_retry_policy(retry)))
+    safe = route
+    if retries_processed_requests(retry):
+        safe = attrs.evolve(route, action=attrs.evolve(route.action, retry=safe_retry_policy(retry)))
+    else:
+        # ``retry_after_reset`` adds this condition anyway. Here, it also covers the resets that a sidecar reports.
+        with_resets = attrs.evolve(retry, on=(*retry.on, "reset"))
+        route = attrs.evolve(route, action=attrs.evolve(route.action, retry=with_resets))
+    if retry.is_exclusive:
+        edits = attrs.evolve(route.request_headers, set=(*route.request_headers.set, (CALLER_RETRIES_HEADER, "1")))
+        route = attrs.evolve(route, request_headers=edits)
     if method is not None and method.kind is MatchKind.EXACT:
         yield route if method.value in IDEMPOTENT else safe
         return
@@ -264,6 +274,7 @@ def virtual_host(host: VirtualHost, domains: list[str], context: RouteContext) -
             for result in _routes(each, context)
         ],
         "include_request_attempt_count": True,
+        **({"request_headers_to_remove": [CALLER_RETRIES_HEADER]} if host.name.startswith("inbound|") else {}),
         "metadata": {"filter_metadata": {METADATA_NAMESPACE: {"name": host.name}}},
     }
 
@@ -282,6 +293,8 @@ def without_domains(hosts: Iterable[Json], taken: Container[str]) -> Iterator[Js
 
 
 def _routes(route: Route, context: RouteContext) -> list[Json]:
+    if isinstance(route.action, Forward) and route.action.retry is not None and route.action.retry.min_interval:
+        context.omit("a minimum pause before retries: Envoy uses the backoff of an HTTPRoute as the first maximum")
     result = _route(route, context)
     return split_by_timeout(result, route.action) if isinstance(route.action, Forward) else [result]
 

@@ -144,7 +144,7 @@ def test_what_may_have_been_executed_is_repeated_only_where_that_is_harmless() -
     harmless, others = routes(route("c", action=forward))
     (method,) = harmless["match"]["headers"]
     assert method["name"] == ":method"
-    assert harmless["route"]["retry_policy"]["retry_on"] == "gateway-error,retriable-4xx"
+    assert harmless["route"]["retry_policy"]["retry_on"] == "gateway-error,retriable-4xx,retriable-headers"
     assert "headers" not in others["match"]
     values = others["route"]["retry_policy"]
     assert set(values["retry_on"].split(",")) == {
