@@ -56,7 +56,7 @@ def _text_value(key: str, values: Sequence[str]) -> str:
     if key not in NON_COUNTER_FIELDS and all(value.isdecimal() for value in values):
         return str(sum(map(int, values)))
     if key == "health_flags":
-        flags = dict.fromkeys(value for value in values if value != HEALTHY)
+        flags = dict.fromkeys(f"/{flag}" for value in values for flag in value.split("/")[1:])
         return "".join(flags) or HEALTHY
     return values[0]
 

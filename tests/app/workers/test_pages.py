@@ -66,3 +66,8 @@ def test_json() -> None:
             }
         ]
     }
+
+
+def test_each_health_flag_is_named_once() -> None:
+    flags = ("/failed_outlier_check/failed_eds_health", "/failed_eds_health")
+    assert merge_text(f"c::a::health_flags::{each}\n" for each in flags) == f"c::a::health_flags::{flags[0]}\n"
