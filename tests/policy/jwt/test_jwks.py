@@ -141,3 +141,17 @@ async def test_keys_are_also_loaded_without_a_record_of_outages(nursery, autojum
     monkeypatch.setattr("meshd.policy.jwt.filter.KeySource", lambda *arguments, **_: KeySource(*arguments))
     proxy, _ = await start(nursery, behaviour=keys(SIGNER))
     assert (await ask(proxy, SIGNER))[0] == 200
+
+
+@pytest.mark.parametrize(
+    "change", [{"issuer": "other"}, {"keys_url": "http://10.0.0.8/keys"}, {"keys_cluster": "b"}], ids=str
+)
+async def test_loaded_keys_belong_to_one_issuer_and_place(nursery, autojump_clock, change):
+    proxy, issuer = await start(nursery, behaviour=keys(SIGNER))
+    assert (await ask(proxy, SIGNER))[0] == 200
+    issuer.stop()
+    settings = {"issuer": "http://10.0.0.9/", "keys_url": "http://10.0.0.9/keys", **change}
+    rules = TokenRules((TokenRule(**settings, headers=(("authorization", "Bearer "),)),))
+    proxy.apply(gateway(route(forward("a")), endpoints={"a": [A], "b": [B]}, filters=(rules,), version="2"))
+    token = SIGNER.token(iss=settings["issuer"])
+    assert (await proxy.get("/", headers=[(b"authorization", f"Bearer {token}".encode())])).body == FAILED

@@ -108,3 +108,18 @@ async def test_only_few_passwords_wait_for_their_check(autojump_clock, nursery, 
     assert (await check(right), (await check(wrong)).status) == (None, 503)
     await trio.sleep(2)
     assert (await check(wrong)).status == 401
+
+
+async def test_a_remembered_password_belongs_to_one_hash() -> None:
+    async def in_thread(function):
+        return function()
+
+    users = "ann:{PLAIN}one\nbob:{PLAIN}two"
+    context = Mock(secret=lambda _: users, in_thread=in_thread, kept=Mock(find=lambda _, make: make()))
+    check = BasicAuthentication(NginxLocation("web"), context)
+    ann, bob = (
+        Mock(request=Mock(headers={b"authorization": b"Basic " + base64.b64encode(each)}))
+        for each in (b"ann:one", b"bob:one")
+    )
+    assert await check(ann) is None
+    assert (await check(bob)).status == 401

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import stat
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -26,7 +28,8 @@ from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.net.memory import StaticResolver
 from meshd.net.token_bucket import Rate
-from meshd.protocol.messages.node import Entry, Selectors
+from meshd.protocol.messages.node import Entry, JwtResponse, Selectors
+from meshd.protocol.messages.proxy import write
 from meshd.proxy.agent import node_svids
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.node import NodeAgent
@@ -316,3 +319,16 @@ async def test_programs_get_valid_keys_soon_after_a_jump_of_the_clock(control, n
         await trio.sleep(9)
         found = agent.snapshot.identities["shop/payments"]
         assert found.not_before < clock() < found.not_after
+
+
+async def test_a_cached_token_belongs_to_one_entry_identity_and_audience() -> None:
+    numbers = itertools.count()
+
+    async def request(_request):
+        return SimpleNamespace(body=write(JwtResponse(str(next(numbers)), 0, 300)))
+
+    tokens = node_svids.NodeTokens(SimpleNamespace(request=request), lambda: 1.0)
+    entry = Entry("shop/payments", PAYMENTS, Selectors(users=("payments",)))
+    others = attrs.evolve(entry, name="shop/other"), attrs.evolve(entry, spiffe_id=f"{PAYMENTS}-new")
+    wanted = [(entry, "db"), (entry, "cache"), *((each, "db") for each in others), (entry, "db")]
+    assert [(await tokens.get(each, (audience,))).token for each, audience in wanted] == ["0", "1", "2", "3", "0"]

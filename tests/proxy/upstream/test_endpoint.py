@@ -9,6 +9,7 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ResponseFlag, UpstreamError
+from meshd.protocol.snapshot.cluster import Endpoint
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Outcomes, no_response_reason
@@ -125,3 +126,8 @@ async def test_a_byte_stream_goes_well_when_it_is_opened(nursery, autojump_clock
     assert counted(proxy) == [(1, 1, 0)]
     outcomes = next(iter(proxy.engine.upstreams["c"].hosts.values())).outcomes
     assert (outcomes.requests, outcomes.connections, outcomes.connect_failures) == (2, 1, 1)
+
+
+@pytest.mark.parametrize("change", [{"host": "10.0.0.2"}, {"port": 81}, {"mtls": True}, {"identity": "spiffe://a/b"}])
+def test_connections_belong_to_one_address_and_identity(change):
+    assert Host.key(Endpoint(**{"host": "10.0.0.1", "port": 80, **change})) != Host.key(Endpoint("10.0.0.1", 80))
