@@ -40,7 +40,6 @@ from meshd.proxy.envoy.values import (
     non_empty,
     request_mutation_filter,
 )
-from meshd.request.exchange import REASON_HEADER
 from meshd.telemetry import peers
 
 OVERRIDE_HEADERS: Final = (
@@ -167,7 +166,7 @@ def report_failures() -> Json:
             "single_predicate": {"input": header, "value_match": {"safe_regex": {"google_re2": {}, "regex": pattern}}}
         }
 
-    reason = {"append": header_option(REASON_HEADER.decode(), "%RESPONSE_FLAGS%", "ADD_IF_ABSENT")}
+    reason = {"append": header_option("x-meshd-reason", "%RESPONSE_FLAGS%", "ADD_IF_ABSENT")}
     edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
     others = [{"not_matcher": has_header(":status", "503")}, has_header("x-envoy-upstream-service-time", ".+")]
     return _with_skip_matcher({"or_matcher": {"predicate": others}}, edit)
