@@ -56,7 +56,7 @@ from meshd.config.model.discovery.localities import NODE
 from meshd.config.model.discovery.services import Port, Service, Source
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend
 from meshd.config.model.proxy import ProxyAttributes, peer_of
-from meshd.config.model.resource import selector_labels
+from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Peer, TlsMode
 from meshd.protocol.snapshot.listener import TcpProxy
@@ -267,7 +267,11 @@ def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: S
     """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
     by_server: dict[tuple[object, ...], Hop] = {}
     mesh = config.mesh
-    policies = (*mesh.authorization_policies, *mesh.peer_authentications, *mesh.request_authentications)
+    policies: tuple[NamedResource[Any], ...] = (
+        *mesh.authorization_policies,
+        *mesh.peer_authentications,
+        *mesh.request_authentications,
+    )
     # The replicas of a workload may be on hundreds of nodes, and each check compiles a snapshot.
     selects_nodes = len(servers) > 1 and any(NODE in selector_labels(each.resource) for each in policies)
     for server in servers:
