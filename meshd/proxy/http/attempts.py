@@ -382,7 +382,7 @@ class UpstreamAttempts:
 
     def _avoid(self, host: Host) -> None:
         """Use other hosts from now on, if the retry policy allows it."""
-        if self.retry is not None and self.retry.ignore_previous_hosts:
+        if self.retry is None or self.retry.ignore_previous_hosts:
             self.avoid.append(host.base or host)
 
     async def _before_retry(self) -> None:
