@@ -172,6 +172,17 @@ def report_failures() -> Json:
     return _with_skip_matcher({"or_matcher": {"predicate": others}}, edit)
 
 
+def add_websocket_key() -> Json:
+    """The HTTP filter for the WebSockets that browsers open with HTTP/2. Servers with HTTP/1.1 refuse them without a key.
+
+    The key can be constant, because no client checks its answer.
+    """
+    key = {"append": header_option("sec-websocket-key", "bWVzaGQgd2l0aCBFbnZveQ==", "ADD_IF_ABSENT")}
+    upgrade = {"input": _header_input("upgrade"), "value_match": {"exact": "websocket"}}
+    edit = request_mutation_filter("meshd.websocket", [key])
+    return _with_skip_matcher({"not_matcher": {"single_predicate": upgrade}}, edit)
+
+
 def private_connections() -> Json:
     """The HTTP filter that keeps logins with NTLM or Negotiate out of the shared pool (``proxy/http/logins.py``).
 
@@ -242,6 +253,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),
+            *([add_websocket_key()] if chain.direction is Direction.GATEWAY and "websocket" in upgrades else []),
             *([report_failures()] if chain.direction is Direction.INBOUND else []),
             retry_after_reset(),
             ROUTER,

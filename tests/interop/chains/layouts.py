@@ -86,8 +86,6 @@ class Chain:
             and (kind == "early" or quitter == SERVER or not script.ends_upload),
             "HAProxy 2.6 fails at WebSockets to HTTP/2": (self.front, self.hops[:2], kind)
             == ("haproxy", "12", "websocket"),
-            "a gateway with Envoy adds no key to a WebSocket": "gateway" in self.envoys
-            and (self.mesh_hops[0], kind) == ("2", "websocket"),
             "Envoy adds no key to a WebSocket": (self.front, self.hops[:2], kind) == ("envoy", "21", "websocket"),
             "Node.js loses an early response of Envoy": (*entry, kind) == ("node", "2", "early")
             and self.front == "envoy",

@@ -18,6 +18,7 @@ HTTP: Final = "envoy.filters.http."
 
 _MARK: Final = "meshd.placeholder"
 _LOGIN: Final = "meshd.login"
+_WEBSOCKET: Final = "meshd.websocket"
 _RETRY: Final = "again"
 _AFTER_CORS: Final = frozenset(
     {
@@ -86,8 +87,8 @@ def remove_anchors(filters: list[Json]) -> None:
     """Remove the placeholders, and move the router to the end, because Envoy accepts no filter after it.
 
     The filter for retries moves directly before the router, so that no other one sees its header. The filter for logins
-    moves there too, because another one may add credentials.
+    and that for WebSockets move there too, because another one may add credentials or a key.
     """
-    last = {_LOGIN: 1, _RETRY: 2, ROUTER: 3}
+    last = {_WEBSOCKET: 1, _LOGIN: 2, _RETRY: 3, ROUTER: 4}
     kept = (each for each in filters if not is_placeholder(each))
     filters[:] = sorted(kept, key=lambda each: last.get(str(each.get("name")), 0))

@@ -131,7 +131,10 @@ def plugin(name: str, **spec: Any) -> str:
 )
 def test_filters_of_istio_are_anchors(change, order):
     result = Result(POLICY + envoy_filter(change))
-    assert (result.http(), result.problems) == ([*order.split(), "meshd.login", "again", "router"], {})
+    assert (result.http(), result.problems) == (
+        [*order.split(), "meshd.websocket", "meshd.login", "again", "router"],
+        {},
+    )
 
 
 def test_an_inserted_filter_with_an_old_name_is_an_anchor():
