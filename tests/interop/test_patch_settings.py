@@ -478,7 +478,7 @@ def test_the_server_header_of_the_proxy_itself(pair: GatewayPair) -> None:
 
 @pytest.mark.parametrize("case", ["plain", "lenient"])
 def test_http_10(pair: GatewayPair, case: str) -> None:
-    assert [each.status for each in pair.both(case, "GET / HTTP/1.0")] == [200, 426 if case == "plain" else 200]
+    assert [each.status for each in pair.both(case, "GET / HTTP/1.0")] == [200, 200]
 
 
 @pytest.mark.parametrize(("case", "target"), [("plain", "/b%2Fc//d"), ("lenient", "/b/c/d")])

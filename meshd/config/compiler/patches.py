@@ -33,6 +33,7 @@ from meshd.config.model.patches.effects import (
     RouteSetting,
     RouteValue,
     Site,
+    set_fields,
 )
 from meshd.config.model.patches.neighbours import could_refuse
 from meshd.config.model.patches.patch import ISTIO_FILTERS, ISTIO_NAMES, Patch
@@ -394,6 +395,8 @@ class _Patcher:
             for each in self._patches
             if each.patch.apply_to == part and refusals.matches_table(_routes(each), table.name, ports)
         ]
+        if self._direction is Direction.OUTBOUND:
+            table = _with_upgrades(table, _effects(self._for_any_chain(ports)))
         if not patches and not (inserted and self._direction is Direction.OUTBOUND):
             return table
         hosts, by_host = [], grouped((_routes(each).virtual_host, index) for index, each in enumerate(patches))
@@ -491,6 +494,20 @@ class _Patcher:
             cluster = _service_cluster(self._view, wanted)
         self._clusters[cluster.cluster] = ExtraClusters(cluster.clusters, cluster.endpoints)
         return cluster
+
+
+def _with_upgrades(table: RouteTable, effects: Iterable[Any]) -> RouteTable:
+    """An outbound table with the upgrades of its filter chains in each route."""
+    http = _apply_changes(HttpManager(), effects)
+    upgrades = tuple(each for each in http.upgrades if each != "websocket")
+    if not (upgrades or http.disabled_upgrades):
+        return table
+    change = set_fields(Route, upgrades=upgrades, disabled_upgrades=http.disabled_upgrades)
+    hosts = (
+        attrs.evolve(host, routes=tuple(_apply_changes(each, (change,)) for each in host.routes))
+        for host in table.virtual_hosts
+    )
+    return RouteTable(table.name, tuple(hosts))
 
 
 def _with_clusters(snapshot: Snapshot, added: Collection[ExtraClusters], view: ProxyView) -> Snapshot:

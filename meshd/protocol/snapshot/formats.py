@@ -171,6 +171,10 @@ FEATURES: Final[tuple[Feature, ...]] = (
         protects=False,
     ),
     Feature("", 6, "Statement.refusal", protects=False),
+    Feature("upgrades that a route allows (upgrade_configs)", 7, "Route.upgrades", protects=False),
+    Feature("upgrades that a route forbids (upgrade_configs)", 7, "Route.disabled_upgrades", protects=True),
+    # Older proxies allow only the protocols in ``HttpManager.upgrades``.
+    Feature("", 7, "HttpManager.disabled_upgrades", protects=False),
 )
 
 

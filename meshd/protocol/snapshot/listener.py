@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, Direction
-from meshd.protocol.snapshot.route import Origin
+from meshd.protocol.snapshot.route import Origin, Route
 
 if TYPE_CHECKING:
     # Only proxies with filters import the classes of their specifications.
@@ -131,7 +131,9 @@ class HttpManager:
     request_headers_timeout: float = 0.0
     """0 uses the proxy's own limit."""
     accept_http_10: bool = False
+    """After protocol detection, HTTP/1.0 is read as HTTP and not forwarded as TCP. Without it, older proxies refuse it."""
     upgrades: tuple[str, ...] = ("websocket",)
+    """The protocols to which a request may change, in lower case."""
     limits: HttpOverrides | None = None
     buffer_limit: int = 0
     """The bytes of a request body that the proxy keeps for a retry; 0 uses the proxy's own limit."""
@@ -146,11 +148,20 @@ class HttpManager:
     shares_hosts: bool = False
     """For ingress-nginx: the chain also serves the hosts of other such chains with the same ``route_table``."""
     any_upgrade: bool = False
-    """Some routes have ``Route.any_upgrade``."""
+    """Other protocols than WebSocket may be allowed. Only older proxies need to know this."""
     body_timeout: float = 0.0
     """Replaces the limit of the process for slow request bodies; 0 keeps it."""
     request_timeout: float = 0.0
     """Seconds from the end of a request head to the end of its body or the start of the response; 0 disables it."""
+    disabled_upgrades: tuple[str, ...] = ()
+    """The protocols for which a request is refused. An offer of any other protocol is removed from the request."""
+
+    def allows_upgrade(self, protocol: str, route: Route | None) -> bool | None:
+        """Whether a request may change to a protocol; None if no setting names it."""
+        for part in (self,) if route is None else (route, self):
+            if protocol in part.upgrades or protocol in part.disabled_upgrades:
+                return protocol in part.upgrades
+        return None
 
     @property
     def sets_server(self) -> bool:

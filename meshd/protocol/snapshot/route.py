@@ -192,6 +192,9 @@ class Route:
     """The route accepts every protocol in ``Upgrade``, and not only those of ``HttpManager.upgrades``."""
     operation: str = ""
     """The name of its spans; "" for Istio's name."""
+    upgrades: tuple[str, ...] = ()
+    disabled_upgrades: tuple[str, ...] = ()
+    """As in ``HttpManager``, whose settings for these protocols they replace."""
 
 
 def operation_name(route: Route, virtual_host: str) -> str:

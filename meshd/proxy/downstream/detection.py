@@ -63,7 +63,7 @@ def _destination(config: CompiledSnapshot, info: ConnectionInfo) -> str:
 
 def _needs_http(http: HttpManager, tcp: FilterChain) -> bool:
     limits = http.limits or HttpOverrides()
-    if "websocket" not in http.upgrades or limits.max_head or limits.max_headers or limits.underscores is False:
+    if http.disabled_upgrades or limits.max_head or limits.max_headers or limits.underscores is False:
         return True
     return not all(
         isinstance(each, Tracing) or (each in tcp.filters and _reads_only_the_connection(each)) for each in http.filters
@@ -95,7 +95,7 @@ def _only_forwards(config: CompiledSnapshot, entry: RouteEntry | Reply, tcp: Fil
     route, forward = entry.route, entry.forward
     default = Route(route.name, RouteMatch(), Forward(forward.clusters, retry=forward.retry))
     filters = tuple(each for each in route.filters if not isinstance(each, Tracing))
-    if attrs.evolve(route, filters=filters, operation="") != default:
+    if attrs.evolve(route, filters=filters, upgrades=(), operation="") != default:
         return False
     cluster = forward.clusters[0].cluster
     upstream = config.upstream(cluster)

@@ -290,8 +290,9 @@ class HttpConnection:
         route = entry.route if isinstance(entry, RouteEntry) else None
         if head.upgrade and not may_upgrade(head.upgrade):
             return False
-        if (head.upgrade.lower().decode() or "connect") in exchange.manager.http.upgrades:
-            return True
+        allowed = exchange.manager.http.allows_upgrade(head.upgrade.lower().decode() or "connect", route)
+        if allowed is not None:
+            return allowed
         if head.upgrade in (b"", WEBSOCKET) or head.version == "HTTP/2":
             return not self._needs_http(exchange)
         if route is None or not route.any_upgrade:

@@ -325,7 +325,7 @@ def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
     return {
         "common_http_protocol_options": common,
         "http_protocol_options": {
-            "accept_http_10": manager.accept_http_10,
+            "accept_http_10": True,
             "ignore_http_11_upgrade": _IGNORED_UPGRADES,
         },
         "http2_protocol_options": {

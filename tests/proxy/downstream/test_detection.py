@@ -130,6 +130,7 @@ async def test_a_virtual_address_selects_its_service(nursery, autojump_clock, te
 
 
 ADMIN = {"name": "admin", "match": {"prefix": "/admin"}, "direct_response": {"status": 403}}
+NO_WEBSOCKET = manager({"upgrade_configs": [{"upgrade_type": "websocket", "enabled": False}]})
 NEEDS_HTTP = {
     "policy for paths": authorization("DENY", {"paths": ["/admin"]}),
     "policy for forwarded addresses": from_source("DENY", remoteIpBlocks=["192.0.2.1"]),
@@ -137,6 +138,7 @@ NEEDS_HTTP = {
     "route": route_to("web", "web.test", "web.test"),
     "route of the caller": envoy_filter(patch("HTTP_ROUTE", "INSERT_FIRST", ADMIN, "SIDECAR_OUTBOUND")),
     "route of the receiver": envoy_filter(patch("HTTP_ROUTE", "INSERT_FIRST", ADMIN, "SIDECAR_INBOUND")),
+    "disabled upgrade": envoy_filter(within("SIDECAR_INBOUND", NO_WEBSOCKET)),
     "limit": envoy_filter(within("SIDECAR_INBOUND", manager({"max_request_headers_kb": 8}))),
 }
 

@@ -14,6 +14,7 @@ from meshd.config.kinds.fields import look_up, look_up_text
 from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
 from meshd.config.model.patches.headers import combine_operations, read_header_operations
 from meshd.config.model.patches.patch import Patch
+from meshd.config.model.patches.upgrades import read_upgrades
 from meshd.config.model.patches.values import Message
 from meshd.config.model.unsupported.parts import ACTIONS
 from meshd.config.validation.fields import check_regex
@@ -79,6 +80,7 @@ def _read_route(value: Message) -> Iterator[Effect]:
         yield Change(Route, _with_retries, tuple(_retries(action.message("retry_policy"))))
     if rewrites := tuple(_rewrites(action)):
         yield Change(Route, _with_rewrites, rewrites)
+    yield from read_upgrades(action, Route)
 
 
 def _with_forward(route: Route, *fields: tuple[str, Any]) -> Route:
@@ -247,5 +249,5 @@ HOST: Final = SettingsTranslator(_read_host, "headers, `retry_policy`, `require_
 ROUTE: Final = SettingsTranslator(
     _read_route,
     "headers, `name`, `decorator`, `timeout`, `retry_policy`, `prefix_rewrite`, `regex_rewrite`, `host_rewrite_literal`, "
-    "`direct_response`, `redirect`; new routes with one of the last two",
+    "`upgrade_configs`, `direct_response`, `redirect`; new routes with one of the last two",
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TypeVar
 
 import attrs
 
@@ -10,9 +11,12 @@ from meshd.config.model.patches.effects import Change
 from meshd.config.model.patches.values import Message
 from meshd.net.http.validation import may_upgrade
 from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.route import Route
+
+Part = TypeVar("Part", HttpManager, Route)
 
 
-def read_upgrades(config: Message, part: type[HttpManager]) -> Iterator[Change]:
+def read_upgrades(config: Message, part: type[Part]) -> Iterator[Change]:
     """One change for each protocol. Of two entries for a protocol, the later one counts."""
     for each in config.messages("upgrade_configs"):
         protocol, enabled = each.required("upgrade_type").lower(), each.flag("enabled", default=True)
@@ -24,10 +28,12 @@ def read_upgrades(config: Message, part: type[HttpManager]) -> Iterator[Change]:
         yield Change(part, _with_upgrade, (protocol, enabled))
 
 
-def _with_upgrade(part: HttpManager, protocol: str, enabled: bool) -> HttpManager:  # noqa: FBT001 - a change passes no keywords
+def _with_upgrade(part: Part, protocol: str, enabled: bool) -> Part:  # noqa: FBT001 - a change passes no keywords
     """The settings with a protocol that is allowed or forbidden."""
-    states = dict.fromkeys(part.upgrades, True) | {protocol: enabled}
+    states = dict.fromkeys(part.upgrades, True) | dict.fromkeys(part.disabled_upgrades, False) | {protocol: enabled}
     upgrades = tuple(name for name, state in states.items() if state)
-    if enabled and protocol != "websocket":
+    if isinstance(part, HttpManager) and enabled and protocol != "websocket":
         part = attrs.evolve(part, any_upgrade=True)
-    return attrs.evolve(part, upgrades=upgrades)
+    return attrs.evolve(
+        part, upgrades=upgrades, disabled_upgrades=tuple(each for each in states if each not in upgrades)
+    )
