@@ -70,7 +70,13 @@ def policy(traffic_policy: str) -> str:
     return "---\n" + document("DestinationRule", f"{{host: orders, trafficPolicy: {traffic_policy}}}")
 
 
-HTTP2 = policy("{connectionPool: {http: {h2UpgradePolicy: UPGRADE}}}")
+HTTP2 = "---\n" + document(
+    "DestinationRule",
+    "{host: orders.default.svc.cluster.local, exportTo: [.], "
+    "trafficPolicy: {connectionPool: {http: {h2UpgradePolicy: UPGRADE}}}}",
+    namespace="istio-system",
+)
+"""Only for the gateway, because the application has no HTTP/2."""
 PLAIN = policy("{tls: {mode: DISABLE}}")
 NEW_CONNECTIONS = policy("{tls: {mode: DISABLE}, connectionPool: {http: {maxRequestsPerConnection: 1}}}")
 

@@ -318,6 +318,9 @@ class WorkerSupervisor:
 
     async def drain(self) -> None:
         """Drain all workers; see ``Engine.drain``."""
+        if not self._engine.deps.limits.drain_grace:
+            # The ports must refuse clients before a worker empties its queue, or later clients would get a reset.
+            self._engine.stop_inbound()
         await self._end(self._engine.drain, succeeded=False)
 
     async def hand_over(self) -> None:
