@@ -112,7 +112,11 @@ def test_https_with_two_control_planes(home: Path, last_part: LastPart) -> None:
         etcd = stack.enter_context(Etcd(home / "etcd"))
         shared = ("--store", f"etcd://127.0.0.1:{etcd.port}", "--state-key", str(home / "state.key"))
         flags = (*shared, *ACME, "--acme-ca-file", str(home / "roots.pem"))
-        first, second = (stack.enter_context(running_control(home / name, *flags)) for name in "ab")
+        # The port is part of the name with which a control plane takes the right to order.
+        first, second = (
+            stack.enter_context(running_control(home / name, *flags, "--listen", f"127.0.0.1:{free_port()}"))
+            for name in "ab"
+        )
         assert first.run_meshd("apply", "-f", str(home / "site.yaml"))[0] == 0
         urls = ",".join(each.wait_for(r"INFO serving api=(\S+)")[1] for each in (first, second))
         account = ("--namespace", "istio-system", "--service-account", "istio-ingressgateway")
