@@ -129,6 +129,8 @@ class Mesh:
 
     def __init__(self, home: Path, stack: ExitStack, config: str = "") -> None:
         self.home, self.stack = home, stack
+        # At an undeclared port, a sidecar would use HTTP/2 for the application, too.
+        self._flags = (*LONG_DRAIN, "--protocol", "http") if config == HTTP2 else LONG_DRAIN
         self._inbound_ports: defaultdict[int, int] = defaultdict(free_port)
         self.control = stack.enter_context(running_control(home, config=INGRESS + config))
         self.first = self.start_application()
@@ -150,7 +152,7 @@ class Mesh:
 
     def start_sidecar(self, port: int, *flags: str, command: str = "sidecar") -> Program:
         addresses = ("--inbound", f"127.0.0.1:{self._inbound_ports[port]}", "--outbound", "127.0.0.1:0")
-        return self.start(command, "--service", "orders", "--upstream", f":{port}", *addresses, *LONG_DRAIN, *flags)
+        return self.start(command, "--service", "orders", "--upstream", f":{port}", *addresses, *self._flags, *flags)
 
     def start_caller(self, *flags: str) -> str:
         return outbound_address(self.start("sidecar", "--service", "shop", *FREE_PORTS, *QUIET, *flags))
