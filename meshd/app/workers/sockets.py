@@ -126,10 +126,14 @@ class SharedNetwork:
                 # While a predecessor serves, no process would accept connections from a new socket. This worker shares
                 # the first one.
                 taken = first.sock.dup()
-            return self._use(requested, taken or self._own(open_listener(requested, backlog, reuse_port=True)), backlog)
+            return self._use(
+                requested, taken or self._mark_exclusive(open_listener(requested, backlog, reuse_port=True)), backlog
+            )
 
         # First bind without SO_REUSEPORT. Otherwise the kernel would not report that another program uses the address.
-        first = self._use(address, self._resources.take(address) or self._own(self._open(address, backlog)), backlog)
+        first = self._use(
+            address, self._resources.take(address) or self._mark_exclusive(self._open(address, backlog)), backlog
+        )
         sockets = [first]
         try:
             first.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -142,7 +146,7 @@ class SharedNetwork:
         self._listeners = [*self.listeners, shared]
         return shared
 
-    def _own(self, sock: socket.socket) -> socket.socket:
+    def _mark_exclusive(self, sock: socket.socket) -> socket.socket:
         self._resources.exclusive.add(sock)
         return sock
 

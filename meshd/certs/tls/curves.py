@@ -103,11 +103,11 @@ def _read_names(offered: bytes) -> Iterator[str]:
 
 def cheap_curves(offered: tuple[str, ...]) -> tuple[str, ...]:
     """P-256 if a client with these curves would otherwise get an expensive one; else () for OpenSSL's default."""
-    own = default_curves()
-    if POST_QUANTUM in own or "P-256" not in own or "P-256" not in offered:
+    defaults = default_curves()
+    if POST_QUANTUM in defaults or "P-256" not in defaults or "P-256" not in offered:
         return ()
     # A client sends a key for its first curve, and OpenSSL accepts it.
-    return () if next(curve for curve in offered if curve in own) in _CHEAP else ("P-256",)
+    return () if next(curve for curve in offered if curve in defaults) in _CHEAP else ("P-256",)
 
 
 def curves_for_client(curves: tuple[str, ...], offered: bytes, *, has_tls13: bool = True) -> tuple[str, ...]:

@@ -401,8 +401,8 @@ def routing(
     ):
         return Routing(name, http, http.filters)
     # The name must not depend on other chains, because Envoy drains the connections of a changed chain.
-    own = hashlib.sha256(repr((chain.name, chain.match)).encode()).hexdigest()[:12]
-    return Routing(f"{name}@{listener.name}/{own}", http, http.filters, server=(listener.name, chain))
+    digest = hashlib.sha256(repr((chain.name, chain.match)).encode()).hexdigest()[:12]
+    return Routing(f"{name}@{listener.name}/{digest}", http, http.filters, server=(listener.name, chain))
 
 
 def _hosts_of_server(virtual_hosts: list[Json], servers: ServerNames, chain: FilterChain) -> Iterator[Json]:
