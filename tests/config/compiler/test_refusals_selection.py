@@ -394,11 +394,9 @@ async def test_http_10_does_not_pass_as_tcp(nursery: trio.Nursery, autojump_cloc
 
 async def test_a_real_gateway(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, PLAIN_SITE + new_route({"prefix": "/admin"}), OLD_GATEWAY)
-    assert [await proxy.status(), await proxy.status("/admin"), await proxy.forwards(HTTP_10, port=80)] == [
-        200,
-        403,
-        False,
-    ]
+    assert [await proxy.status(), await proxy.status("/admin")] == [200, 403]
+    assert await proxy.forwards(HTTP_10, port=80)
+    assert not await proxy.forwards(HTTP_10.replace(b"/", b"/admin", 1), port=80)
     proxy.load(PLAIN_SITE + GATEWAYS["cluster"][0])
     assert await proxy.status() == 503
     to_authorizer = patch("CLUSTER", "MERGE", TLS_SOCKET, "GATEWAY", cluster={"service": "login.test"})

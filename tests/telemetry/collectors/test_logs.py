@@ -8,6 +8,7 @@ import trio
 
 from meshd.errors import ResponseFlag
 from meshd.net.grpc.wire import FrameDecoder, frame
+from meshd.net.http.handler import IDLE_GRACE
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
@@ -219,7 +220,7 @@ async def test_the_last_requests_are_told_before_a_proxy_ends(nursery, autojump_
     began = trio.current_time()
     await logged.proxy.engine.drain()
     assert [len(read_records(message_of(each.body))) for each in logged.collector.requests] == [1]
-    assert trio.current_time() - began == (0 if behaviour is YES else 1)
+    assert trio.current_time() - began == IDLE_GRACE + (0 if behaviour is YES else 1)
 
 
 @pytest.mark.parametrize(

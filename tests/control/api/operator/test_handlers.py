@@ -53,6 +53,6 @@ async def test_proxies_report_certificates_from_files(control: RunningControl) -
     answer = await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="reviews-1", meshd_certificates=report)
     assert answer.status == 200
     (node,) = control.nodes
-    assert [(each.name, each.chain) for each in node.files.rows] == [("file-cert:/a.crt~/a.key", "PEM")]
+    assert [(each.name, each.chain) for each in node.certificates.rows] == [("file-cert:/a.crt~/a.key", "PEM")]
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="reviews-1")
-    assert node.files.rows == (), "an older release reports none"
+    assert node.certificates.rows == (), "an older release reports none"
