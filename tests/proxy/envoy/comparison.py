@@ -32,6 +32,7 @@ ADDED = frozenset(
         "x-envoy-original-host",
         *("host", "x-forwarded-proto", "x-request-id", "x-envoy-attempt-count", "x-envoy-expected-rq-timeout-ms"),
         *("content-length", "server", "date", "x-envoy-upstream-service-time", "content-type", "connection"),
+        "x-envoy-retry-by-caller",
     )
 )
 REPORT_HEADERS = {"x-cluster": "%UPSTREAM_CLUSTER_RAW%", "x-route": "%ROUTE_NAME%"}

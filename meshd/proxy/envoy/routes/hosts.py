@@ -90,7 +90,8 @@ def _split_by_method(route: Route) -> Iterator[Route]:
     """Requests that the server may have processed are only repeated if this is safe."""
     assert isinstance(route.action, Forward)
     retry, method = route.action.retry, route.match.method
-    if retry is None or not (retry.is_exclusive or retries_processed_requests(retry)):
+    # With the condition ``reset`` below, Envoy would also repeat a try that has timed out.
+    if retry is None or not (retries_processed_requests(retry) or (retry.is_exclusive and not retry.per_try_timeout)):
         yield route
         return
     safe = route
