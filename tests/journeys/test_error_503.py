@@ -26,6 +26,7 @@ def test_every_flag_is_explained() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.undisturbed(reason="it reads only the source")
 def test_the_program_has_the_texts_of_the_tables() -> None:
     texts = "\n".join(_texts())
     quoted = [part.strip() for span in _quoted() for part in span.split("…")]

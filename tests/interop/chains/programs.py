@@ -125,10 +125,14 @@ def _mesh(home: Path, chain: Chain, target: int) -> Iterator[int]:
         "server": ("--upstream", f":{target}", "--protocol", "http2" if last == "2" else "http"),
         "client": ("--bind", f"server:{target}={LOOPBACK}:{bound}"),
     }
-    with running_control(home, config=config), ExitStack() as stack:
+    with running_control(home, config=config) as control, ExitStack() as stack:
         for name, role in roles.items():
             sidecar = running_forked(home, "sidecar", "--service", name, *role, *FREE_PORTS, *NO_SERVERS, *flags(name))
             roles[name] = stack.enter_context(sidecar)
+        # The first configuration of a sidecar may lack the protocol of its own port.
+        for sidecar in roles.values():
+            sidecar.wait_for("INFO ready")
+        until(lambda: control.run_meshd("wait")[0] == 0)
         gateway = real_gateway(home, _gateway_config(home, chain, bound), {"web": 8080}, *flags("gateway"), forked=True)
         yield stack.enter_context(gateway)["web"]
         assert not [each.text for each in roles.values() if "Traceback" in each.text]

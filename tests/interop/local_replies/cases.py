@@ -62,6 +62,10 @@ class Case:
     def expected(self, call: Call, *, envoy: bool = False) -> Answered:
         """The response to one of the calls."""
         found = attrs.evolve(self.answer, **self.envoy) if envoy else self.answer
+        if found.status == 200 and not self.routed:
+            # Envoy has forwarded the request after all.
+            of_route = ("strict-transport-security: max-age=9", "x-to: app.example")
+            return attrs.evolve(found, headers=() if call.way == "inbound" else of_route)
         headers = list(found.headers)
         if found.body:
             headers.append("content-type: text/plain")
@@ -349,8 +353,8 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             "GET / HTTP/3.0\nhost: shop.test",
             Answered(505, "HTTP Version Not Supported", closes=True),
             POLICIES,
-            envoy={"status": 426, "body": "Upgrade Required"},
-            because="426 is for clients that can use a newer version",
+            envoy={"status": 200, "body": "ok"},
+            because="Envoy reads each other version as HTTP/1.0",
         ),
         _invalid("method in lower case", "get / HTTP/1.1\nhost: shop.test"),
         _invalid(
