@@ -138,7 +138,7 @@ class Connection(Protocol):
         """Close gracefully, within a time limit.
 
         Ends the stream, reads some of the data that still arrives (so that the peer can read the last response), and
-        then closes.
+        then closes. As ``send``, it waits only when necessary.
         """
         ...
 

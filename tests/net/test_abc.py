@@ -435,6 +435,7 @@ class StreamAdapter(trio.abc.HalfCloseableStream):
 
     async def aclose(self) -> None:
         await self.connection.aclose()
+        await trio.lowlevel.checkpoint()
 
 
 @contextmanager

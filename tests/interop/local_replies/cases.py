@@ -62,7 +62,7 @@ class Case:
     def expected(self, call: Call, *, envoy: bool = False) -> Answered:
         """The response to one of the calls."""
         found = attrs.evolve(self.answer, **self.envoy) if envoy else self.answer
-        if found.status == 200 and not self.routed:
+        if envoy and self.envoy.get("body") == "ok" and not self.routed:
             # Envoy has forwarded the request after all.
             of_route = ("strict-transport-security: max-age=9", "x-to: app.example")
             return attrs.evolve(found, headers=() if call.way == "inbound" else of_route)
