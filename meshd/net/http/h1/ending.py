@@ -48,7 +48,7 @@ async def receive_last(transport: H1Transport, timers: Timers, grace: float, *, 
         is_proxy: Whether the client understands the two steps.
         is_used: Whether the client has sent a request. Otherwise it may still turn out to use HTTP/2.
 
-    Cancellation: a proxy still gets ``UNPROCESSED``, if this needs no wait.
+    Cancellation: a proxy still gets ``UNPROCESSED``, if this takes at most ``PROXY_GRACE``.
     """
     connection = transport.connection
     data = connection.receive_nowait()
@@ -71,5 +71,6 @@ async def receive_last(transport: H1Transport, timers: Timers, grace: float, *, 
             data = connection.receive_nowait()
     finally:
         if data is None and is_proxy and transport.state is IDLE:
-            await transport.send(UNPROCESSED)
+            with trio.move_on_after(PROXY_GRACE, shield=True):
+                await transport.send(UNPROCESSED)
     return data or b""
