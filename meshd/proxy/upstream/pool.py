@@ -30,6 +30,7 @@ from meshd.errors import (
     UpstreamError,
     upstream_connection_error,
     upstream_protocol_error,
+    with_cause,
 )
 from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.address import is_ip_literal
@@ -180,7 +181,7 @@ class Connector:
                 hint = "start the application, or correct --upstream"
             elif isinstance(error, (ConnectionRefused, ConnectionRefusedError)):
                 hint = "start the service at this address, or correct the address"
-            raise upstream_connection_error(cause, hint) from error
+            raise with_cause(upstream_connection_error(cause, hint), error) from error
         if isinstance(connection, SocketConnection):
             connection.keep_alive(*cluster.keepalive)
         try:
