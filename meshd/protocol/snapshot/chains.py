@@ -272,3 +272,9 @@ _STEPS: Final[
     (_by_application, lambda connection: f"protocol {', '.join(connection.application_protocols) or 'unknown'}"),
 )
 """Each step, with the text for the property that it compares."""
+
+
+def wildcards_of(name: str) -> list[str]:
+    """The wildcards of whole labels that cover a server name."""
+    labels = name.split(".")
+    return [".".join(("*", *labels[index:])) for index in range(1, len(labels) + 1)]

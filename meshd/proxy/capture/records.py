@@ -30,7 +30,7 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.dns.message import IN, Code, Kind, Malformed, answer, make_error_response, read_question
 from meshd.protocol.snapshot.addresses import OUTBOUND, first_clusters, virtual_addresses
-from meshd.protocol.snapshot.chains import chains_for_server_name
+from meshd.protocol.snapshot.chains import chains_for_server_name, wildcards_of
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -200,8 +200,7 @@ def _chains_by_host(listener: Listener) -> dict[str, list[int]]:
 
 def _for_service(listener: Listener, index: dict[str, list[int]], service: str) -> Listener:
     """The listener without the filter chains that concern only other services. There may be thousands."""
-    labels = service.lower().split(".")
-    keys = ("", service, service.lower(), *(".".join(("*", *labels[at:])) for at in range(1, len(labels) + 1)))
+    keys = ("", service, service.lower(), *wildcards_of(service.lower()))
     positions = sorted({position for key in keys for position in index.get(key, ())})
     return attrs.evolve(listener, chains=tuple(listener.chains[each] for each in positions))
 

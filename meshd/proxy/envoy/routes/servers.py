@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
 
-from meshd.protocol.snapshot.chains import other_owner
+from meshd.protocol.snapshot.chains import other_owner, wildcards_of
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 
 ANY_NAME: Final = "meshd-stands-for-any-name"
@@ -15,12 +15,6 @@ ANY_NAME: Final = "meshd-stands-for-any-name"
 MAX_LISTED_SERVERS: Final = 50
 """Up to this number of servers, each one lists the names of all others. With more, each one refuses all hosts for which it
 has no routes, because the lists would grow with the square of their number."""
-
-
-def _wildcards_of(name: str) -> Iterator[str]:
-    """The wildcards of whole labels that cover a name."""
-    labels = name.split(".")
-    return (".".join(("*", *labels[index:])) for index in range(1, len(labels) + 1))
 
 
 class ServerNames:
@@ -38,7 +32,7 @@ class ServerNames:
             for name in chain.match.server_names or ("*",):
                 if chain is not listener.default_chain:
                     self._chains.setdefault(name, {})[id(chain)] = chain
-                for wildcard in _wildcards_of(name):
+                for wildcard in wildcards_of(name):
                     self._covered.setdefault(wildcard, []).append(name)
 
     def refused(self, chain: FilterChain, routed: Iterable[str], unrouted: Iterable[str]) -> set[str]:
@@ -61,7 +55,7 @@ class ServerNames:
         if not self._only_names_differ:
             return self._listener
         name = host.lower()
-        chains = {key: one for each in (name, *_wildcards_of(name)) for key, one in self._chains.get(each, {}).items()}
+        chains = {key: one for each in (name, *wildcards_of(name)) for key, one in self._chains.get(each, {}).items()}
         return attrs.evolve(self._listener, chains=tuple(chains.values()))
 
     def _belongs_to_other(self, chain: FilterChain, domain: str) -> bool:
