@@ -53,7 +53,8 @@ from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import UNREAD_HTTP_OFFER, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.names import HTTP1_OFFER, UNREAD_HTTP_OFFER, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.downstream.context import DownstreamContext
@@ -272,13 +273,18 @@ async def _enter_chain(
         if secured is None:
             return None
         connection = secured
+    is_undecided = sniffed is UNFINISHED
+    if found.tcp is not None and found.tls is not None and (filtered := _filtered_chain(matched, connection, sniffed)):
+        is_undecided = True
+        if await _sends_request(connection):
+            chain = matched.listener.chains_by_id[id(filtered)]
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted.direct)
     denial = await _find_denial(chain, info, config) if chain.filters else None
     if denial is not None:
         context.refuse(connection, name, "denied", denial, info)
         return None
     chosen = FilterChainConnection(connection, info, chain, config)
-    if sniffed is UNFINISHED and chain.tcp is not None:
+    if is_undecided and chain.tcp is not None:
         chosen.tcp = TcpConnection(info, connection, config, chain)
         chosen.tcp.checks_first_line = True
     return chosen
@@ -421,13 +427,40 @@ def _chain_for_http10(listener: Listener, properties: ConnectionProperties, foun
     http = found.http
     if http is None or http.accept_http_10 or not found.match.application_protocols:
         return found
-    if http.filters:
-        from meshd.protocol.snapshot.filters import Authorization
-
-        if not all(isinstance(each, Authorization) for each in http.filters):
-            return found
+    if _request_filters(http):
+        return found
     other = select_chain(listener, attrs.evolve(properties, application_protocols=()))
     return other if other is not None and other.tcp is not None and other.tcp.leads_to_services else found
+
+
+def _request_filters(http: HttpManager) -> list[object]:
+    """The filters that do not work for TCP."""
+    if not http.filters:
+        return []
+    from meshd.protocol.snapshot.filters import Authorization
+
+    return [each for each in http.filters if not isinstance(each, Authorization)]
+
+
+def _filtered_chain(matched: ListenerConnection, connection: Connection, sniffed: SniffResult) -> FilterChain | None:
+    """The HTTP chain beside the TCP chain of a mutual TLS connection, if it has filters that TCP would skip.
+
+    The sidecar of a caller does not know these filters, and forwards HTTP/1.0 as TCP.
+    """
+    if matched.listener.listener.direction is not Direction.INBOUND or matched.port in matched.listener.server_first:
+        return None
+    found = _select_chain(matched, connection.local.host, SniffResult(sniffed.hello, HTTP1_OFFER))
+    if found is None or found.http is None or found.tls is None or not found.tls.of_the_mesh:
+        return None
+    return None if all(isinstance(each, Tracing) for each in _request_filters(found.http)) else found
+
+
+async def _sends_request(connection: Connection) -> bool:
+    """Whether the client begins with HTTP at once. If it does so later, ``relay_first_line`` ends the connection."""
+    if await _sends_within(connection, FIRST_MESSAGE_WAIT):
+        with trio.move_on_after(FIRST_MESSAGE_WAIT):
+            return bool((await inspect(connection, tls=False, http=True)).application_protocols)
+    return False
 
 
 async def _sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> SniffResult | None:

@@ -153,6 +153,35 @@ async def test_requests_are_read_where_something_needs_http(nursery, autojump_cl
     assert (await sidecars.send(UPGRADE)).lower().count(b"upgrade") == 0
 
 
+OLD = b"GET / HTTP/1.0\r\nHost: web.test\r\nx-forwarded-client-cert: URI=forged\r\n\r\n"
+
+
+@pytest.mark.parametrize("destination", [SERVICE, SERVER], ids=["two sidecars", "one sidecar"])
+async def test_http_10_bypasses_no_filter_of_the_receiver(nursery, autojump_clock, destination):
+    sidecars = await Sidecars().start(nursery, service())
+    assert await sidecars.send(OLD, await sidecars.connect(destination)) == OLD
+    sidecars.load(
+        service()
+        + NEEDS_HTTP["tokens"].replace('"jwtRules"', '"selector": {"matchLabels": {"app": "web"}}, "jwtRules"')
+    )
+    received = await sidecars.send(OLD, await sidecars.connect(destination))
+    assert (received.startswith(b"GET / HTTP/1.1"), b"forged" in received) == (True, False)
+    connection = await sidecars.connect(destination)
+    assert await sidecars.send(OLD[:-2] + b"Authorization: Bearer invalid\r\n\r\n", connection) == b""
+    assert (await connection.receive()).startswith(b"HTTP/1.0 401 ")
+    assert await sidecars.send(b"\0other", await sidecars.connect(destination)) == b"\0other"
+
+
+async def test_a_late_request_does_not_pass_as_tcp(nursery, autojump_clock):
+    sidecars = await Sidecars().start(nursery, service() + NEEDS_HTTP["tokens"])
+    # This caller believes that the port has TCP, and connects at once.
+    sidecars.proxies[0].apply(compile_snapshot(Mesh.of(documents(service("TCP"))), CALLER))
+    for data, expected in ((USUAL, b""), (b"\0other", b"\0other")):
+        connection = await sidecars.connect()
+        await trio.sleep(1)
+        assert await sidecars.send(data, connection) == expected
+
+
 async def test_a_caller_that_is_denied_gets_a_response(nursery, autojump_clock):
     sidecars = await Sidecars().start(nursery, service() + from_source("ALLOW", namespaces=["other"]))
     connection = await sidecars.connect()
