@@ -7,6 +7,7 @@ short time, and then reach the engine as usual.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -26,6 +27,8 @@ from meshd.units import SECONDS
 
 START_DELAY: Final = 3 * SECONDS
 """The time between the binding of a port and the first 503. A new sidecar joins its mesh in about one second."""
+DOWNLOAD_DELAY: Final = 15 * SECONDS
+"""The time between the registration and the next 503. Callers already send requests, and a 503 would lose them."""
 CONNECTION_TIMEOUT: Final = 2 * SECONDS
 """The longest life of a connection. Clients of other protocols may wait for the server to send first."""
 MAX_CONNECTIONS: Final = 100
@@ -46,12 +49,19 @@ class IdlePorts:
     """Returns the listeners with which this process can accept the connections of a reserved one."""
     _accepting: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
     _due: dict[Address, float] = attrs.field(factory=dict, init=False)
+    _held_until: float = attrs.field(default=-math.inf, init=False)
     _open: int = attrs.field(default=0, init=False)
     _stopped: bool = attrs.field(default=False, init=False)
 
     def interrupt(self) -> None:
         """Call this before the reserved listeners change, without a checkpoint in between."""
+        self._held_until = -math.inf
         self._accepting.cancel()
+
+    def hold(self) -> None:
+        """Let connections wait again, until the next ``interrupt`` or for ``DOWNLOAD_DELAY``."""
+        self.interrupt()
+        self._held_until = trio.current_time() + DOWNLOAD_DELAY
 
     def stop(self) -> None:
         """Accept no more connections, because another process may own the ports now."""
@@ -73,7 +83,7 @@ class IdlePorts:
                     await trio.sleep_forever()
 
     async def _accept(self, listener: Listener, due: float, connection_nursery: trio.Nursery) -> None:
-        await trio.sleep_until(due)
+        await trio.sleep_until(max(due, self._held_until))
         with suppress(trio.ClosedResourceError):
             while True:
                 # A waiting connection is accepted without a checkpoint, and may belong to the engine by now.

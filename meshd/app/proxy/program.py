@@ -354,6 +354,11 @@ class Proxy:
             # The next configuration needs the address, too, and reports the error with its solution.
             logger.info("the port is not open yet", extra={"address": str(address), "error": error.strerror})
 
+    def expect_configuration(self) -> None:
+        """Let new connections wait, because the first configuration is on its way."""
+        if self._idle_ports is not None:
+            self._idle_ports.hold()
+
     def close_revoked(self) -> None:
         """Close the connections of banned clients. Workers do this themselves when they get the bans."""
         if self.engine is not None and self._data_plane is None:

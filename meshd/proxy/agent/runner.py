@@ -105,6 +105,8 @@ class Agent:
         """Finds recorded requests for operators; None: this proxy records none."""
         self.on_joined: Callable[[], None] = lambda: None
         """Called once, when the proxy has its identity, and before it is registered."""
+        self.on_registered: Callable[[], None] = lambda: None
+        """Called when callers can learn of a proxy that has no configuration yet."""
 
     @property
     def secrets(self) -> Mapping[str, SecretMaterial]:
@@ -424,6 +426,8 @@ class Agent:
 
             async def wait(address: Address, registrar: ProxyRegistrar) -> None:
                 await registrar.wait_known()
+                if not (self._poller.applied or self._poller.refused):
+                    self.on_registered()
                 if address != self._failover.current:
                     # The first choice distributes the proxies evenly, so that control plane gets a little more time.
                     await trio.sleep(self._config.limits.poll_interval)

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.app.proxy.idle_ports import CONNECTION_TIMEOUT, START_DELAY, IdlePorts
+from meshd.app.proxy.idle_ports import CONNECTION_TIMEOUT, DOWNLOAD_DELAY, START_DELAY, IdlePorts
 from meshd.net.abc import Listener
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
@@ -73,6 +73,21 @@ async def test_the_engine_gets_the_port_and_its_waiting_connections(
     client = early or await idle.network.connect(ADDRESS)
     await trio.sleep(60)
     assert (await listener.accept()).peer == client.local
+
+
+@pytest.mark.parametrize("download", [2, 2 * DOWNLOAD_DELAY])
+async def test_connections_wait_again_after_a_late_registration(
+    idle: WatchedPorts, nursery: trio.Nursery, autojump_clock: MockClock, download: float
+) -> None:
+    async def apply_configuration() -> None:
+        await trio.sleep(download)
+        idle.ports.interrupt()
+
+    await trio.sleep(60)
+    idle.ports.hold()
+    nursery.start_soon(apply_configuration)
+    await idle.send(REQUEST)
+    assert trio.current_time() == pytest.approx(60 + min(download, DOWNLOAD_DELAY), abs=0.1)
 
 
 def get(port: int, path: str = "/") -> tuple[int, str, str]:

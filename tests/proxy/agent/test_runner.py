@@ -484,6 +484,15 @@ async def test_registers_renews_and_leaves(control: RunningControl, launch: Laun
     assert documents(control.nodes.workloads) == ()
 
 
+async def test_the_proxy_learns_that_callers_know_it_before_its_configuration(
+    control: RunningControl, launch: Launch
+) -> None:
+    sidecar, seen = launch(control), []
+    sidecar.agent.on_registered = lambda: seen.append((len(control.nodes), len(sidecar.applied)))
+    await trio.sleep(1)
+    assert (seen, len(sidecar.applied)) == ([(1, 0)], 1)
+
+
 async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
     control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
