@@ -174,7 +174,8 @@ def with_peer_authentication(
     effective = config.mtls_mode(scope.namespace, scope.labels, call.port)
     mode_text = f"port {call.port} {MODE_TEXTS.get(effective.mode, effective.mode.value)}"
     if effective.policy is None:
-        reason, resource, file = f"{mode_text} (PERMISSIVE, Istio's default)", "", ""
+        origin = f"because of the label {effective.path}" if effective.path else "Istio's default"
+        reason, resource, file = f"{mode_text} (PERMISSIVE, {origin})", "", ""
     else:
         resource = str(effective.policy)
         reason = f"{mode_text}: {resource} says {effective.mode.value}"

@@ -69,6 +69,10 @@ def _filter_rules(workload: ContainerWorkload, *, ipv6: bool) -> Iterator[Rule]:
     incoming = ["-i lo", *(f"-p udp --dport {each}" for each in workload.excluded_inbound)]
     outgoing = ["-o lo", "-m addrtype --dst-type LOCAL", f"-m owner --uid-owner {PROXY_USER}"]
     outgoing += [f"-p udp --dport {each}" for each in (53, *workload.excluded_outbound)]
+    incoming += [f"-p udp --dport {each[0]}:{each[-1]}" for each in workload.udp_inbound]
+    outgoing += [f"-p udp --dport {each[0]}:{each[-1]}" for each in workload.udp_outbound]
+    # Servers for VPNs, calls and torrents also begin flows from their own port.
+    outgoing += [f"-p udp --sport {each[0]}:{each[-1]}" for each in workload.udp_inbound]
     for hook, allowed in (("INPUT", incoming), ("OUTPUT", outgoing)):
         chain = f"ISTIO_FILTER_{hook}"
         yield Rule("filter", hook, f"-j {chain}", 1)

@@ -14,6 +14,7 @@ from meshd.app.docker.messages import PROXY_PORTS, PROXY_USER, is_findable
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
+from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS, permissive_label
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, Registration
 
 INJECT: Final = "sidecar.istio.io/inject"
@@ -25,9 +26,8 @@ PORTS: Final = "meshd.dev/ports"
 EXCLUDED_INBOUND: Final = "traffic.sidecar.istio.io/excludeInboundPorts"
 EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
-KNOWN_LABELS: Final = frozenset(
-    {INTERCEPTION_MODE, INJECT, HOST, SERVICE, NAMESPACE, SERVICE_ACCOUNT, PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND}
-)
+PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
+KNOWN_LABELS: Final = PORT_LABELS | {INTERCEPTION_MODE, INJECT, HOST, SERVICE, NAMESPACE, SERVICE_ACCOUNT}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``sidecar`` or ``gateway``."""
@@ -47,6 +47,8 @@ COMPOSE_DEPENDENCIES: Final = "com.docker.compose.depends_on"
 
 DEFAULT_STOP_TIMEOUT: Final = 10
 """Source: ``docker stop``."""
+MAX_RANGE_SIZE: Final = MAX_PERMISSIVE_PORTS
+"""Of a range of TCP ports in a label. Each port has rules of its own."""
 HTTP_PORT: Final = 80
 NON_HTTP_PORTS: Final = frozenset(
     {21, 22, 23, 25, 53, 110, 143, 389, 443, 445, 465, 587, 636, 993, 995, 1025, 1433, 1521, 1883, 1935, 2222, 3306}
@@ -60,6 +62,9 @@ FALSE: Final = frozenset({"false", "no", "n", "off", "0", "disabled"})
 """All other values ask for a sidecar, so that a typing error does not leave a container open."""
 IGNORED_LABELS: Final = ("com.docker.", "org.opencontainers.", "org.label-schema.", "traefik.", "desktop.docker.io/")
 """Prefixes of labels that describe the image or configure other programs."""
+SANDBOX_RUNTIMES: Final = ("runsc", "gvisor", "kata")
+"""Parts of the names of runtimes with a network stack of their own, whose packets pass no rule of the container."""
+FORWARDING_SETTINGS: Final = ("net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding", "net.ipv6.conf.all.forwarding")
 _DNS_LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 
 Summary = Mapping[str, Any]
@@ -82,11 +87,21 @@ class Container:
     health: str = ""
     """``starting``, ``healthy``, ``unhealthy`` or ``paused``; "" without a health check."""
     user: str = ""
+    runtime: str = ""
     network_mode: str = ""
     networks: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
     """The addresses in each network, by its name, with IPv4 first."""
+    aliases: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
+    """Its further names in each network, in lower case."""
+    links: frozenset[str] = frozenset()
+    """The names that it has given to other containers."""
+    link_local_addresses: tuple[str, ...] = ()
+    is_router: bool = False
+    """Whether its settings turn on the forwarding of packets."""
     exposed: tuple[str, ...] = ()
     """As in ``8080/tcp``."""
+    bound: tuple[str, ...] = ()
+    """Its ports that Docker publishes at any address, in the same form."""
     published: tuple[int, ...] = ()
     """Its ports that Docker publishes to other machines."""
     published_ipv6: tuple[int, ...] = ()
@@ -104,6 +119,7 @@ class Container:
         """Read the engine's response."""
         state, config, host = plain["State"], plain["Config"], plain["HostConfig"]
         network = plain.get("NetworkSettings") or {}
+        endpoints = network.get("Networks") or {}
         stop_timeout = config.get("StopTimeout", DEFAULT_STOP_TIMEOUT)
         return cls(
             id=plain["Id"],
@@ -116,12 +132,22 @@ class Container:
             started_at=state["StartedAt"],
             health="paused" if state.get("Paused") else (state.get("Health") or {}).get("Status", ""),
             user=config.get("User") or "",
+            runtime=host.get("Runtime") or "",
             network_mode=host.get("NetworkMode") or "",
             networks=networks_of(plain),
-            exposed=tuple(sorted(config.get("ExposedPorts") or ())),
+            aliases={name: tuple(map(str.lower, each.get("Aliases") or ())) for name, each in endpoints.items()},
+            links=frozenset(_link_names(host, *endpoints.values())),
+            link_local_addresses=tuple(
+                address
+                for each in endpoints.values()
+                for address in (each.get("IPAMConfig") or {}).get("LinkLocalIPs") or ()
+            ),
+            is_router=any(str((host.get("Sysctls") or {}).get(each)) == "1" for each in FORWARDING_SETTINGS),
+            exposed=_with_protocols(config.get("ExposedPorts") or ()),
+            bound=_with_protocols(port for port, addresses in (network.get("Ports") or {}).items() if addresses),
             published=tuple(_published_ports(network.get("Ports") or {})),
             published_ipv6=tuple(_published_ports(network.get("Ports") or {}, only_ipv6=True)),
-            endpoints=frozenset(each.get("EndpointID", "") for each in (network.get("Networks") or {}).values()),
+            endpoints=frozenset(each.get("EndpointID", "") for each in endpoints.values()),
             mounts={each["Destination"]: each.get("Source", "") for each in plain.get("Mounts") or ()},
             volumes_from=tuple(host.get("VolumesFrom") or ()),
             starts_at_boot=((host.get("RestartPolicy") or {}).get("Name") or "no") != "no",
@@ -229,6 +255,9 @@ class ContainerWorkload:
     sites: tuple[str, ...] = ()
     excluded_inbound: tuple[int, ...] = ()
     excluded_outbound: tuple[int, ...] = ()
+    udp_inbound: tuple[range, ...] = ()
+    """The ports that are excluded only for UDP."""
+    udp_outbound: tuple[range, ...] = ()
 
     @property
     def host(self) -> str:
@@ -248,6 +277,20 @@ class ContainerWorkload:
         if self.sites and self.finds_ports:
             ports.sort(key=lambda each: each.number in NON_HTTP_PORTS)
         return tuple(ports[:MAX_CONTAINER_PORTS])
+
+
+def _with_protocols(ports: Iterable[str]) -> tuple[str, ...]:
+    """The engine keeps the ports as its client wrote them. Compose 2.26 writes ``8080`` and ``8000-8010/udp``."""
+    found: set[str] = set()
+    for each in ports:
+        numbers, _, protocol = each.lower().partition("/")
+        found.update(f"{number}/{protocol or 'tcp'}" for number in _parse_range(numbers))
+    return tuple(sorted(found))
+
+
+def _link_names(*settings: Summary) -> Iterator[str]:
+    """A link is ``CONTAINER:NAME``, or ``/CONTAINER:/OWNER/NAME`` in the default bridge."""
+    return (re.split("[:/]", link)[-1].lower() for each in settings for link in each.get("Links") or ())
 
 
 def _published_ports(bindings: Mapping[str, Iterable[Summary] | None], *, only_ipv6: bool = False) -> Iterator[int]:
@@ -293,8 +336,12 @@ def workload_of(container: Container) -> ContainerWorkload:
         raise ConfigError(f"it has no network of its own: remove network_mode {mode}, or the label {INJECT}")
     if container.user.partition(":")[0] == str(PROXY_USER):
         raise ConfigError(f"it runs as user {PROXY_USER}, like its sidecar: use another user")
+    if any(each in container.runtime for each in SANDBOX_RUNTIMES):
+        raise ConfigError(f"its runtime {container.runtime} bypasses a sidecar: remove it, or the label {INJECT}")
     service = _name(labels, SERVICE, labels.get(COMPOSE_SERVICE) or container.name)
-    excluded = _port_list(labels, EXCLUDED_INBOUND)
+    excluded, udp_inbound = _excluded_ports(labels, EXCLUDED_INBOUND)
+    excluded_outbound, udp_outbound = _excluded_ports(labels, EXCLUDED_OUTBOUND)
+    selectable = (each for each in labels.items() if _is_selectable(*each))
     serves = not container.is_one_off
     ports = labelled_ports(labels[PORTS]) if PORTS in labels else _exposed_ports(container.exposed)
     if taken := [each.number for each in ports if each.number in PROXY_PORTS]:
@@ -303,12 +350,14 @@ def workload_of(container: Container) -> ContainerWorkload:
         namespace=_name(labels, NAMESPACE, container.project or "default"),
         service=service,
         service_account=_name(labels, SERVICE_ACCOUNT, service),
-        labels=tuple(sorted(each for each in labels.items() if _is_selectable(*each))),
+        labels=tuple(sorted({*selectable, *_permissive_labels(labels)})),
         ports=tuple(each for each in ports if each.number not in excluded) if serves else (),
         finds_ports=serves and PORTS not in labels,
         sites=_sites(labels.get(HOST, "")) if serves else (),
         excluded_inbound=excluded,
-        excluded_outbound=_port_list(labels, EXCLUDED_OUTBOUND),
+        excluded_outbound=excluded_outbound,
+        udp_inbound=udp_inbound,
+        udp_outbound=udp_outbound,
     )
     # This checks the limits. Without one of its labels, a container could escape from a policy.
     Registration(labels=workload.labels, sites=workload.sites)
@@ -316,9 +365,9 @@ def workload_of(container: Container) -> ContainerWorkload:
 
 
 def closed_ports(container: Container, workload: ContainerWorkload) -> tuple[str, ...]:
-    """The exposed ports that are closed, because a sidecar handles only TCP."""
-    others = (each for each in container.exposed if not each.endswith("/tcp"))
-    return tuple(each for each in others if each.partition("/")[0] not in map(str, workload.excluded_inbound))
+    """The published ports that are closed, because a sidecar handles only TCP. Many images expose unused ports."""
+    excluded = {f"{port}/udp" for each in (workload.excluded_inbound, *workload.udp_inbound) for port in each}
+    return tuple(each for each in container.bound if not each.endswith("/tcp") and each not in excluded)
 
 
 def _name(labels: Mapping[str, str], label: str, default: str) -> str:
@@ -330,7 +379,7 @@ def _name(labels: Mapping[str, str], label: str, default: str) -> str:
 
 def _is_selectable(name: str, value: str) -> bool:
     """Whether a selector can name this label. Selectors have the syntax of Kubernetes."""
-    if name.startswith(IGNORED_LABELS) or name in {INJECT, HOST, PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND}:
+    if name.startswith((*IGNORED_LABELS, PERMISSIVE_PORTS)) or name in {INJECT, HOST, *PORT_LABELS}:
         return False
     try:
         Registration(labels=((name, value),))
@@ -353,8 +402,34 @@ def _port(text: str, label: str) -> int:
     return int(text)
 
 
-def _port_list(labels: Mapping[str, str], label: str) -> tuple[int, ...]:
-    return tuple(sorted({_port(each, label) for each in _items(labels.get(label, ""))}))
+def _parse_range(text: str) -> range:
+    """The ports of ``80`` or ``8000-8010``; none if the text is invalid. The engine accepts numbers such as 0."""
+    first, dash, last = text.partition("-")
+    last = last if dash else first
+    return range(int(first), int(last) + 1) if _is_port(first) and _is_port(last) else range(0)
+
+
+def _port_range(text: str, label: str, max_size: float = MAX_RANGE_SIZE) -> range:
+    if not (ports := _parse_range(text)):
+        raise ConfigError(f"{label}: {text[:40]!r} is not a port: write numbers from 1 to 65535, as in 80,8000-8010")
+    if len(ports) > max_size:
+        raise ConfigError(f"{label}: the range {text} is too large: use at most {max_size} ports")
+    return ports
+
+
+def _excluded_ports(labels: Mapping[str, str], label: str) -> tuple[tuple[int, ...], tuple[range, ...]]:
+    """The ports for TCP and UDP, and those only for UDP."""
+    items = _items(labels.get(label, "").lower())
+    both = {port for each in items if not each.endswith("/udp") for port in _port_range(each, label)}
+    udp = (_port_range(each.removesuffix("/udp"), label, math.inf) for each in items if each.endswith("/udp"))
+    return tuple(sorted(both)), tuple(udp)
+
+
+def _permissive_labels(labels: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    ranges = {_port_range(each, PERMISSIVE_PORTS) for each in _items(labels.get(PERMISSIVE_PORTS, ""))}
+    if (count := sum(map(len, ranges))) > MAX_PERMISSIVE_PORTS:
+        raise ConfigError(f"{PERMISSIVE_PORTS}: {count} ports are too many: use at most {MAX_PERMISSIVE_PORTS}")
+    return map(permissive_label, ranges)
 
 
 def labelled_ports(text: str) -> tuple[ServicePort, ...]:

@@ -186,9 +186,16 @@ def _unused_reason(label: str, labels: Mapping[str, str], *, is_shared: bool) ->
 
 
 def find_port_problems(container: Container, workload: ContainerWorkload) -> Iterator[str]:
-    """The ports that do not work as the image or the labels say."""
-    if closed := containers.closed_ports(container, workload):
-        yield f"{', '.join(closed)} is closed, because it is not TCP: add it to {EXCLUDED_INBOUND}"
+    """The ports and addresses that do not work as the settings of a container say."""
+    closed = containers.closed_ports(container, workload)
+    if udp := [each for each in closed if each.endswith("/udp")]:
+        yield f"the published port {first_names(udp)} is closed, because it is not TCP: add it to {EXCLUDED_INBOUND}"
+    if others := [each for each in closed if not each.endswith("/udp")]:
+        yield f"the published port {first_names(others)} is closed, because it is not TCP or UDP: remove it, or {INJECT}"
+    if container.is_router:
+        yield f"its sidecar takes the TCP connections that it should forward: remove the sysctl for this, or {INJECT}"
+    for address in container.link_local_addresses:
+        yield f"calls to its link-local address {address} have no mutual TLS: remove it, and use the name of the service"
     for port in containers.labelled_ports(container.labels.get(PORTS, "")):
         if port.number in workload.excluded_inbound:
             yield f"port {port.number} bypasses the mesh: remove it from {PORTS} or from {EXCLUDED_INBOUND}"

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import re
+from collections.abc import Iterable
+from itertools import islice
 
 import attrs
 
@@ -14,6 +17,11 @@ MAX_REPORTED_CONTAINERS = 256
 """The names in one report of an agent. With more containers, only `meshd forget` removes their silent proxies."""
 REPORT_INTERVAL = 10.0
 """Seconds between two reports of an agent."""
+MAX_PERMISSIVE_PORTS = 128
+"""Of one workload. Each port has filter chains of its own."""
+PERMISSIVE_PORTS = "meshd.dev/permissive-ports"
+"""The label of a container with the ports that also accept callers without mutual TLS."""
+_PERMISSIVE_RANGE = re.compile(rf"{re.escape(PERMISSIVE_PORTS)}\.([0-9]{{1,5}})-([0-9]{{1,5}})")
 
 
 @attrs.frozen
@@ -50,3 +58,15 @@ def service_address(host: str) -> str:
     """
     first, second, third = hashlib.sha256(host.encode()).digest()[:3]
     return f"241.{first}.{second}.{third % 254 + 1}"
+
+
+def permissive_label(ports: range) -> tuple[str, str]:
+    """The label of a proxy for one item of ``PERMISSIVE_PORTS``. The value of such a label cannot be a list."""
+    return f"{PERMISSIVE_PORTS}.{ports[0]}-{ports[-1]}", "true"
+
+
+def permissive_ports(labels: Iterable[tuple[str, str]]) -> frozenset[int]:
+    """The ports in the results of ``permissive_label``."""
+    ranges = filter(None, (_PERMISSIVE_RANGE.fullmatch(name) for name, value in labels if value == "true"))
+    ports = (port for each in ranges for port in range(max(1, int(each[1])), min(65535, int(each[2])) + 1))
+    return frozenset(islice(ports, MAX_PERMISSIVE_PORTS))

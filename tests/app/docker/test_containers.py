@@ -19,6 +19,7 @@ from meshd.app.docker.containers import (
 )
 from meshd.app.docker.engine import refusal_of
 from meshd.errors import ConfigError
+from meshd.protocol.messages.docker import permissive_ports
 
 COMPOSE = {"com.docker.compose.project": "My_Shop", "com.docker.compose.service": "web_app"}
 
@@ -40,7 +41,8 @@ def test_the_ports_are_the_exposed_and_the_listening_ones_unless_a_label_lists_t
     exposed = container({"traffic.sidecar.istio.io/excludeInboundPorts": "9100,514"})
     exposed = attrs.evolve(exposed, exposed=("514/udp", "53/udp", "8080/tcp", "9100/tcp"))
     assert workload_of(exposed).with_listening({80, 8080, 9100, 15006, 40000}) == ((8080, ""), (80, ""))
-    assert closed_ports(exposed, workload_of(exposed)) == ("53/udp",)
+    assert closed_ports(exposed, workload_of(exposed)) == ()
+    assert closed_ports(attrs.evolve(exposed, bound=exposed.exposed), workload_of(exposed)) == ("53/udp",)
     listed = workload_of(container({"meshd.dev/ports": "9090/GRPC, 25"}, exposed=("80/tcp",)))
     assert listed.with_listening({80}) == ((9090, "grpc"), (25, ""))
 
@@ -73,6 +75,10 @@ def test_a_container_of_compose_run_gets_no_requests():
         (container({"meshd.dev/ports": ",".join(map(str, range(1, 300)))}), "too many"),
         (container(user="1337"), "like its sidecar"),
         (container(user="1337:1"), "like its sidecar"),
+        (container(runtime="runsc"), "bypasses a sidecar"),
+        (container({"meshd.dev/permissive-ports": "90-80"}), "not a port"),
+        (container({"meshd.dev/permissive-ports": "1-128,443"}), "too many"),
+        (container({"traffic.sidecar.istio.io/excludeInboundPorts": "1-129"}), "too large"),
         (container(exposed=("15001/tcp",)), "reserved"),
         (container({"meshd.dev/service": "a.b"}), "not a valid name"),
         (container({"meshd.dev/ports": "80/htpp"}), "not a protocol"),
@@ -148,3 +154,36 @@ def test_a_project_without_an_agent_is_served_and_a_bridge_can_have_any_name():
     bridge = Bridge.of(network | {"IPAM": {"Config": [{}, {"Subnet": "10.0.0.1/8"}]}}, [])
     assert (bridge.interface, bridge.is_closed) == ("lan", True)
     assert [name_of({"Id": "1", "Names": each}) for each in (None, ["/web/link", "/db"])] == ["1", "db"]
+
+
+def described(config=(), host=(), network=()):
+    plain = {"Id": "1", "Name": "/db", "Image": "", "State": {"Pid": 7, "Running": True, "StartedAt": "now"}}
+    return Container.of(plain | {"Config": dict(config), "HostConfig": dict(host), "NetworkSettings": dict(network)})
+
+
+def test_a_port_without_a_protocol_is_tcp():
+    ports = {"8080": None, "9000-9001": None, "53/UDP": [{"HostIp": "127.0.0.1"}], "0": None}
+    found = described({"ExposedPorts": ports}, network={"Ports": ports})
+    assert [each.number for each in workload_of(found).ports] == [8080, 9000, 9001]
+    assert closed_ports(found, workload_of(found)) == ("53/udp",)
+
+
+def test_an_exclusion_for_udp_keeps_tcp_in_the_mesh():
+    labels = {"traffic.sidecar.istio.io/excludeInboundPorts": "53/udp, 10000-20000/UDP, 21-22"}
+    dns = container(labels, exposed=("53/tcp",), bound=("53/udp", "20000/udp", "22/udp", "22/sctp"))
+    workload = workload_of(dns)
+    assert (workload.ports, workload.excluded_inbound) == (((53, ""),), (21, 22))
+    assert closed_ports(dns, workload) == ("22/sctp",)
+
+
+def test_the_proxy_gets_the_permissive_ports_as_labels():
+    labels = {"meshd.dev/permissive-ports": "80, 8000-8001", "meshd.dev/permissive-ports.22-22": "true"}
+    assert permissive_ports(workload_of(container(labels)).labels) == {80, 8000, 8001}
+
+
+def test_the_settings_for_names_and_routes():
+    endpoint = {"Aliases": ["API"], "Links": ["shop-db-1:Base"], "IPAMConfig": {"LinkLocalIPs": ["169.254.8.8"]}}
+    host = {"Links": ["/cache:/db/redis"], "Runtime": "runc", "Sysctls": {"net.ipv4.ip_forward": "1"}}
+    found = described(host=host, network={"Networks": {"back": endpoint}})
+    assert (found.aliases, found.links) == ({"back": ("api",)}, {"base", "redis"})
+    assert (found.link_local_addresses, found.runtime, found.is_router) == (("169.254.8.8",), "runc", True)

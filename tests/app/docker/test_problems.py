@@ -113,3 +113,18 @@ def test_a_published_host_gets_the_port_for_http_or_a_warning(exposed, labels, l
     workload = workload_of(container("git", {HOST: "git.test", **labels}, exposed=[f"{each}/tcp" for each in exposed]))
     assert next((number for number, _ in workload.with_listening(listening)), None) == port
     assert says(problems.find_site_problem(workload, listening, listening), expected)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"exposed": ("443/udp",), "bound": ("443/tcp",)}, ""),
+        ({"bound": ("443/udp",)}, "443/udp is closed, because it is not TCP: add it"),
+        ({"bound": ("9/sctp",)}, "9/sctp is closed, because it is not TCP or UDP"),
+        ({"is_router": True}, "should forward"),
+        ({"link_local_addresses": ("169.254.8.8",)}, "169.254.8.8"),
+    ],
+)
+def test_a_setting_that_does_not_work_has_a_warning(fields, expected):
+    web = container("web", **fields)
+    assert says(problems.find_port_problems(web, workload_of(web)), expected)

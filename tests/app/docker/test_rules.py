@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshd.app.docker.capture import CaptureStatus, container_rules
-from meshd.app.docker.containers import ContainerWorkload
+from meshd.app.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND, Container, ContainerWorkload, workload_of
 from meshd.app.docker.rules import Hold, NftFeatures, find_released, render_chains, render_table, wanted_chains
 from meshd.proxy.capture.iptables import parse
 
@@ -44,12 +44,17 @@ def verdict(text: str, table: str, chain: str, packet: str) -> str:
         ("filter", "OUTPUT", "-p udp --dport 53", ""),
         ("filter", "OUTPUT", "-p udp --dport 7001", "DROP"),
         ("filter", "OUTPUT", "-p sctp", "DROP"),
+        ("nat", "PREROUTING", "-p tcp --dport 7003", "REDIRECT"),
+        ("filter", "INPUT", "-p udp --dport 7003:7003", ""),
+        ("filter", "INPUT", "-p udp --dport 7004:7009", "DROP"),
+        ("filter", "OUTPUT", "-p udp --sport 7003:7003", ""),
+        ("filter", "OUTPUT", "-p udp --dport 7003:7003", "DROP"),
+        ("filter", "OUTPUT", "-p udp --dport 7004:7009", ""),
     ],
 )
 def test_only_excluded_ports_bypass_the_sidecar(table: str, chain: str, packet: str, expected: str) -> None:
-    workload = ContainerWorkload(
-        namespace="a", service="b", service_account="b", excluded_inbound=(7001,), excluded_outbound=(7002,)
-    )
+    labels = {EXCLUDED_INBOUND: "7001,7003/udp", EXCLUDED_OUTBOUND: "7002,7004-7009/udp"}
+    workload = workload_of(Container(id="1", name="b", labels=labels))
     for ipv6 in (False, True):
         assert (
             verdict(container_rules(workload, has_docker_dns=True, ipv6=ipv6).restore(), table, chain, packet)

@@ -22,6 +22,7 @@ from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.settings import ROOT_NAMESPACE
+from meshd.protocol.messages.docker import PERMISSIVE_PORTS, permissive_ports
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.text import json_object
 
@@ -32,7 +33,8 @@ Policy = NamedResource[PeerAuthentication]
 class EffectiveMtlsMode:
     """The mode of a port. ``policy`` is None if no policy sets it, so that Istio's default applies.
 
-    ``path`` is the field that decides, ``spec.mtls.mode`` or ``spec.portLevelMtls["9090"].mode``.
+    ``path`` is the field that decides, ``spec.mtls.mode`` or ``spec.portLevelMtls["9090"].mode``. Without a policy, it
+    is the label that decides, or "".
     """
 
     mode: MutualTLSMode = MutualTLSMode.PERMISSIVE
@@ -115,6 +117,7 @@ def effective_mtls_mode(
 
     The oldest policy of each scope counts: that of the mesh, that of the namespace, and that of the workload (with a
     matching selector). UNSET inherits the mode of the scope above, and the default is PERMISSIVE.
+    A container's label for its published ports replaces STRICT, unless the policy names the port.
     """
     mode = EffectiveMtlsMode()
     of_root = (each for each in policies if each.namespace != namespace)
@@ -127,17 +130,20 @@ def effective_mtls_mode(
         port_mtls = workload.resource.portLevelMtls.get(str(port))
         if port_mtls is not None and port_mtls.mode is not MutualTLSMode.UNSET:
             return EffectiveMtlsMode(port_mtls.mode, workload, f'spec.portLevelMtls["{port}"].mode')
+    if mode.mode is MutualTLSMode.STRICT and port in permissive_ports(labels):
+        return EffectiveMtlsMode(path=PERMISSIVE_PORTS)
     return mode
 
 
 def ports_with_mode(
     policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...]
 ) -> tuple[int, ...]:
-    """The ports of a workload that its own policy lists."""
+    """The ports of a workload that its own policy or its labels list."""
     workload = _workload_policy(policies, namespace, labels)
-    if workload is None:
-        return ()
-    return tuple(sorted(int(port) for port in workload.resource.portLevelMtls if port.isascii() and port.isdigit()))
+    ports = set(permissive_ports(labels))
+    if workload is not None:
+        ports.update(int(port) for port in workload.resource.portLevelMtls if port.isascii() and port.isdigit())
+    return tuple(sorted(ports))
 
 
 def _workload_policy(

@@ -19,6 +19,7 @@ from meshd.config.compiler.policies.authn import (
 from meshd.config.compiler.policies.authz import principal_match
 from meshd.config.kinds.security import JWTRule
 from meshd.config.model.mesh import Mesh
+from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, permissive_label
 from meshd.protocol.snapshot.claims import principal
 from meshd.protocol.snapshot.filters import TokenRule
 from meshd.protocol.snapshot.matching import compile_string
@@ -217,3 +218,23 @@ def test_a_key_keeps_its_restrictions_and_loses_its_private_part() -> None:
     public = dict.fromkeys(("kty", "kid", "alg", "use", "key_ops", "n", "e"), "a")
     rule = JWTRule(issuer="me", jwks=json.dumps({"keys": [public | {"d": "private"}]}))
     assert json.loads(compile_tokens((rule,), OWN, reroute=False).rules[0].keys) == {"keys": [public]}
+
+
+@pytest.mark.parametrize(("mode", "expected"), [("STRICT", "PERMISSIVE"), ("DISABLE", "DISABLE")])
+def test_the_label_of_a_container_replaces_strict_unless_the_policy_names_the_port(mode, expected):
+    text = f"""
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {{name: a, namespace: shop}}
+spec: {{selector: {{matchLabels: {{a: b}}}}, mtls: {{mode: {mode}}}, portLevelMtls: {{81: {{mode: STRICT}}}}}}
+"""
+    policies = peer_authentications_for(Mesh.of(documents(text)).peer_authentications, "shop")
+    labels = (("a", "b"), permissive_label(range(80, 82)), (permissive_label(range(82, 83))[0], "false"))
+    assert [mode_at(policies, "shop", labels, port).value for port in (80, 81, 82, 0)] == [
+        expected,
+        "STRICT",
+        mode,
+        mode,
+    ]
+    assert ports_with_mode(policies, "shop", labels) == (80, 81)
+    assert ports_with_mode((), "shop", (permissive_label(range(99999)),)) == (*range(1, MAX_PERMISSIVE_PORTS + 1),)
