@@ -7,7 +7,7 @@ name: meshd
 
 x-meshd: &meshd
   build: ../..
-  image: meshd
+  image: meshd.invalid/meshd
   restart: unless-stopped
   # A proxy lets requests end before it stops.
   stop_grace_period: 30s

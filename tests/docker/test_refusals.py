@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.servers.docker import reason_against, started
+from tests.support.servers.docker import IMAGE, reason_against, started
 from tests.support.servers.node import RELEASE
 
 REASON = reason_against(RELEASE)
@@ -22,7 +22,7 @@ def test_userns_remap(tmp_path):
         # A user namespace can mount /proc only if one without covered files exists.
         engine.run("mkdir /run/proc; mount -t proc proc /run/proc")
         engine.configure({"userns-remap": "daemon", "features": {"containerd-snapshotter": False}})
-        engine.run("docker save --output images.tar busybox meshd")
+        engine.run(f"docker save --output images.tar busybox {IMAGE}")
         engine.restart_dockerd()
         engine.run("docker load --input images.tar; cat >compose.yaml", PROJECT)
         # The users of the containers cannot enter the directories of pytest.

@@ -12,8 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd import __version__
-from tests.support.servers.docker import commands_of, reason_against, started
+from tests.support.servers.docker import IMAGE, commands_of, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
@@ -22,9 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
 LABELLED = "docker run --init --label sidecar.istio.io/inject=true"
 MESHD = "docker compose exec -T mesh meshd"
-CLIENT = (
-    f"--no-healthcheck -v $PWD/application.py:/application.py --entrypoint python3 meshd:{__version__} /application.py"
-)
+CLIENT = f"--no-healthcheck -v $PWD/application.py:/application.py --entrypoint python3 {IMAGE} /application.py"
 SERVER = "busybox:local sh -c 'echo secret >/tmp/index.html; exec httpd -f -p 8888 -h /tmp'"
 PSQL = "docker compose exec -T shop sh -c '/usr/lib/postgresql/*/bin/psql -At -h db -U shop postgres'"
 SHOP = "curl --silent --show-error --fail --max-time 20 --header 'Host: shop.localhost' http://127.0.0.1/"

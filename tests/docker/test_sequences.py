@@ -19,8 +19,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd import __version__
-from tests.support.servers.docker import Engine, reason_against, started
+from tests.support.servers.docker import IMAGE, Engine, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
@@ -67,7 +66,7 @@ COMMANDS = (
     "docker network create new; docker network connect new $web; docker network disconnect new $web; docker network rm new",
     "docker system prune --force",
     "docker commit $(docker create busybox:local true) busybox:local; docker compose up --detach",
-    f"docker commit $(docker create meshd:{__version__}) meshd:{__version__}; docker restart $container",
+    f"docker commit $(docker create {IMAGE}) {IMAGE}; docker restart $container",
     "docker compose up --detach",
     "docker compose up --detach $service",
     "docker compose up --detach --force-recreate --no-deps $service",

@@ -114,16 +114,24 @@ def test_container_engines_find_each_part_of_the_image(tmp_path: Path) -> None:
         assert f"sha256:{sha256(data).hexdigest()}" == described["digest"]
         return data
 
-    (entry,) = json.loads(files["index.json"])["manifests"]
+    entry, second = json.loads(files["index.json"])["manifests"]
+    assert second == entry | {"annotations": {"io.containerd.image.name": "meshd.invalid/meshd:0.2.0rc1"}}
     manifest = json.loads(follow(entry))
     configuration = json.loads(follow(manifest["config"]))
     assert configuration["rootfs"]["diff_ids"] == [f"sha256:{sha256(each).hexdigest()}" for each in layers]
     assert configuration["config"]["User"] == "65532:65532"
     (for_docker,) = json.loads(files["manifest.json"])
-    assert for_docker["RepoTags"] == ["meshd:0.2.0rc1"]
+    assert for_docker["RepoTags"] == ["meshd:0.2.0rc1", "meshd.invalid/meshd:0.2.0rc1"]
     assert [sha256(follow(each)).hexdigest() for each in manifest["layers"]] == [
         Path(name).name for name in for_docker["Layers"]
     ]
+
+
+def test_compose_pulls_no_image_of_meshd_from_a_public_registry() -> None:
+    text = (release.ROOT / "deploy/compose.yaml").read_text(encoding="utf-8")
+    for service in yaml.safe_load(text)["services"].values():
+        assert service["image"].startswith(f"${{MESHD_IMAGE:-{image.REPOSITORY}:")
+        assert service["pull_policy"] == "missing"
 
 
 def test_the_dockerfile_gives_the_settings_of_the_released_image() -> None:

@@ -38,6 +38,8 @@ DEBIAN = SUITES[PYTHON]
 # `meshd capture`. nftables is for the agent of Docker. tar and gzip are for the backup in Kubernetes.
 # RE2 and protobuf need libstdc++.
 PACKAGES = "base-files,dash,coreutils,tar,gzip,python3,ca-certificates,iptables,nftables,iproute2,libstdc++6"
+REPOSITORY = "meshd.invalid/meshd"
+"""An engine without the image asks Docker Hub for the name ``meshd``. No registry can have this one (RFC 6761)."""
 PROGRAM = "opt/meshd"
 USER = 65532
 """The user exists by number alone, so that an orchestrator sees that it is not root."""
@@ -171,18 +173,21 @@ def _layout(release: Release, archives: Iterable[bytes]) -> Iterator[Member]:
     )
     kind = "application/vnd.oci.image.manifest.v1+json"
     manifest = {"schemaVersion": 2, "mediaType": kind, "config": description, "layers": of_layers}
-    name = f"meshd:{release.version}"
+    # Kubernetes and the Compose files of earlier releases use the short name.
+    name, full_name = f"meshd:{release.version}", f"{REPOSITORY}:{release.version}"
     names = {
         "io.containerd.image.name": f"docker.io/library/{name}",
         "org.opencontainers.image.ref.name": release.version,
     }
-    index = {"schemaVersion": 2, "manifests": [stored(_json(manifest), kind) | {"annotations": names}]}
+    entry = stored(_json(manifest), kind)
+    entries = [entry | {"annotations": each} for each in (names, {"io.containerd.image.name": full_name})]
+    index = {"schemaVersion": 2, "manifests": entries}
     for blob in blobs:
         yield Member(f"blobs/sha256/{sha256(blob).hexdigest()}", blob)
     yield Member("oci-layout", _json({"imageLayoutVersion": "1.0.0"}))
     yield Member("index.json", _json(index))
     # Docker before version 25 reads only this file.
-    own = {"Config": _path(description), "RepoTags": [name], "Layers": [_path(each) for each in of_layers]}
+    own = {"Config": _path(description), "RepoTags": [name, full_name], "Layers": [_path(each) for each in of_layers]}
     yield Member("manifest.json", _json([own]))
 
 

@@ -15,9 +15,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import ClassVar
 
+from meshd import __version__
 from tests.support.servers.node import Node
 from tests.support.system.paths import DOCS
 
+IMAGE = f"meshd.invalid/meshd:{__version__}"
 PROGRAMS = {"dockerd": "docker.io", "docker-init": "docker.io", "busybox": "busybox-static", "curl": "curl"}
 PROGRAMS |= {"pgrep": "procps", "ip": "iproute2", "nft": "nftables", "docker-compose": "docker-compose (conda-forge)"}
 """The programs that the engine needs, and their packages."""
