@@ -63,7 +63,10 @@ def count_objects():
         elif type(each) is ProcessNetwork:
             each._connections = [connection for connection in each._connections if not connection.closed]
     re.purge()
-    gc.collect()
+    # The collector stops to list a tuple of constants, but each collection handles only one level of nested tuples.
+    listed = 0
+    while listed != (listed := len(gc.get_objects())):
+        gc.collect()
     blocks = sys.getallocatedblocks()
     return Counter(map(type, gc.get_objects())), blocks
 
