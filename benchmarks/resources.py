@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import base64
 import contextlib
+import resource
 import shlex
 import socket
 import ssl
@@ -89,6 +90,15 @@ def run_proxy(
             process.wait(PATIENCE)
 
 
+def run_command(mesh: Mesh, name: str, spent: Callable[[], float]) -> None:
+    """Print what a command costs in its own process and in the mesh. Raises ``NoProgress`` if it fails."""
+    before = spent() + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    with mesh.run(name) as (process, log):
+        if process.wait(PATIENCE):
+            raise NoProgress(log.read_text()[-2000:])
+    print(f"  meshd {name}: {spent() + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before:.1f} s")
+
+
 def measure(case: Case, count: int, application: int, options: argparse.Namespace) -> Cost:
     """Start a mesh, and change it. Raises ``NoProgress``."""
     ports, processes, logs = {port: free_port() for port in (80, 443, 8443)}, [], []
@@ -136,7 +146,10 @@ def measure(case: Case, count: int, application: int, options: argparse.Namespac
             if case.url.startswith("https:"):
                 until(partial(succeeds, case, number, ports, 2))
             until(rests)
-        return Cost(serves, start_work, (spent() - start_work) / options.changes, memory)
+        change = (spent() - start_work) / options.changes
+        for name in options.command:
+            run_command(mesh, name, spent)
+        return Cost(serves, start_work, change, memory)
 
 
 def row(name: str, count: int, cost: Cost, first: Cost) -> str:
@@ -152,6 +165,7 @@ def main() -> int:
     parser.add_argument("--only", default=",".join(CASES), help=f"comma-separated, of: {', '.join(CASES)}")
     parser.add_argument("--changes", type=int, default=10, help="the number of changes in each mesh")
     parser.add_argument("--flags", default="", help="for the proxy, as in --flags='--workers 2' or '--config store'")
+    parser.add_argument("--command", action="append", default=[], help="also measure check or proxy-status")
     options = parser.parse_args()
     failed = False
     print(f"{'':<26}{'count':>6}" + "".join(f"{each:>15}" for each in ("serves, s", "rests, s", "change, s", "MB")))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from collections import Counter
 from datetime import UTC, datetime
@@ -20,8 +21,10 @@ from meshd.certs.tls import served
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.merge import apply_source_set, combine_sources
 from meshd.config.documents.source import SourceSet, read_entries
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
+from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.secrets import find_secret
@@ -80,6 +83,13 @@ async def lines_of_a_start(nursery, name, count):
             assert not name.startswith("certificates-"), "only other kinds may be unsupported in Envoy"
     assert snapshot.listeners
     return lines
+
+
+def test_each_kind_with_an_effect_has_a_mesh():
+    kinds = {each.name for each in (*KINDS, *(each for each in FOREIGN_KINDS if each.effect))}
+    repeated = {kind for case in CASES.values() for kind in re.findall(r"kind: (\w+), metadata", case.each)}
+    # The handlers and their descriptions need other servers, and a gateway has only one class.
+    assert kinds - repeated == {"redisquota", "fluentd", "adapter", "template", "IngressClass"}
 
 
 @pytest.mark.long

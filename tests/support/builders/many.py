@@ -164,6 +164,13 @@ CASES = {
         url="http://user1:password@h$n.test/",
     ),
     "http-route": Case(_route("timeouts: {request: ${v}0s}, " + _WEB_BACKEND), _API_EDGE),
+    "api-gateway": Case(
+        _gateway_api("GatewayClass", "controllerName: meshd.dev/gateway-controller")
+        + _gateway_api(
+            "Gateway", "gatewayClassName: h$n, listeners: [{name: http, port: 80, protocol: HTTP, hostname: h$n.test}]"
+        )
+        + _route("timeouts: {request: ${v}0s}, " + _WEB_BACKEND, parent="name: h$n")
+    ),
     "grpc-route": Case(
         _route("matches: [{method: {service: v$v}}], " + _WEB_BACKEND, "GRPCRoute"),
         _API_EDGE + _route(_WEB_BACKEND, metadata="name: web").replace("h$n", "web"),
@@ -214,6 +221,10 @@ CASES = {
     "rate-limit": Case(
         _own("RateLimit", _AT_GATEWAY + ", limits: [{requests: ${v}00, per: second}]", _SYSTEM), _ALL_HOSTS
     ),
+    "shared-rate-limit": Case(
+        _own("RateLimit", _AT_GATEWAY + ", shared: true, limits: [{requests: ${v}00, per: second}]", _SYSTEM),
+        _ALL_HOSTS,
+    ),
     "quota": Case(
         _own("Quota", _AT_GATEWAY + ", amount: ${v}000, per: day, by: ['request.headers[x-key]']", _SYSTEM), _ALL_HOSTS
     ),
@@ -243,6 +254,41 @@ CASES = {
         _mixer("handler", "compiledAdapter: denier, params: {status: {code: 7}}")
         + _mixer("instance", "compiledTemplate: checknothing")
         + _mixer("rule", """match: 'request.path == "/h$n/v$v"', actions: [{handler: h$n, instances: [h$n]}]""")
+    ),
+    "mixer-checks": _sidecar(
+        _mixer("listchecker", "overrides: [v$v], blacklist: true")
+        + _mixer("listentry", "value: request.path")
+        + _mixer("denier", "status: {code: 7}")
+        + _mixer("checknothing", "")
+        + _mixer(
+            "rule",
+            """match: 'request.path == "/h$n"', actions: [{handler: h$n.listchecker, instances: [h$n.listentry]}, """
+            "{handler: h$n.denier, instances: [h$n.checknothing]}]",
+        )
+    ),
+    "mixer-quota": _sidecar(
+        _mixer("memquota", "quotas: [{name: h$n.quota.default, maxAmount: ${v}00, validDuration: 1s}]")
+        + _mixer("quota", "dimensions: {path: request.path}")
+        + _mixer("rule", "actions: [{handler: h$n.memquota, instances: [h$n.quota]}]")
+        + _mixer("QuotaSpec", "rules: [{quotas: [{quota: h$n, charge: 1}]}]")
+        + _mixer("QuotaSpecBinding", "quotaSpecs: [{name: h$n}], services: [{service: '*'}]")
+    ),
+    "mixer-reports": _sidecar(
+        _mixer("prometheus", "metrics: [{name: h$n, instance_name: h$n.metric.default, kind: COUNTER}]")
+        + _mixer("metric", "value: '$v'")
+        + _mixer("stdio", "outputAsJson: true")
+        + _mixer("logentry", "variables: {path: request.path}")
+        + _mixer(
+            "rule",
+            """match: 'request.path == "/h$n"', actions: [{handler: h$n.prometheus, instances: [h$n.metric]}, """
+            "{handler: h$n.stdio, instances: [h$n.logentry]}]",
+        )
+    ),
+    "endpoints": _sidecar(
+        _resource("v1", "Service", "clusterIP: 10.96.$ip, ports: [{name: http, port: 80}]")
+        + _document(
+            "v1", "Endpoints", "name: h$n", "subsets: [{addresses: [{ip: 10.$v.$ip}], ports: [{name: http, port: 80}]}]"
+        )
     ),
     "service": _sidecar(_WORKLOAD.replace("10.1.", "10.$v.")),
     "workload-entry": _sidecar(
@@ -313,6 +359,11 @@ CASES = {
             "extensions.istio.io/v1alpha1",
             "WasmPlugin",
             _AT_WORKLOAD + ", url: 'file:///h$n.wasm', failStrategy: FAIL_OPEN",
+        )
+        + _resource(
+            "extensions.istio.io/v1alpha1",
+            "TrafficExtension",
+            _AT_WORKLOAD + ", wasm: {url: 'file:///h$n.wasm', failStrategy: FAIL_OPEN}",
         )
     ),
     "workload-settings": _sidecar(
