@@ -125,9 +125,9 @@ class FilterStateClaim:
 
 # The other processes of the same proxy, as far as filters need them.
 
-Note = tuple[float, float, float, float]
-"""Values that a process shares about one subject. The last number is the time; new notes replace the oldest ones."""
-EMPTY_NOTE: Final[Note] = (0.0, 0.0, 0.0, 0.0)
+Note = tuple[float, float, float, float, float]
+"""Values that a process shares about one subject. The last number is the time at which the note expires."""
+EMPTY_NOTE: Final[Note] = (0.0, 0.0, 0.0, 0.0, 0.0)
 
 
 class Notes(Protocol):
@@ -142,8 +142,8 @@ class Notes(Protocol):
         """The notes of all processes, beginning with this one. A subject is an integer from 1 to 2**52."""
         ...
 
-    def write(self, subject: int, note: Note) -> None:
-        """Replace the note of this process."""
+    def write(self, subject: int, note: Note) -> float:
+        """Replace the note of this process. Return the expiry of another subject's note that it displaces, or 0.0."""
         ...
 
 

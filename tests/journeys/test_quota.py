@@ -145,3 +145,20 @@ async def test_the_example_counts_only_requests_for_the_api(mesh: Mesh) -> None:
 
     assert await seen("/index.html", 20) == [200] * 20
     assert await seen("/api/orders", 12) == [200] * 10 + [429] * 2
+
+
+SHARED_LIMITS = {
+    "Quota": "amount: 2, per: hour, failureModeDeny: true",
+    "RateLimit": "shared: true, limits: [{requests: 2, per: hour}]",
+}
+
+
+@pytest.mark.undisturbed(reason="it measures the first wait")
+@pytest.mark.parametrize("kind", SHARED_LIMITS)
+@pytest.mark.parametrize(("count", "max_wait"), [(40, 0.3), pytest.param(1000, 2.1, marks=pytest.mark.long)])
+async def test_a_request_waits_once_for_all_its_limits(mesh: Mesh, kind: str, count: int, max_wait: float) -> None:
+    add_reviews(mesh, *(app_policy(kind, "reviews", SHARED_LIMITS[kind], name=f"a{each}") for each in range(count)))
+    await mesh.settled()
+    began = mesh.now()
+    assert await statuses(mesh, 3) == [200, 200, 429]
+    assert mesh.now() - began < max_wait

@@ -12,8 +12,8 @@ in the same millisecond, they can exceed a limit by this amount, like Envoy's th
 
 Rate limits. The levels of rate limits are notes in tables behind the rows, and are written with each request. Each
 worker has a table that only it writes, and the others read. The number of an item determines a few possible places
-for its note, so that reading takes the same time for any number of notes. When all places are in use, the oldest note
-is overwritten. The successor of a worker continues with its notes.
+for its note, so that reading takes the same time for any number of notes. When all places are in use, the note that
+expires first is overwritten. The successor of a worker continues with its notes.
 
 A worker may read a note while another one writes it. Writing takes less than a microsecond, and the value is the
 level of a limit, which the next request corrects.
@@ -50,7 +50,7 @@ NOTES_PER_WORKER: Final = 16_384
 PROBE_LENGTH: Final = 4
 """Possible places of an item."""
 
-_ENTRY: Final = Struct("5d")
+_ENTRY: Final = Struct("6d")
 """The number of the item, and the note."""
 NOTE_TABLE_SIZE: Final = (NOTES_PER_WORKER + PROBE_LENGTH) * _ENTRY.size
 """Bytes per worker."""
@@ -114,29 +114,32 @@ class SharedNotes:
         memory, first = self._memory, item % NOTES_PER_WORKER * _ENTRY.size
         notes: list[Note] = []
         for table in self._tables:
-            number, passed, level, counted, moment = _ENTRY.unpack_from(memory, table + first)
+            entry = _ENTRY.unpack_from(memory, table + first)
             # Few items share their first place with others.
-            notes.append((passed, level, counted, moment) if number == item else self._search(item, table + first))
+            notes.append(entry[1:] if entry[0] == item else self._search(item, table + first))
         return notes
 
     def _search(self, item: int, start: int) -> Note:
         for offset in range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size):
-            number, passed, level, counted, moment = _ENTRY.unpack_from(self._memory, offset)
-            if number == item:
-                return passed, level, counted, moment
-            if not number:
+            entry = _ENTRY.unpack_from(self._memory, offset)
+            if entry[0] == item:
+                return entry[1:]
+            if not entry[0]:
                 # A note would be in the first free one of its places.
                 break
         return EMPTY_NOTE
 
-    def write(self, item: int, note: Note) -> None:
-        offset = self._local_table + item % NOTES_PER_WORKER * _ENTRY.size
+    def write(self, item: int, note: Note) -> float:
+        offset, expiry = self._local_table + item % NOTES_PER_WORKER * _ENTRY.size, 0.0
         if _ENTRY.unpack_from(self._memory, offset)[0] != item:
             offset = self._place_for(item, offset)
+            entry = _ENTRY.unpack_from(self._memory, offset)
+            expiry = 0.0 if entry[0] == item else entry[-1]
         _ENTRY.pack_into(self._memory, offset, item, *note)
+        return expiry
 
     def _place_for(self, item: int, start: int) -> int:
-        """The place of the item's own note, else a free one, else that of the oldest note."""
+        """The place of the item's own note, else a free one, else that of the note that expires first."""
         places = range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size)
         taken = {offset: _ENTRY.unpack_from(self._memory, offset) for offset in places}
         return min(taken, key=lambda offset: (taken[offset][0] != item, taken[offset][0] != 0, taken[offset][-1]))

@@ -8,8 +8,8 @@ several proxies.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
 
 import attrs
 import trio
@@ -19,9 +19,6 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.policy.limits.leases.ledger import LeaseStore, LeaseStoreError
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 
-MAX_PENDING_REQUESTS: Final = 1000
-"""Maximum waiting requests of all workers. A worker has one per limit."""
-
 Reply = Callable[[LeaseResponse], None]
 
 
@@ -30,14 +27,12 @@ class RateLimitRelay:
 
     def __init__(self, pool: LeaseStore) -> None:
         self._pool = pool
-        self._queue, self._requests = trio.open_memory_channel[tuple[LeaseRequest, Reply]](MAX_PENDING_REQUESTS)
+        # The configuration limits the length: a worker has one request at a time for each limit.
+        self._queue, self._requests = trio.open_memory_channel[tuple[LeaseRequest, Reply]](math.inf)
 
     def handle(self, request: LeaseRequest, reply: Reply) -> None:
         """Add the request of a worker."""
-        try:
-            self._queue.send_nowait((request, reply))
-        except trio.WouldBlock:
-            reply(LeaseResponse(request.number, problem="too many requests are waiting"))
+        self._queue.send_nowait((request, reply))
 
     async def run(self) -> None:
         """Process the requests of the workers until cancelled."""

@@ -208,10 +208,19 @@ class SharedQuotas:
                 await trio.sleep(CHECK_INTERVAL)
                 if trio.current_time() >= next_cleanup:
                     next_cleanup += MINUTES
+                    self._log_evictions()
                     for _ in self.accounts.prune(trio.current_time(), self._wall_clock()):
                         await trio.lowlevel.checkpoint()
                 if self._file is not None and self._file.is_long:
                     await self._rewrite(self._file)
+
+    def _log_evictions(self) -> None:
+        for name, count in self.accounts.evicted.items():
+            log.warning(
+                "a shared limit has too many consumers; those with the lowest use begin again at zero",
+                extra={"limit": name, "consumers": count},
+            )
+        self.accounts.evicted.clear()
 
     def _save(self) -> None:
         self._changed = trio.Event()

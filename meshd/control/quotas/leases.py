@@ -18,6 +18,7 @@ limit are removed first: a client that uses a new name each time has used very l
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -234,6 +235,8 @@ class Accounts:
         self._max_keys = max_keys
         self._limits: dict[str, SharedLimitAccounts] = {}
         self._changed: dict[tuple[str, str], None] = {}
+        self.evicted: Counter[str] = Counter()
+        """The number of keys of each limit that were removed because it had too many."""
         self.delta: UsageDelta | None = None
         """The use that other control planes have not received yet; None if there are no others."""
 
@@ -280,6 +283,7 @@ class Accounts:
         for key in by_usage[: max(1, int(self._max_keys * EVICTED_SHARE))]:
             del accounts[key]
             self._changed.pop((name, key), None)
+            self.evicted[name] += 1
 
     def prune(self, now: float, wall: float) -> Iterator[None]:
         """Remove budgets of earlier periods and empty buckets. Other tasks may run between two steps."""

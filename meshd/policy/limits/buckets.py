@@ -6,6 +6,7 @@ limit. The buckets continue to exist when the configuration changes, so used req
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from meshd.protocol.snapshot.filters import RateLimit
@@ -13,7 +14,7 @@ from meshd.request.exchange import Exchange
 
 MAX_BUCKETS: Final = 10_000
 """The maximum number of buckets for one limit with ``by``: 3 MB of memory. Beyond it, those that have used
-the smallest part of the limit are forgotten."""
+the smallest part of the limit are forgotten. A refusal of new values would let one client lock out all others."""
 EVICTION_FRACTION: Final = 0.02
 """The share of buckets that is forgotten at once, because the search for them takes some milliseconds."""
 ROUNDING_TOLERANCE: Final = 1e-6
@@ -23,9 +24,9 @@ ROUNDING_TOLERANCE: Final = 1e-6
 class Buckets:
     """Implements ``LimitCounter`` for one process."""
 
-    __slots__ = ("_burst", "_levels", "rate")
+    __slots__ = ("_burst", "_levels", "_on_eviction", "rate")
 
-    def __init__(self, limit: RateLimit, levels: dict[bytes, list[float]]) -> None:
+    def __init__(self, limit: RateLimit, levels: dict[bytes, list[float]], on_eviction: Callable[[], None]) -> None:
         """``levels``: the level of each bucket with its time.
 
         It continues to exist when the configuration changes.
@@ -33,6 +34,7 @@ class Buckets:
         self.rate = limit.requests / limit.seconds
         self._burst = float(limit.burst)
         self._levels = levels
+        self._on_eviction = on_eviction
 
     def left(self, key: bytes, exchange: Exchange) -> float:
         now = exchange.started
@@ -57,7 +59,9 @@ class Buckets:
             # All levels fall at the same rate, so this is the order of the present levels.
             emptiest = sorted(levels, key=lambda each: levels[each][0] + self.rate * levels[each][1])
             for each in emptiest[: max(1, int(MAX_BUCKETS * EVICTION_FRACTION))]:
-                del levels[each]
+                level, since = levels.pop(each)
+                if level > self.rate * (now - since):
+                    self._on_eviction()
         bucket = levels[key] = [0.0, now]
         return bucket
 

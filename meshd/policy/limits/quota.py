@@ -15,7 +15,7 @@ from meshd.errors import ResponseFlag
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
-from meshd.policy.limits.leases.client import LeaseClient, open_lease_client
+from meshd.policy.limits.leases.client import Demand, LeaseClient, open_lease_client, wait_for_leases
 from meshd.policy.limits.leases.ledger import HeldLease
 from meshd.policy.limits.rules import policy_name
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name
@@ -48,13 +48,10 @@ class CompiledQuota:
         """The consumer of a request."""
         return consumer_name(self.quota.by, [read(exchange) for read in self._readers])
 
-    async def find(self, exchange: Exchange) -> HeldLease:
-        """The share of the consumer. This waits until it is known whether the share is enough."""
-        lease_client, quota = self._lease_client, self.quota
-        share = lease_client.shares.touch(self.consumer(exchange), exchange.started, quota.cost)
-        if not share.can_decide(exchange.started, quota.cost):
-            await lease_client.wait(share, exchange.start_task, quota.cost)
-        return share
+    def demand(self, exchange: Exchange) -> Demand:
+        """The cost of a request, with the share of its consumer."""
+        lease_client, cost = self._lease_client, self.quota.cost
+        return Demand(lease_client, lease_client.shares.touch(self.consumer(exchange), exchange.started, cost), cost)
 
     def check(self, share: HeldLease, now: float) -> Reply | None:
         """Refuse the request if the quota is used up."""
@@ -64,14 +61,15 @@ class CompiledQuota:
         # A quota that was used up before the connection to the pool failed remains used up until its period ends.
         if now < share.expires and share.left(now) < quota.cost:
             return self._refuse(share, now)
-        if self._lease_client.is_unavailable() and quota.failure_deny:
+        # If clients send more new values than the pool can answer in time, some shares have no response yet.
+        failure = self._lease_client.failure or ("" if share.answered_report else "no response for this consumer yet")
+        if failure and quota.failure_deny:
             return Reply(
                 503,
                 b"quota_unknown",
                 headers=((b"retry-after", b"%d" % RETRY_AFTER),),
                 detail="quota_unknown",
-                reason=f"{self.name} cannot be counted: {self._lease_client.failure}: start the control plane, or remove"
-                " failureModeDeny",
+                reason=f"{self.name} cannot be counted: {failure}: start the control plane, or remove failureModeDeny",
                 grpc_status=UNAVAILABLE,
             )
         return None
@@ -134,7 +132,9 @@ class QuotaFilter:
         )
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        shares = [(compiled, await compiled.find(exchange)) for compiled in self._quotas]
+        demands = [compiled.demand(exchange) for compiled in self._quotas]
+        await wait_for_leases(demands, exchange)
+        shares = [(compiled, demand.share) for compiled, demand in zip(self._quotas, demands, strict=True)]
         now = trio.current_time()
         for compiled, share in shares:
             reply = compiled.check(share, now)

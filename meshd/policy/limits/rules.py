@@ -31,6 +31,16 @@ def rate_limited_requests_counter(registry: Registry) -> Family[Counter]:
     )
 
 
+def eviction_counter(resource: str, registry: Registry) -> Callable[[], None]:
+    """A function that reports one count that a full table has lost while it still limited a client."""
+    family = registry.counter(
+        "meshd_limit_evictions_total",
+        "Counts of clients that were lost because a limit had too many values.",
+        ("policy",),
+    )
+    return lambda: family.labels(policy_name(resource)).inc()
+
+
 def dry_run_requests_counter(registry: Registry) -> Family[Counter]:
     """The counter for limits in dry run, by policy and result."""
     return registry.counter(
@@ -85,13 +95,13 @@ def counter_for(limit: RateLimit, owner: tuple[object, ...], context: FilterCont
         from meshd.policy.limits.leases.client import open_shared_counter
 
         return open_shared_counter(limit, context)
-    notes = context.processes.notes
+    notes, on_eviction = context.processes.notes, eviction_counter(limit.resource, context.registry)
     if notes is not None:
         # Most proxies have one process.
         from meshd.policy.limits.shared_buckets import WorkerBuckets
 
-        return WorkerBuckets(limit, owner, notes)
-    return Buckets(limit, context.kept.find(owner, dict))
+        return WorkerBuckets(limit, owner, notes, on_eviction)
+    return Buckets(limit, context.kept.find(owner, dict), on_eviction)
 
 
 MAX_KEY_SIZE: Final = 64

@@ -8,6 +8,7 @@ of all processes minus the total in that note.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
@@ -15,7 +16,7 @@ from meshd.caches import put_or_reset
 from meshd.policy.limits.buckets import ROUNDING_TOLERANCE
 from meshd.protocol.snapshot.filters import RateLimit
 from meshd.request.exchange import Exchange
-from meshd.request.filter_state import Notes
+from meshd.request.filter_state import EMPTY_NOTE, Notes
 
 MAX_CACHED_KEYS: Final = 10_000
 """The maximum number of keys whose hash is cached."""
@@ -24,16 +25,19 @@ MAX_CACHED_KEYS: Final = 10_000
 class WorkerBuckets:
     """Implements ``LimitCounter`` for several processes."""
 
-    __slots__ = ("_burst", "_name", "_notes", "_pending_note", "_subjects", "rate")
+    __slots__ = ("_burst", "_name", "_notes", "_on_eviction", "_pending_note", "_subjects", "rate")
 
-    def __init__(self, limit: RateLimit, owner: tuple[object, ...], notes: Notes) -> None:
+    def __init__(
+        self, limit: RateLimit, owner: tuple[object, ...], notes: Notes, on_eviction: Callable[[], None]
+    ) -> None:
         """``owner`` identifies the counters in every process and configuration."""
         self.rate = limit.requests / limit.seconds
         self._burst = float(limit.burst)
         self._name = repr(owner).encode()
         self._notes = notes
+        self._on_eviction = on_eviction
         # The note for the current request is written only if the request is allowed.
-        self._pending_note = (0, (0.0, 0.0, 0.0, 0.0))
+        self._pending_note = (0, EMPTY_NOTE)
         self._subjects: dict[bytes, int] = {}
 
     def left(self, key: bytes, exchange: Exchange) -> float:
@@ -41,7 +45,7 @@ class WorkerBuckets:
         notes = self._notes.read(subject)
         now = exchange.started + self._notes.ahead
         total = level = counted = since = 0.0
-        for passed, noted_level, noted_count, moment in notes:
+        for passed, noted_level, noted_count, moment, _ in notes:
             total += passed
             if moment > since:
                 level, counted, since = noted_level, noted_count, moment
@@ -55,7 +59,8 @@ class WorkerBuckets:
             level = 0.0
         elif level > self._burst:
             level = self._burst
-        self._pending_note = (subject, (notes[0][0] + 1.0, level + 1.0, total + 1.0, now))
+        empty_at = now + (level + 1.0) / self.rate
+        self._pending_note = (subject, (notes[0][0] + 1.0, level + 1.0, total + 1.0, now, empty_at))
         return self._burst - level + ROUNDING_TOLERANCE
 
     def _hash(self, key: bytes) -> int:
@@ -64,4 +69,5 @@ class WorkerBuckets:
         return put_or_reset(self._subjects, key, int.from_bytes(digest) + 1, MAX_CACHED_KEYS)
 
     def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
-        self._notes.write(*self._pending_note)
+        if self._notes.write(*self._pending_note) > exchange.started + self._notes.ahead:
+            self._on_eviction()

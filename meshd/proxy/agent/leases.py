@@ -13,20 +13,25 @@ import trio
 
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
 from meshd.protocol.messages.quota import AllowanceRequest, AllowanceResponse, LeaseRequest, LeaseResponse
-from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, Lease, LeaseReport
+from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.proxy.agent.client import Channel, ControlPlaneRequest, Unreachable
 
 REQUEST_INTERVAL: Final = 0.025
 """Seconds between two requests: the control plane accepts fifty a second from each proxy."""
 TIMEOUT: Final = 2.0
 """Seconds."""
+MAX_BATCH_SIZE: Final = MAX_MESSAGE_SIZE // 2
+"""Bytes of combined requests. A lease can be four times as long as its report."""
 MISMATCH: Final = "the control plane's response does not match the request"
 
 
 @attrs.define(eq=False)
 class _PendingRequest:
     request: AllowanceRequest
+    size: int
     reply: AllowanceResponse | None = None
+    woken: trio.Event = attrs.field(factory=trio.Event)
+    """Set when the request has its reply, or is the first one that waits. The task of the first one sends."""
 
 
 class ControlPool:
@@ -34,8 +39,7 @@ class ControlPool:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._lock = trio.Lock()
-        self._waiting: list[_PendingRequest] = []
+        self._waiting: dict[_PendingRequest, None] = {}
         self._next_request_at = 0.0
 
     def close(self) -> None:
@@ -50,28 +54,36 @@ class ControlPool:
 
         Cancellation: other tasks in the same request repeat their requests.
         """
-        pending = _PendingRequest(AllowanceRequest(allowance.name, tuple(reports)))
-        self._waiting.append(pending)
+        request = AllowanceRequest(allowance.name, tuple(reports))
+        pending = _PendingRequest(request, len(write(request)))
+        self._waiting[pending] = None
+        self._wake_first()
         try:
-            async with self._lock:
-                if pending.reply is None:
-                    await trio.sleep_until(self._next_request_at)
-                    await self._send_batch(pending)
+            await pending.woken.wait()
+            if pending.reply is None:
+                await trio.sleep_until(self._next_request_at)
+                await self._send_batch()
         finally:
-            if pending in self._waiting:
-                self._waiting.remove(pending)
+            self._waiting.pop(pending, None)
+            self._wake_first()
         assert pending.reply is not None
         if pending.reply.refused or len(pending.reply.leases) != len(reports):
             raise Unreachable(pending.reply.refused or MISMATCH)
         return pending.reply.leases
 
-    async def _send_batch(self, first: _PendingRequest) -> None:
-        """Send one request, together with as many others as fit."""
-        batch, size = [first], len(first.request.reports)
+    def _wake_first(self) -> None:
+        if self._waiting:
+            next(iter(self._waiting)).woken.set()
+
+    async def _send_batch(self) -> None:
+        """Send the first request, together with as many of the next ones as fit."""
+        batch: list[_PendingRequest] = []
+        size = 0
         for each in self._waiting:
-            if each is not first and size + len(each.request.reports) <= MAX_LEASE_KEYS:
-                batch.append(each)
-                size += len(each.request.reports)
+            size += each.size
+            if batch and size > MAX_BATCH_SIZE:
+                break
+            batch.append(each)
         body = write(LeaseRequest(tuple(each.request for each in batch)))
         request = ControlPlaneRequest(b"POST", "/v1/leases", body, limit=4 * MAX_MESSAGE_SIZE, timeout=TIMEOUT)
         try:
@@ -83,4 +95,5 @@ class ControlPool:
             raise Unreachable(MISMATCH)
         for each, reply in zip(batch, replies, strict=True):
             each.reply = reply
-            self._waiting.remove(each)
+            self._waiting.pop(each, None)
+            each.woken.set()

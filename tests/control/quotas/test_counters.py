@@ -77,3 +77,12 @@ async def test_a_full_disk_is_tried_again(
     (tmp_path / "state").unlink()
     await trio.sleep(10)
     assert SharedQuotas(path, clock).used(PLANS) == {"alice": 5}
+
+
+async def test_lost_consumers_are_logged(autojump_clock, nursery, caplog):
+    quotas = SharedQuotas(None, clock)
+    quotas.accounts = leases.Accounts(max_keys=2)
+    nursery.start_soon(quotas.run)
+    quotas.lend(PLANS, [LeaseReport(key, "a", used=1) for key in "abcde"])
+    await trio.sleep(130)
+    assert [(each.limit, each.consumers) for each in caplog.records] == [(PLANS.name, 3)]

@@ -30,7 +30,10 @@ def asked(control: RunningControl) -> int:
 
 
 @pytest.mark.slow
-async def test_what_is_asked_together_goes_together(control: RunningControl, agent: RunningAgent) -> None:
+@pytest.mark.parametrize(("count", "messages"), [(20, 1), (400, 2)])
+async def test_what_is_asked_together_goes_together(
+    control: RunningControl, agent: RunningAgent, count: int, messages: int
+) -> None:
     granted: list[int] = []
 
     async def ask(allowance: Allowance, key: str) -> None:
@@ -38,10 +41,10 @@ async def test_what_is_asked_together_goes_together(control: RunningControl, age
         granted.append(lease.granted)
 
     async with trio.open_nursery() as nursery:
-        for number in range(20):
+        for number in range(count):
             nursery.start_soon(ask, PLANS if number % 2 else MONTHLY, str(number))
-    assert granted == [5] * 20
-    assert asked(control) == 1
+    assert granted == [5] * count
+    assert asked(control) == messages
 
 
 @pytest.mark.slow

@@ -1,24 +1,26 @@
 """Requests leases of shared limits from the control plane or Redis in the background, and returns how many requests may pass.
 
 The background task starts with the first request that counts, and ends when everything is reported. A request waits
-only if its process has nothing left for its key, and at most ``MAX_LEASE_WAIT``. If the pool does not respond, no request
-waits any more until it responds again.
+only if its process has nothing left for its key, and for all its limits at the same time. If the pool does not respond,
+no request waits any more until it responds again.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
 from meshd.errors import MeshdError
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.ledger import CHECK_INTERVAL, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
+from meshd.policy.limits.rules import eviction_counter
 from meshd.protocol.snapshot.filters import RateLimit
-from meshd.protocol.snapshot.limits import Allowance
+from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance
 from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.units import SECONDS
@@ -26,7 +28,7 @@ from meshd.units import SECONDS
 log = logging.getLogger(__name__)
 
 MAX_LEASE_WAIT: Final = 0.25 * SECONDS
-"""The maximum time that a request waits."""
+"""The maximum time that a request waits for up to ``MAX_LEASE_KEYS`` limits."""
 RESPONSE_TIMEOUT: Final = 2 * SECONDS
 """The timeout for the response of the pool."""
 REQUEST_INTERVAL: Final = 0.01 * SECONDS
@@ -48,7 +50,7 @@ class LeaseClient:
         self.shares = shares
         self.pool = pool
         name = shares.allowance.name.split(" ")[1]
-        self._waited = registry.counter(
+        self.waits = registry.counter(
             "meshd_shared_limit_waits_total", "Requests that waited for their proxy's share of a limit.", ("policy",)
         ).labels(name)
         self._failed = registry.counter(
@@ -56,7 +58,7 @@ class LeaseClient:
         ).labels(name)
         self.failure = ""
         """Why the pool counts as unavailable, so that no request waits for it; "" while it responds."""
-        self._responses = 0
+        self.responses = 0
         self._running = False
         self._start_task: StartInBackground | None = None
         self._wakeup = trio.Event()
@@ -74,14 +76,17 @@ class LeaseClient:
     def take(self, share: HeldLease, now: float, start_task: StartInBackground, cost: int = 1) -> None:
         """Count a request."""
         share.take(now, cost)
-        self.shares.reopen(share)
-        self.prefetch(share, now, start_task)
+        self._schedule_report(share, now, start_task)
 
     def correct(self, share: HeldLease, difference: int, start_task: StartInBackground) -> None:
         """Correct the cost of a counted request by a difference."""
         share.spend(difference)
-        self.shares.reopen(share)
-        self.prefetch(share, trio.current_time(), start_task)
+        self._schedule_report(share, trio.current_time(), start_task)
+
+    def _schedule_report(self, share: HeldLease, now: float, start_task: StartInBackground) -> None:
+        if self.shares.reopen(share):
+            self._wakeup.set()
+        self.prefetch(share, now, start_task)
 
     def prefetch(self, share: HeldLease, now: float, start_task: StartInBackground) -> None:
         """Called for each request: start the task so that the next requests find a reserve and this one is reported."""
@@ -93,23 +98,15 @@ class LeaseClient:
         elif urgent:
             self._wakeup.set()
 
-    async def wait(self, share: HeldLease, start_task: StartInBackground, cost: int = 1) -> None:
-        """Wait until it is known whether this cost is allowed, or until the pool counts as unavailable."""
-        if self.is_unavailable():
-            return
-        self._waited.inc()
-        share.waiting_amount += cost
-        report, responses = share.reports, self._responses
-        try:
-            with trio.move_on_after(MAX_LEASE_WAIT) as scope:
-                while not self.is_unavailable() and not share.can_decide_after(report, trio.current_time(), cost):
-                    responded = self._responded
-                    self.prefetch(share, trio.current_time(), start_task)
-                    await responded.wait()
-        finally:
-            share.waiting_amount -= cost
-        if scope.cancelled_caught and responses == self._responses:
-            self._mark_unavailable(f"no response within {MAX_LEASE_WAIT:g} s")
+    async def wait(self, share: HeldLease, report: int, start_task: StartInBackground, cost: int) -> None:
+        """Wait until it is known whether this cost is allowed, or until the pool counts as unavailable.
+
+        ``report`` is the number of the share's reports when the request arrived.
+        """
+        while not self.is_unavailable() and not share.can_decide_after(report, trio.current_time(), cost):
+            responded = self._responded
+            self.prefetch(share, trio.current_time(), start_task)
+            await responded.wait()
 
     async def _run(self) -> None:
         pause = 0.0
@@ -132,7 +129,7 @@ class LeaseClient:
         self._wakeup = trio.Event()
         due = self.shares.due(trio.current_time())
         if not due:
-            with trio.move_on_after(CHECK_INTERVAL):
+            with trio.move_on_at(max(trio.current_time() + CHECK_INTERVAL, self.shares.next_due)):
                 await self._wakeup.wait()
             return pause
         if await self._request_leases(due):
@@ -160,17 +157,18 @@ class LeaseClient:
                 # A response has already done this.
                 share.is_reporting = False
         self._failed.inc()
-        self._mark_unavailable(reason)
+        self.mark_unavailable(reason)
         return False
 
     def _mark_available(self) -> None:
         if self.failure:
             log.info("the proxies count a shared limit together again", extra={"limit": self.shares.allowance.name})
         self.failure = ""
-        self._responses += 1
+        self.responses += 1
         self._wake_requests()
 
-    def _mark_unavailable(self, reason: str) -> None:
+    def mark_unavailable(self, reason: str) -> None:
+        """Let no request wait until the pool responds again."""
         if not self.failure:
             log.warning(
                 "the proxies cannot count a shared limit together; this proxy continues with its last share",
@@ -182,6 +180,45 @@ class LeaseClient:
     def _wake_requests(self) -> None:
         self._responded.set()
         self._responded = trio.Event()
+
+
+class Demand(NamedTuple):
+    """The cost of a request for one limit."""
+
+    client: LeaseClient
+    share: HeldLease
+    cost: int
+
+
+async def wait_for_leases(demands: Iterable[Demand], exchange: Exchange) -> None:
+    """Wait until the decision about each demand is possible, which is usually the case at once.
+
+    All leases are requested before the first wait, so they share the messages to their pool and the timeout.
+    """
+    now = exchange.started
+    missing = [
+        (client, share, cost, share.reports, client.responses)
+        for client, share, cost in demands
+        if not share.can_decide(now, cost) and not client.is_unavailable()
+    ]
+    if not missing:
+        return
+    for client, share, cost, _, _ in missing:
+        client.waits.inc()
+        share.waiting_amount += cost
+        client.prefetch(share, trio.current_time(), exchange.start_task)
+    timeout = min(MAX_LEASE_WAIT * math.ceil(len(missing) / MAX_LEASE_KEYS), RESPONSE_TIMEOUT)
+    try:
+        with trio.move_on_after(timeout) as scope:
+            for client, share, cost, report, _ in missing:
+                await client.wait(share, report, exchange.start_task, cost)
+    finally:
+        for _, share, cost, _, _ in missing:
+            share.waiting_amount -= cost
+    if scope.cancelled_caught:
+        for client, _, _, _, responses in missing:
+            if client.responses == responses:
+                client.mark_unavailable(f"no response within {timeout:g} s")
 
 
 # Finds or creates the leases of a process for a shared allowance.
@@ -208,7 +245,9 @@ def open_lease_client(allowance: Allowance, redis: str, context: FilterContext) 
     def make() -> LeaseClient:
         holder = f"{int(context.rng.random() * 2**48):012x}"
         pool = (None if redis else context.pool) or NoLeaseStore()
-        lease_client = LeaseClient(HeldLeases(allowance, holder), pool, context.registry)
+        resource = " ".join(allowance.name.split(" ")[:2])
+        shares = HeldLeases(allowance, holder, eviction_counter(resource, context.registry))
+        lease_client = LeaseClient(shares, pool, context.registry)
         if client is not None:
             lease_client.pool = RedisLeaseStore(client, lease_client.start, context.wall_clock)
         return lease_client
@@ -250,11 +289,9 @@ class SharedCounter:
         else:
             self._lease_client.take(self._share, exchange.started, exchange.start_task)
 
-    async def wait_known(self, key: bytes, exchange: Exchange) -> None:
-        """Called for each request: wait until ``left`` is known, which is usually the case at once."""
-        share = self._lease_client.shares.touch(key.decode("latin-1"), exchange.started)
-        if not share.can_decide(exchange.started):
-            await self._lease_client.wait(share, exchange.start_task)
+    def demand(self, key: bytes, exchange: Exchange) -> Demand:
+        """Called for each request. ``left`` is known after ``wait_for_leases``."""
+        return Demand(self._lease_client, self._lease_client.shares.touch(key.decode("latin-1"), exchange.started), 1)
 
 
 def open_shared_counter(limit: RateLimit, context: FilterContext) -> SharedCounter:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.policy.context import FilterContext
-from meshd.policy.limits.leases.client import open_shared_counter
+from meshd.policy.limits.leases.client import open_shared_counter, wait_for_leases
 from meshd.policy.limits.rules import CompiledLimit
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.request.exchange import Exchange, Next, Response
@@ -24,7 +24,10 @@ class SharedLimits:
         self._compiled_limits = tuple((CompiledLimit(limit, counter), counter) for limit, counter in counters)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
-        for compiled, counter in self._compiled_limits:
-            if compiled.rule is None or compiled.rule.test(exchange):
-                await counter.wait_known(compiled.key(exchange), exchange)
+        demands = (
+            counter.demand(compiled.key(exchange), exchange)
+            for compiled, counter in self._compiled_limits
+            if compiled.rule is None or compiled.rule.test(exchange)
+        )
+        await wait_for_leases(demands, exchange)
         return await next(exchange)

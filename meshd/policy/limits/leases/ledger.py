@@ -24,7 +24,7 @@ after ``BUCKET_IDLE_TIMEOUT``.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 import attrs
@@ -71,7 +71,7 @@ MAX_SHARES: Final = 10_000
 oldest use is forgotten."""
 REPORT_INTERVAL: Final = 0.5 * SECONDS
 CHECK_INTERVAL: Final = 0.1 * SECONDS
-"""The pause between two checks for shares with something to report."""
+"""The shortest pause between two checks for shares with something to report."""
 BUCKET_IDLE_TIMEOUT: Final = 1 * SECONDS
 """The idle time for a bucket, because others need the rest of it."""
 BUDGET_IDLE_TIMEOUT: Final = 10 * SECONDS
@@ -175,8 +175,12 @@ class HeldLease:
 class HeldLeases:
     """All shares of one allowance in one process. They continue to exist when the configuration changes."""
 
-    def __init__(self, allowance: Allowance, holder: str) -> None:
-        """``holder``: the name of this process, which is unique and changes with each start."""
+    def __init__(self, allowance: Allowance, holder: str, on_eviction: Callable[[], None] = lambda: None) -> None:
+        """``holder``: the name of this process, which is unique and changes with each start.
+
+        ``on_eviction`` is called when a share is forgotten whose use the pool does not know.
+        """
+        self._on_eviction = on_eviction
         self.allowance = allowance
         self._holder = holder
         # The share with the oldest use is first.
@@ -185,6 +189,8 @@ class HeldLeases:
         self._to_report: dict[HeldLease, None] = {}
         self._overdue: list[HeldLease] = []
         self._next_check = 0.0
+        self.next_due = 0.0
+        """Before this time, only a request can cause a report. A proxy may have thousands of limits that wait."""
         self._holders = 1
         """The number of holders for the key of the last response."""
 
@@ -194,7 +200,10 @@ class HeldLeases:
         if share is None:
             if len(self._shares) >= MAX_SHARES:
                 # Its lease counts as lent until the pool forgets it.
-                self._open.pop(self._shares.pop(next(iter(self._shares))), None)
+                oldest = self._shares.pop(next(iter(self._shares)))
+                self._open.pop(oldest, None)
+                if oldest.used > oldest.confirmed or oldest.offline_time > -math.inf:
+                    self._on_eviction()
             share = HeldLease(key)
         self._shares[key] = share
         self._open[share] = None
@@ -202,9 +211,11 @@ class HeldLeases:
         share.last_request = now
         return share
 
-    def reopen(self, share: HeldLease) -> None:
-        """Mark a share that has something to report."""
+    def reopen(self, share: HeldLease) -> bool:
+        """Mark a share that has something to report. Return True if this makes ``next_due`` earlier."""
         self._open[share] = None
+        before, self.next_due = self.next_due, min(self.next_due, share.reported_at + REPORT_INTERVAL)
+        return self.next_due < before
 
     def request_more(self, share: HeldLease, now: float) -> bool:
         """Check that a share has enough reserve. Return True if the pool must be called for this."""
@@ -228,6 +239,7 @@ class HeldLeases:
             for share in [each for each in self._open if self._is_done(each, now)]:
                 del self._open[share]
             self._overdue = [share for share in self._open if self._must_report(share, now)]
+            self.next_due = min(map(self._due_at, self._open), default=0.0)
         while self._overdue and len(shares) < MAX_LEASE_KEYS:
             share = self._overdue.pop()
             if self._must_report(share, now):
@@ -239,6 +251,11 @@ class HeldLeases:
     def idle_timeout(self) -> float:
         """The seconds without a request after which a share returns to the pool."""
         return BUDGET_IDLE_TIMEOUT if self.allowance.period else BUCKET_IDLE_TIMEOUT
+
+    def _due_at(self, share: HeldLease) -> float:
+        if share.used > share.confirmed:
+            return share.reported_at + REPORT_INTERVAL
+        return share.last_request + self.idle_timeout
 
     def _is_done(self, share: HeldLease, now: float) -> bool:
         busy = share.is_reporting or share.waiting_amount or share.used != share.confirmed

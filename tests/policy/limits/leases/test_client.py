@@ -20,6 +20,7 @@ from meshd.policy.limits.leases.client import (
     RESPONSE_TIMEOUT,
     LeaseClient,
     SharedCounter,
+    wait_for_leases,
 )
 from meshd.policy.limits.leases.ledger import BUCKET_IDLE_TIMEOUT, HeldLeases, LeaseStoreError
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, Lease, LeaseReport
@@ -92,7 +93,7 @@ class Proxy:
         exchange = RunningExchange(
             Exchange(WHERE, RequestHead(b"GET", b"/", b"reviews"), trio.current_time()), self.nursery
         )
-        await self.offline_amount.wait_known(key, exchange)
+        await wait_for_leases([self.offline_amount.demand(key, exchange)], exchange)
         self.slowest = max(self.slowest, trio.current_time() - exchange.started)
         if self.offline_amount.left(key, exchange) < 1.0:
             return False
@@ -232,3 +233,17 @@ async def test_strangers_make_neither_memory_nor_questions_grow(pool, autojump_c
     before = pool.asked
     await trio.sleep(60)
     assert pool.asked == before
+
+
+async def test_a_limit_without_requests_does_not_poll(pool, autojump_clock, nursery, monkeypatch) -> None:
+    proxy, checks = Proxy("one", pool, nursery, Allowance("Quota default/plans", 1000, period="day")), []
+    shares = proxy.lease_client.shares
+    monkeypatch.setattr(shares, "due", lambda now: checks.append(now) or HeldLeases.due(shares, now))
+    for used in (1, 2):
+        assert await proxy.request()
+        await trio.sleep(2 * ledger.REPORT_INTERVAL)
+        assert pool.accounts.used(proxy.limit, 1e9) == {"": used}
+        await trio.sleep(5)
+    await trio.sleep(ledger.BUDGET_IDLE_TIMEOUT)
+    assert shares.is_reported
+    assert len(checks) < 20
