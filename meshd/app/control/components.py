@@ -220,6 +220,7 @@ def open_components(
     nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
     node_agents = _open_node_agents(settings, deps, ca, publisher, nodes)
     services = ServiceMemory(state / "services.json", callbacks.on_forgotten)
+    nodes.service_refusal = services.refusal_of
     registry = Registry()
     context = _api_context(
         settings,

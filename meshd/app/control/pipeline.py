@@ -228,9 +228,10 @@ class ConfigPipeline:
 
     @property
     def findings(self) -> tuple[Finding, ...]:
-        """The findings about resources, proxies, other trust domains and failed sources."""
-        domains = self._components.domains.findings
-        return (*self._analysis.findings, *self._proxy_findings(), *domains, *self.supervisor.findings)
+        """The findings about resources, proxies, other trust domains, machines and failed sources."""
+        components = self._components
+        others = (*components.domains.findings, *components.node_agents.workloads.findings)
+        return (*self._analysis.findings, *self._proxy_findings(), *others, *self.supervisor.findings)
 
     def analyzed_findings(self) -> tuple[Finding, ...]:
         """The findings for an operator.

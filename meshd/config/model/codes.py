@@ -246,6 +246,15 @@ CONFIG_CODES: Final = (
         "Correct what the message names: the file in the proxy's `--lists` directory, or the response of the URL.",
     ),
     Code(
+        "MD0107",
+        "LimitReached",
+        Level.ERROR,
+        "Only from a running control plane: a machine has more than 10,000 WorkloadIdentities, and does not get the "
+        "last ones in the order of their names. Or the control plane remembers 50,000 services with sidecars. It keeps "
+        "all of them, and refuses the sidecars of new services.",
+        "Name fewer machines in the `nodes` of the identities, or remove old services with `meshd forget SERVICE`.",
+    ),
+    Code(
         "MD0130",
         "RefusedByCluster",
         Level.ERROR,

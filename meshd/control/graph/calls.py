@@ -114,10 +114,11 @@ class RecordedCallsApi:
         assert self.evaluate is not None
         calls = await _collect_in_slices(self.record.since(since))
         result = await self.evaluate(tuple(calls), request)
-        if self.record.left_out:
+        if self.record.left_out and self.record.left_out_until >= since:
             response = read(TrafficResponse, result, limit=len(result))
             note = f"the record was full, so {self.record.left_out:,} kinds of old calls are missing"
-            result = write(attrs.evolve(response, notes=(note, *response.notes)))
+            left_out = response.left_out + self.record.left_out
+            result = write(attrs.evolve(response, left_out=left_out, notes=(note, *response.notes)))
         return uncached_response(result)
 
     def load(self) -> None:

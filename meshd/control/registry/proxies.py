@@ -22,6 +22,7 @@ import trio
 
 from meshd.caches import put_newest
 from meshd.config.documents.source import ListedClusters, SourceSet
+from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.autosave import load_json, save_json, save_on_change
@@ -112,6 +113,8 @@ class Nodes:
         """The proxies of the other control planes behind the same Service; see ``set_remote``."""
         self.remote_connected: Collection[NodeKey] = ()
         self.sites = sites or PublishedSites()
+        self.service_refusal: Callable[[str], str] = lambda _host: ""
+        """Returns why the service with this host can have no sidecars; "" if it can."""
         self._pods = PodIndex()
         self._listed: Callable[[], ListedClusters] = ListedClusters
 
@@ -259,7 +262,7 @@ class Nodes:
         node = self._nodes.get(key)
         changed = node is None or node.workload != workload
         if node is None:
-            self._check_limits(key)
+            self._check_limits(key, workload)
             # Without the previous reason, a rejection of this new proxy is logged as a change.
             node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
             node.start_deadline = now + START_PERIOD
@@ -400,7 +403,10 @@ class Nodes:
         """Return the number of registered proxies, and of those that were removed because they stopped renewing."""
         return {"registered": len(self._nodes), "expired": self._expired}
 
-    def _check_limits(self, key: NodeKey) -> None:
+    def _check_limits(self, key: NodeKey, workload: Workload) -> None:
+        service = workload.registration.service if workload.serves else ""
+        if service and (reason := self.service_refusal(service_host(service, workload.namespace))):
+            raise TooManyNodes(reason)
         if len(self._nodes) >= self.limits.max_nodes:
             raise TooManyNodes(f"the limit of {self.limits.max_nodes} registered proxies is reached")
         if self._identity_counts[key.spiffe_id] >= self.limits.max_per_identity:

@@ -14,8 +14,9 @@ import trio
 
 from meshd.certs import files
 from meshd.config.documents.source import ListedClusters
+from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import LIMIT_REACHED, Finding
 from meshd.config.model.hosts import service_aliases
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
@@ -41,7 +42,8 @@ CLUSTERS_FILE = "service-clusters.json"
 """The file with the cluster of each known Kubernetes Service. It is separate for the same reason."""
 MAX_FILE_SIZE = 64 * MIB
 MAX_SERVICES = 50_000
-"""The highest number of services, equal to the highest number of proxies. Beyond it, the oldest one is removed."""
+"""Equal to the highest number of proxies. Callers would use plain text for a forgotten service, so all services stay
+beyond this number, and the sidecars of new ones are refused."""
 
 
 class ServiceMemory:
@@ -77,7 +79,20 @@ class ServiceMemory:
     def findings(self) -> tuple[Finding, ...]:
         """The findings about services and instances that lack their sidecars."""
         gone = (service.finding(silent=service.host in self._silent) for service in self._gone)
-        return (*gone, *self.sidecars.findings)
+        full = (Finding(LIMIT_REACHED, Level.ERROR, problem),) if (problem := self._limit_problem()) else ()
+        return (*full, *gone, *self.sidecars.findings)
+
+    def refusal_of(self, host: str) -> str:
+        """Why no sidecar may register for this service; "" if it may."""
+        return "" if host in self._known else self._limit_problem()
+
+    def _limit_problem(self) -> str:
+        if max(len(self._known), len(self.sidecars.hosts), len(self.sidecars.written)) < MAX_SERVICES:
+            return ""
+        return (
+            f"the limit of {MAX_SERVICES:,} remembered services is reached, so the sidecars of new services are refused. "
+            "Remove old services with `meshd forget SERVICE`"
+        )
 
     def load(self) -> None:
         """Restore the services of the previous process."""
@@ -144,8 +159,6 @@ class ServiceMemory:
                 self._clusters.pop(service.host, None)
                 self._clusters |= {} if cluster is None else {service.host: cluster}
                 changed = True
-        while len(self._known) > MAX_SERVICES:
-            self._drop(next(iter(self._known)))
         if changed:
             self._notify()
 

@@ -22,7 +22,7 @@ from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.nginx.auth_request import AuthService
 from meshd.policy.nginx.limits import ClientLimits
 from meshd.policy.nginx.redirects import ErrorHandler, enter_location, error_handlers, redirect_to_path
-from meshd.policy.nginx.request import NginxRequest, leaves_root
+from meshd.policy.nginx.request import MAX_ADDRESSES, NginxRequest, leaves_root
 from meshd.policy.nginx.responses import ErrorPages, ResponseHeaders
 from meshd.policy.nginx.script import Outcome, Script, compile_lookup
 from meshd.policy.nginx.substitutions import BodyEditor
@@ -184,6 +184,9 @@ class LocationFilter:
             return Reply(405, b"Method Not Allowed", detail="method_not_allowed", reason="ingress-nginx refuses TRACE")
         if leaves_root(request.request_uri):
             return Reply(400, b"Bad Request", detail="invalid_path", reason="the path has a .. above its root")
+        if request.has_long_chain:
+            reason = f"the request names more than {MAX_ADDRESSES} trusted proxies, so its client is unknown"
+            return Reply(400, b"Bad Request", detail="too_many_proxies", reason=reason)
         is_long = len(request.request_uri) > location.max_line
         if is_long or max(map(len, head.headers.lines), default=0) > location.max_line:
             reason = f"a line has more than {location.max_line} bytes: raise large-client-header-buffers"

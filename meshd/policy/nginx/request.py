@@ -22,7 +22,7 @@ from meshd.protocol.snapshot.nginx import Forwarding, NginxLocation
 from meshd.request.exchange import REPLACED_HEADERS, Exchange, RemovedHeaders
 
 MAX_ADDRESSES: Final = 64
-"""The number of entries that are read from the end of ``x-forwarded-for``."""
+"""The number of entries that are read from the end of ``x-forwarded-for``. If all are trusted, more are refused."""
 
 _RESERVED: Final = NameGroups(rb"x-(?:envoy-.*|meshd-.*|forwarded-client-cert)|.*[^a-z0-9-].*")
 _HOST: Final = re.compile(rb"[A-Za-z0-9._~:\[\]-]+")
@@ -40,6 +40,7 @@ class NginxRequest:
         "error_status",
         "exchange",
         "groups",
+        "has_long_chain",
         "host",
         "http_host",
         "lookups",
@@ -89,6 +90,8 @@ class NginxRequest:
         if connection.direct is not None and connection.local.port == 443:
             # The load balancer that sent the PROXY protocol header has ended TLS.
             self.scheme, self.port = b"https", b"443"
+        self.has_long_chain = False
+        """Whether the address of the client comes before those that were read."""
         # The setting numTrustedProxies of the mesh has priority.
         if forwarding.trusted and not exchange.remote_host:
             exchange.remote_host = self._client_address(forwarding, trusted)
@@ -116,6 +119,8 @@ class NginxRequest:
                 if not trusted(address) or "%" in host or not is_ip_literal(host):
                     break
                 address = host
+            else:
+                self.has_long_chain |= forwarding.recursive and len(entries) > MAX_ADDRESSES and trusted(address)
             if address != self.peer:
                 break
         return address

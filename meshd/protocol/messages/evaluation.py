@@ -37,7 +37,7 @@ class TrafficResponse:
     """The services with proxies that do not report their calls. The record has no complete data about them, so there is no
     policy for them."""
     left_out: int = 0
-    """The number of kinds that were not evaluated because the time was over."""
+    """The number of kinds that were not evaluated because the time was over or the record was full."""
     outside: int = 0
     """The number of calls to services without workloads in the mesh, which need no policy."""
     notes: tuple[str, ...] = ()

@@ -88,6 +88,9 @@ class SavedCalls:
     times: tuple[float, ...] = ()
     counts: tuple[int, ...] = ()
     example: str = ""
+    left_out: int = 0
+    """As in ``CallRecord``, like the next field. Only the first entry of a file has them."""
+    left_out_until: float = 0.0
 
 
 @attrs.define(eq=False)
@@ -97,6 +100,8 @@ class CallRecord:
     max_kinds: int = MAX_KINDS
     left_out: int = 0
     """The number of kinds that were removed because the record was full."""
+    left_out_until: float = 0.0
+    """The time of their last call."""
     _entries: dict[CallKind, _Entry] = attrs.field(factory=dict, init=False)
     _paths: dict[_Group, int] = attrs.field(factory=dict, init=False)
 
@@ -125,6 +130,7 @@ class CallRecord:
     def _remove_oldest(self) -> None:
         oldest = sorted(self._entries, key=lambda kind: self._entries[kind].last)
         removed = oldest[: max(1, self.max_kinds // EVICTION_DIVISOR)]
+        self.left_out_until = max(self.left_out_until, self._entries[removed[-1]].last)
         self._remove(removed)
         self.left_out += len(removed)
 
@@ -139,6 +145,8 @@ class CallRecord:
     def forget(self, now: float) -> None:
         """Remove the kinds without a call in the last week."""
         self._remove([kind for kind, entry in self._entries.items() if entry.last < now - RETENTION])
+        if self.left_out_until < now - RETENTION:
+            self.left_out = 0
 
     def since(self, moment: float = 0.0) -> Iterator[RecordedCalls]:
         """The calls since a moment. The hour of the moment counts completely; durations are those of the whole time.
@@ -152,14 +160,17 @@ class CallRecord:
 
 def dump_entries(record: CallRecord) -> Iterator[SavedCalls]:
     """The entries of a record for a file. The record may change between two of them."""
-    for kind, entry in tuple(record._entries.items()):
+    for number, (kind, entry) in enumerate(tuple(record._entries.items())):
         calls = entry.calls(kind, 0.0)
-        yield SavedCalls(kind, calls.first, calls.last, tuple(entry.hours), calls.times, calls.counts, calls.example)
+        saved = SavedCalls(kind, calls.first, calls.last, tuple(entry.hours), calls.times, calls.counts, calls.example)
+        yield saved if number else attrs.evolve(saved, left_out=record.left_out, left_out_until=record.left_out_until)
 
 
 def restore(record: CallRecord, entries: Iterable[SavedCalls]) -> None:
     """Add the entries of a file to a record."""
     for each in entries:
+        record.left_out += each.left_out
+        record.left_out_until = max(record.left_out_until, each.left_out_until)
         pairs = list(zip(each.hours[::2], each.hours[1::2], strict=True))
         for number, (hour, count) in enumerate(pairs, 1):
             newest = number == len(pairs)

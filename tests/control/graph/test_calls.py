@@ -15,7 +15,8 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.graph.calls import KINDS_PER_CHECKPOINT, RecordedCallsApi, is_credible
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls, RecordedCallsResponse
-from meshd.protocol.messages.proxy import read
+from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
+from meshd.protocol.messages.proxy import read, write
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 
@@ -96,3 +97,22 @@ async def test_proxies_report_while_an_operator_reads_a_large_record() -> None:
         nursery.start_soon(report)
         answer = await shown.show("")
     assert len(read(RecordedCallsResponse, answer.body, limit=len(answer.body)).lines) == 2 * KINDS_PER_CHECKPOINT
+
+
+async def test_a_comparison_with_a_full_record_is_incomplete_also_after_a_restart(tmp_path, autojump_clock):
+    async def evaluate(_calls, _request):
+        await trio.lowlevel.checkpoint()
+        return write(TrafficResponse())
+
+    first, again = api(tmp_path / "calls.jsonl"), api(tmp_path / "calls.jsonl")
+    first.record.max_kinds = 2
+    for age in (300, 200, 100):
+        first.add(RecordedCalls(attrs.evolve(GET, port=age), 1, NOW - age, NOW - age))
+    with trio.move_on_after(1):
+        await first.run()
+    again.load()
+    for each in (first, again):
+        each.evaluate = evaluate
+        for seconds, left_out in ((0, 1), (301, 1), (299, 0)):
+            response = read(TrafficResponse, (await each.answer(write(TrafficRequest(seconds)))).body)
+            assert response.left_out == len(response.notes) == left_out

@@ -8,7 +8,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.errors import IdentityError
-from meshd.protocol.messages.node import MAX_NODE_ENTRIES, Entry, Selectors
+from meshd.protocol.messages.node import Entry, Selectors
 from meshd.protocol.messages.proxy import CONTROL_PATH
 
 
@@ -22,7 +22,7 @@ def entries_for(
         if any(matches_node(pattern, node) for pattern in each.resource.nodes)
         and (entry := _workload_entry(each, trust_domain)) is not None
     )
-    return tuple(sorted(found, key=lambda entry: entry.name)[:MAX_NODE_ENTRIES])
+    return tuple(sorted(found, key=lambda entry: entry.name))
 
 
 def matches_node(pattern: str, node: str) -> bool:

@@ -8,6 +8,7 @@ The audit log records every certificate and token.
 from __future__ import annotations
 
 import hashlib
+import logging
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +18,8 @@ import attrs
 import trio
 
 from meshd.config.extensions.workload_identity import WorkloadIdentity
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import LIMIT_REACHED, Finding
 from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.handlers import known_versions, preferred_wait
 from meshd.control.api.proxy.identities import entries_for
@@ -30,6 +33,7 @@ from meshd.control.registry.status import AGENT_TIMEOUT, absent_agents
 from meshd.errors import IdentityError
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import (
+    MAX_NODE_ENTRIES,
     REPORT_INTERVAL,
     EntriesResponse,
     Entry,
@@ -42,6 +46,9 @@ from meshd.protocol.messages.node import (
 from meshd.protocol.messages.proxy import BUNDLE_HEADER, FORMAT_HEADER, NodeStatus, read, write
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.units import SECONDS
+
+log = logging.getLogger(__name__)
+
 
 SAVE_INTERVAL = 5 * SECONDS
 MAX_FILE_SIZE = 16 * 1024 * 1024
@@ -72,6 +79,8 @@ class EncodedWorkloadEntries:
     entries: tuple[Entry, ...]
     body: bytes = attrs.field(repr=False)
     version: str
+    problem: str = ""
+    """Which entries are missing because of the limit."""
 
 
 @attrs.frozen
@@ -125,6 +134,13 @@ class NodeAgentApi:
     _token_rates: Buckets = attrs.field(factory=lambda: Buckets(TOKEN_RATE), init=False)
     _waiting: Counter[str] = attrs.field(factory=Counter, init=False)
     _draining: bool = attrs.field(default=False, init=False)
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The findings about machines that do not get all their identities."""
+        return tuple(
+            Finding(LIMIT_REACHED, Level.ERROR, each.problem) for each in self._encoded.values() if each.problem
+        )
 
     @property
     def routes(self) -> Routes:
@@ -348,9 +364,16 @@ class NodeAgentApi:
             self._inputs = inputs
             self._encoded.clear()
         if node not in self._encoded:
-            entries = entries_for(identities, self._authority.trust_domain, node)
+            entries, problem = entries_for(identities, self._authority.trust_domain, node), ""
+            if len(entries) > MAX_NODE_ENTRIES:
+                problem = (
+                    f"the machine {node} has {len(entries):,} WorkloadIdentities, and the limit is {MAX_NODE_ENTRIES:,}. "
+                    f"It does not get {entries[MAX_NODE_ENTRIES].name} and those after it. Name fewer machines in nodes"
+                )
+                log.error("a machine does not get all its identities", extra={"reason": problem})
+                entries = entries[:MAX_NODE_ENTRIES]
             body = write(EntriesResponse(node, entries, *inputs[1:]))
-            self._encoded[node] = EncodedWorkloadEntries(entries, body, hashlib.sha256(body).hexdigest())
+            self._encoded[node] = EncodedWorkloadEntries(entries, body, hashlib.sha256(body).hexdigest(), problem)
         return self._encoded[node]
 
     def _entry(self, node: str, name: str) -> Entry:

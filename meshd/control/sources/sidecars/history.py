@@ -15,13 +15,10 @@ from typing import Final
 
 import attrs
 
-from meshd.caches import put_newest
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.control.sources.tombstones import SERVICE_GONE
 
-MAX_SERVICES: Final = 50_000
-"""Equal to the highest number of proxies. Beyond it, the oldest service is removed."""
 MAX_LISTED_ADDRESSES: Final = 3
 
 
@@ -67,12 +64,16 @@ class SidecarHistory:
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
         self._on_change = on_change
-        # The oldest of the written endpoints is first.
         self._services: dict[str, frozenset[str]] = {}
         self.pods: dict[Pod, tuple[SidecarPorts, ...]] = {}
         self.written: dict[WrittenEndpoint, None] = {}
         self.closed: dict[str, Collection[str]] = {}
         self.forgotten = 0
+
+    @property
+    def hosts(self) -> Collection[str]:
+        """The services of registries whose instances need a sidecar."""
+        return self._services.keys()
 
     @property
     def saved(self) -> SavedHistory:
@@ -92,8 +93,6 @@ class SidecarHistory:
         if not with_sidecar or (before is not None and before.isdisjoint(with_sidecar)):
             return
         self._services[host] = frozenset(without) if before is None else before.difference(with_sidecar)
-        if len(self._services) > MAX_SERVICES:
-            del self._services[next(iter(self._services))]
         self._on_change()
 
     def learn_pod(self, pod: Pod, ports: tuple[SidecarPorts, ...]) -> None:
@@ -108,7 +107,7 @@ class SidecarHistory:
     def learn_written(self, endpoint: WrittenEndpoint) -> None:
         """Record that a sidecar of the same service runs in front of this endpoint."""
         if endpoint not in self.written:
-            put_newest(self.written, endpoint, None, MAX_SERVICES)
+            self.written[endpoint] = None
             self._on_change()
 
     def needs_sidecar(self, host: str, instance: str) -> bool:
