@@ -21,6 +21,7 @@ LOGIN = "http://login.default.svc/"
 OUTSIDE = {"whitelist-source-range": "10.0.0.0/8"}
 BASIC = {"auth-type": "basic", "auth-secret": "users"}
 BACKEND_TLS = {"backend-protocol": "HTTPS", "proxy-ssl-secret": "site"}
+FIREWALL = {"enable-modsecurity": "true", "modsecurity-snippet": "SecRuleEngine On"}
 COSTLY = "/" + "a" * 40 + "!"
 
 
@@ -71,14 +72,25 @@ CASES = {
     "server on another port": (location("", http="server { listen 2443; return 308 https://$host; }"), {"/": 200}),
     "server on the same port": (location("", http="server { listen 80; server_name a.test; return 403; }"), {"/": 403}),
     "firewall": (
-        config_map({"enable-modsecurity": "true"})
-        + ingress()
-        + ingress({"enable-modsecurity": "false"}, "/b", name="b"),
+        config_map(FIREWALL) + ingress() + ingress({"enable-modsecurity": "false"}, "/b", name="b"),
         {"/a": 403, "/b": 200},
     ),
     "firewall with an invalid value": (
-        config_map({"enable-modsecurity": "true"}) + ingress({"enable-modsecurity": "off"}),
+        config_map(FIREWALL) + ingress({"enable-modsecurity": "off"}),
         {"/": 403},
+    ),
+    "firewall that only logs": (config_map({"enable-modsecurity": "true"}) + ingress(), {"/": 200}),
+    "firewall of one Ingress": (
+        config_map(ALLOWED | {"enable-modsecurity": "true"})
+        + ingress({"modsecurity-snippet": "SecRuleEngine On"})
+        + ingress({}, "/b", name="b"),
+        {"/a": 403, "/b": 200},
+    ),
+    "ciphers": (location("", server="ssl_ciphers HIGH; ssl_protocols TLSv1.1 TLSv1.2;"), {"/": 200}),
+    "plugins of a version without them": (
+        config_map({"plugins": "a", "bind-address": "0.0.0.0"}, labels={"app.kubernetes.io/version": "1.12.0"})
+        + ingress(),
+        {"/": 200},
     ),
     "look-ahead": (
         ingress({"use-regex": "true"}, "~/api/((?!internal).*)"),
@@ -214,6 +226,10 @@ LOSSES = {
     (200, 200): (
         {"configuration-snippet": "sub_filter a b; more_set_headers 'a: b'; expires modified 1d;"},
         {"proxy-body-size": "large"},
+        {"lua-resty-waf": "active", "proxy-ssl-secret": "site", "proxy-ssl-verify": "yes", "proxy-ssl-name": "a b"},
+        {"configuration-snippet": "modsecurity on; modsecurity_rules 'SecRuleRemoveById 1'; opentracing_tag a b;"},
+        {"configuration-snippet": "proxy_ignore_headers Expires; set_md5 $a $uri; valid_referers none;"},
+        {"server-snippet": "listen 8443; server_name b.test; ssl_conf_command Options KTLS; ssl_verify_depth 2;"},
     ),
     (403, 200): (
         {"configuration-snippet": "satisfy any; auth_jwt on;"},
@@ -233,9 +249,21 @@ LOSSES = {
         *({"whitelist-source-range": each} for each in ("10.0.0.0/33", ",")),
         {"denylist-source-range": "10.0.0.1, other"},
         {"rewrite-target": "/$unknown"},
-        *(BACKEND_TLS | {"proxy-ssl-verify": each} for each in ("on", "yes")),
+        BACKEND_TLS | {"proxy-ssl-verify": "on"},
         BACKEND_TLS | {"proxy-ssl-secret": "other/site"},
-        BACKEND_TLS | {"proxy-ssl-name": "a b"},
+        BACKEND_TLS | {"proxy-ssl-verify": "on", "proxy-ssl-name": "a b"},
+        *(
+            {"configuration-snippet": each}
+            for each in (
+                "proxy_ignore_headers Expires x-accel-Redirect;",
+                "modsecurity_rules 'SecRuleEngine On';",
+                "modsecurity_rules 'SecRule ARGS a deny';",
+                "modsecurity_rules_file /rules;",
+                "set $a $arg_a; set_unescape_uri $a;",
+                "set_md5 $a $arg_a; if ($a) { return 410; }",
+                "valid_referers none; if ($invalid_referer) { return 410; }",
+            )
+        ),
     ),
     (403, 403): (
         {"server-snippet": "auth_jwt on;", "auth-type": "digest"},
@@ -245,6 +273,7 @@ LOSSES = {
         *({"auth-tls-secret": "ca", "auth-tls-match-cn": each} for each in ("(", "ä")),
         {"auth-tls-secret": "ca", "auth-tls-match-cn": "a", "auth-tls-verify-client": "optional_no_ca"},
         {"ssl-ciphers": "a;b"},
+        *({"server-snippet": each} for each in ("listen 10.0.0.1:80;", "listen 80 proxy_protocol;", "ssl_crl a;")),
         *({"ssl-passthrough": "true"} | each for each in (OUTSIDE, BASIC, {"auth-url": LOGIN})),
         *({"ssl-passthrough": "true", each: "a"} for each in ("auth-tls-secret", "auth-type")),
     ),
@@ -272,7 +301,7 @@ async def test_statuses(nursery, autojump_clock, caplog, case: str) -> None:
     "settings",
     [
         "",
-        config_map({"enable-modsecurity": "true", "enable-opentelemetry": "true", "gzip-level": "a"}),
+        config_map(FIREWALL | {"enable-opentelemetry": "true", "gzip-level": "a"}),
         config_map({"plugins": "a"}),
         config_map({"plugins": "a"}, annotations=ACCEPTED),
         config_map({})
@@ -315,7 +344,17 @@ def protects(text: str, fields: str = "") -> list[bool] | None:
     ("rules", "expected"),
     [
         ("SecRuleEngine DetectionOnly", False),
-        ("# SecRuleEngine Off", True),
+        ("", False),
+        ("# SecRuleEngine On\nSecRuleRemoveById 1", False),
+        ("SecRuleEngine On\nSecRuleEngine Off", False),
+        ("Include /etc/nginx/owasp-modsecurity-crs/nginx-modsecurity.conf", False),
+        ('SecAction "id:1,ctl:ruleEngine=Off"', False),
+        ("SecRuleEngine On\n# SecRuleEngine Off", True),
+        ("SecAuditEngine Off secruleengine on", True),
+        ("SecRuleEngine On\nSecAction \"msg:'SecRuleEngine Off'\"", True),
+        ("Include /etc/nginx/owasp-modsecurity-crs/own.conf", True),
+        ("SecRemoteRules key https://b.test/", True),
+        ("'; deny all; modsecurity_rules '", True),
         ("SecRuleEngine Off\nSecRuleEngine On", True),
         ("SecRuleEngine Off\nInclude /rules", True),
         ('SecRuleEngine DetectionOnly\nSecAction "id:1,ctl:ruleEngine=On"', True),
@@ -325,7 +364,7 @@ def test_a_firewall_closes_unless_it_only_logs(rules: str, expected) -> None:
     assert protects(ingress({"enable-modsecurity": "true", "modsecurity-snippet": rules})) == [expected]
     for is_on in (True, False):
         controller = config_map({"enable-modsecurity": str(is_on), "modsecurity-snippet": rules})
-        assert protects(controller + ingress({"enable-modsecurity": "yes"})) == [expected or not is_on]
+        assert protects(controller + ingress({"enable-modsecurity": "yes"})) == [expected and is_on]
 
 
 @pytest.mark.parametrize(

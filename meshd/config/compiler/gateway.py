@@ -312,7 +312,10 @@ def compile_listeners(
             numbers = tuple(sorted({each.server.port.number for each in placed} - {port}))
             settings = (context.connection_settings, *_server_additions(placed))
             proxy_protocol = any(map(attrgetter("proxy_protocol"), settings))
-            listener = Listener(names.listener(bind, port), port, Direction.GATEWAY, chains, host=bind)
+            senders = next((each.proxy_senders for each in _server_additions(placed)), None)
+            listener = Listener(
+                names.listener(bind, port), port, Direction.GATEWAY, chains, host=bind, proxy_senders=senders
+            )
             listeners.append(attrs.evolve(listener, server_ports=numbers, proxy_protocol=proxy_protocol))
     served = [each for placed in by_address.values() for each in placed]
     return GatewayListeners(tuple(listeners), all_servers, served, context.tables, context.chains)

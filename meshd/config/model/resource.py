@@ -46,6 +46,8 @@ class ServerAdditions:
     tcp_subset: str = ""
     """For a port of ``tcp-services``: the settings of its cluster (``NginxIngresses.backends``)."""
     tcp_idle_timeout: float = 0.0
+    proxy_senders: tuple[str, ...] | None = None
+    """As in ``Listener``."""
 
 
 @attrs.frozen(cache_hash=True)

@@ -171,6 +171,8 @@ FEATURES: Final[tuple[Feature, ...]] = (
         protects=False,
     ),
     Feature("", 6, "Statement.refusal", protects=False),
+    # Older proxies have served these ports with the headers of all senders.
+    Feature("proxy-real-ip-cidr for the ports of tcp-services", 7, "Listener.proxy_senders", protects=False),
     Feature("upgrades that a route allows (upgrade_configs)", 7, "Route.upgrades", protects=False),
     Feature("upgrades that a route forbids (upgrade_configs)", 7, "Route.disabled_upgrades", protects=True),
     # Older proxies allow only the protocols in ``HttpManager.upgrades``.

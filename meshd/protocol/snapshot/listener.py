@@ -251,6 +251,8 @@ class Listener:
     """With ``proxy_protocol``: also accept connections without the header."""
     keepalive: tuple[int, int, int] | None = None
     """TCP keep-alive for the connections of clients, as in ``Cluster``."""
+    proxy_senders: tuple[str, ...] | None = None
+    """With ``proxy_protocol``: the address blocks from which the addresses in a header count; None for all."""
 
     @property
     def every_chain(self) -> tuple[FilterChain, ...]:

@@ -197,6 +197,7 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
     """
     # Loaded here because few listeners use the PROXY protocol.
     from meshd.net.proxy_protocol import read_header
+    from meshd.policy.cidr import compile_blocks
 
     connection = accepted.connection
     limits = context.deps.limits
@@ -212,9 +213,13 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
     if header is None:
         context.refuse(connection, accepted.listener, "proxy_protocol", reason)
         return None
+    client, senders = connection.peer, None if listener is None else listener.listener.proxy_senders
     if header.source is not None and header.destination is not None:
-        connection.peer, connection.local = header.source, header.destination
-    source = context.admission.sources.enter(connection.peer.host)
+        if senders is None or compile_blocks(senders)(client.host):
+            connection.peer, connection.local = header.source, header.destination
+        # Without a list of load balancers, all their clients would share the limit of one address.
+        client = connection.peer if senders else header.source
+    source = context.admission.sources.enter(client.host)
     if source is None:
         context.refuse(connection, accepted.listener, "source_limit", "this client has too many connections")
     return source

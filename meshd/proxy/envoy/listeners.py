@@ -316,6 +316,11 @@ def _match(match: FilterChainMatch) -> Json:
 
 def _listener_filters(spec: Listener, matched: Sequence[MatchedFilterChain]) -> Iterable[Json]:
     """The listener filters, which inspect a connection before its filter chain is selected."""
+    if spec.proxy_senders is not None:
+        raise ConfigError(
+            f"Envoy accepts the PROXY protocol from all senders at the port {spec.port}: start this gateway without "
+            "--envoy, or remove this port from tcp-services"
+        )
     if spec.proxy_protocol:
         yield extension("envoy.filters.listener.proxy_protocol", f"{FILTERS}.proxy_protocol.v3.ProxyProtocol")
     if spec.bound and is_capturing(spec):

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from meshd.config.kinds.fields import FALSE, TRUE
+from meshd.config.model.nginx.protections import firewall_blocks
 from meshd.config.model.nginx.support import ANNOTATIONS, Entry, Support
 from meshd.config.model.unsupported.ingress import REPLACEMENT, RefusalScope
 from meshd.config.model.unsupported.nginx_controller import REPLACEMENT as INSTEAD_OF_SETTING
@@ -23,6 +24,7 @@ from meshd.policy.nginx.variables import compile_text
 NAME_FORM: Final = r"[A-Za-z0-9_.-]{1,253}"
 """The name of a header or a cookie."""
 URL: Final = r"[!-~]+"
+CIPHERS: Final = r"[A-Za-z0-9!:+@=_., -]+"
 SIZE: Final = r"[0-9]{1,12}[bkmgBKMG]?"
 INHERITED_ANNOTATIONS: Final = frozenset(
     """
@@ -43,9 +45,6 @@ SERVICE_VARIABLE: Final = re.compile(r"\$(?:\{(service_name|service_port)\}|(ser
 FIREWALL: Final = "enable-modsecurity"
 """An Ingress can turn this setting off, so it does not close the whole class."""
 
-_FIREWALL_MODE: Final = re.compile(
-    r"^[ \t]*+(?:SecRuleEngine[ \t]*+(\w*)|Include|SecRemoteRules)", re.IGNORECASE | re.MULTILINE
-)
 _FLAG: Final = "|".join(TRUE | FALSE)
 _UNITS: Final = {"": 1, "b": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
 _INGRESS_VARIABLE: Final = re.compile(r"\$(?:\{(namespace|ingress_name)\}|(namespace|ingress_name)\b)")
@@ -196,14 +195,18 @@ class Annotations:
                 self.report_unsupported(name, scope=RefusalScope.PATHS if entry.protects else RefusalScope.NOTHING)
 
     def report_firewall(self, scope: RefusalScope) -> None:
-        """Record ModSecurity. It only writes logs if a snippet says so, because a volume can replace its default rules."""
+        """Record ModSecurity. If it only writes logs, only the resource that enables it gets a warning."""
         # An invalid value, such as "off", leaves the setting of the controller in force.
         if ANNOTATIONS[FIREWALL].is_enabled(self.peek(FIREWALL)) or self.flag(FIREWALL):
             inherited = self._settings if ANNOTATIONS[FIREWALL].is_enabled(self._settings.get(FIREWALL, "")) else {}
-            rules = f"{inherited.get('modsecurity-snippet', '')}\n{self.peek('modsecurity-snippet')}"
-            modes = [each.lower() for each in _FIREWALL_MODE.findall(rules)]
-            only_logs = modes[-1:] in (["detectiononly"], ["off"]) and "ctl:ruleengine" not in rules.lower()
-            self.report_unsupported(FIREWALL, scope=RefusalScope.NOTHING if only_logs else scope)
+            if firewall_blocks(f"{inherited.get('modsecurity-snippet', '')}\n{self.peek('modsecurity-snippet')}"):
+                self.report_unsupported(FIREWALL, scope=scope)
+            elif self.declared.get(FIREWALL):
+                what = f"{FIREWALL}, which only writes logs unless a mounted file has SecRuleEngine On"
+                path: Path = (
+                    ("metadata", "annotations", self._prefix + FIREWALL) if self._prefix else ("data", FIREWALL)
+                )
+                self.add(UnsupportedPart(path, what, protects=False))
 
     def add(self, part: UnsupportedPart, scope: RefusalScope = RefusalScope.NOTHING) -> None:
         """Record any unsupported part of the resource."""

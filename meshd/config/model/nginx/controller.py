@@ -15,7 +15,7 @@ import attrs
 
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import IngressNginxController
-from meshd.config.model.nginx.annotations import NAME_FORM, SIZE, Annotations, parse_size
+from meshd.config.model.nginx.annotations import CIPHERS, NAME_FORM, SIZE, Annotations, parse_size
 from meshd.config.model.nginx.classes import ControllerMaps
 from meshd.config.model.nginx.lookups import Lookups, known_variables, read_lookups
 from meshd.config.model.nginx.snippets import (
@@ -43,7 +43,6 @@ from meshd.protocol.snapshot.pcre import needs_pcre
 
 ACME_CHALLENGE_PATH: Final = "/.well-known/acme-challenge"
 """By default, paths that begin with this have no redirect to HTTPS and no login, so that certificates can be issued."""
-CIPHERS: Final = r"[A-Za-z0-9!:+@=_., -]+"
 MAX_HEAD_SIZE: Final = 1024 * 1024
 """Bytes. ``large-client-header-buffers`` and ``proxy-buffer-size`` cannot raise the limit for a head further."""
 COMPRESSED_TYPES: Final = (
@@ -54,7 +53,7 @@ COMPRESSED_TYPES: Final = (
 
 _CURVES: Final = {"prime256v1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521", "x25519": "X25519"}
 _STRICT_DEFAULTS: Final = (1, 12)
-"""From this version on, the controller by default refuses snippets and the Secrets of other namespaces."""
+"""From this version on, the controller by default refuses snippets and the Secrets of other namespaces, and has no plugins."""
 _RISKS: Final = ("medium", "high", "critical")
 _SNIPPETS: Final = ("http-snippet", "server-snippet", "location-snippet", "global-auth-snippet")
 
@@ -80,6 +79,8 @@ class Controller:
     without_auth: tuple[str, ...]
     without_redirect: tuple[str, ...]
     rejects_handshakes: bool
+    shares_backend_tls: bool
+    """The annotations ``proxy-ssl-*`` of one Ingress apply to all paths of its hosts."""
     allows_snippets: bool
     allows_other_namespaces: bool
     risk_level: str
@@ -129,9 +130,11 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
     declared = declared_variables(map(settings.peek, _SNIPPETS))
     lookups = read_lookups(settings.peek("http-snippet"), (*CONSTANTS, *declared))
     settings.variables = known_variables(declared, lookups)
+    version = _version(spec, document)
+    if version >= _STRICT_DEFAULTS:
+        settings.declared.pop("plugins", None)
     settings.report_if_enabled(KEYS)
     settings.report_firewall(RefusalScope.BLOCK)
-    version = _version(spec, document)
     return Controller(
         spec,
         settings,
@@ -153,6 +156,7 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
         without_auth=_paths(settings, "no-auth-locations"),
         without_redirect=_paths(settings, "no-tls-redirect-locations"),
         rejects_handshakes=settings.flag("ssl-reject-handshake"),
+        shares_backend_tls=not settings.flag("proxy-ssl-location-only"),
         # Without the ConfigMap, the Ingresses are all that is known, and their authors expect the snippets to work.
         allows_snippets=settings.flag("allow-snippet-annotations", default=not is_known or () < version < (1, 9)),
         risk_level=_risk_level(settings, version),

@@ -26,7 +26,7 @@ from meshd.config.model.gateway_api.annotations import CREDENTIAL, OWN_CERTIFICA
 from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.controller import Controller
-from meshd.config.model.nginx.hosts import ANY_HOST, Host, collect_hosts
+from meshd.config.model.nginx.hosts import ANY_HOST, Host, collect_hosts, wildcard_of
 from meshd.config.model.nginx.result import Conversion, NginxIngresses
 from meshd.config.model.nginx.rules import (
     HostRules,
@@ -73,16 +73,12 @@ def served_names(settings: Settings) -> set[str]:
 def consulted_names(settings: Settings) -> set[str]:
     """The host names of other Ingresses whose paths or certificates an Ingress could use."""
     served = served_names(settings)
-    found = {ANY_HOST if name.startswith("*.") else _wildcard_of(name) for name in served}
+    found = {ANY_HOST if name.startswith("*.") else wildcard_of(name) for name in served}
     return found | ({settings.auth_url.host} - served if settings.auth_url is not None else set())
 
 
 def _other_www_form(name: str) -> str:
     return name.removeprefix("www.") if name.startswith("www.") else f"www.{name}"
-
-
-def _wildcard_of(name: str) -> str:
-    return f"*.{name.partition('.')[2]}"
 
 
 class HostGroup:
@@ -185,7 +181,7 @@ class HostGroup:
             settings = next((each for each in host.ingresses if each.www_redirect), None)
             if settings is not None and "*" not in host.name:
                 name = _other_www_form(host.name)
-                other = Host(name, [attrs.evolve(settings, authorities="", server_snippet=None)])
+                other = Host(name, [attrs.evolve(settings, authorities="", server_snippet=None, ciphers="")])
                 redirect = (self._controller.location.https_status, f"$pass_access_scheme://{host.name}$request_uri")
                 served.setdefault(name, (other, [self.rules.redirect(other, settings, None, redirect)]))
         for name, (host, host_rules) in served.items():
@@ -199,7 +195,7 @@ class HostGroup:
 
     def convert_unknown_hosts(self, *, has_tls: bool) -> Conversion:
         """The default certificate also serves clients that send no server name, and hosts without a certificate."""
-        host = Host(ANY_HOST, [attrs.evolve(self._ingresses[0], ciphers="")])
+        host = Host(ANY_HOST, [attrs.evolve(self._ingresses[0], ciphers="", server_snippet=None)])
         servers = [_http_server(ANY_HOST)]
         if (has_tls or self._default_certificate) and not self._controller.rejects_handshakes:
             # Without a default certificate, the controller also uses one that no client trusts.
@@ -213,7 +209,6 @@ class HostGroup:
         self, name: str, host: Host, servers: tuple[Server, ...], age: tuple[str, str, str]
     ) -> NamedResource[Gateway]:
         spec, additions = self._controller.spec, self._controller.server
-        ciphers = next((each.ciphers for each in host.ingresses if each.ciphers), additions.ciphers)
         return NamedResource(
             "Gateway",
             NAMESPACE,
@@ -221,12 +216,12 @@ class HostGroup:
             Gateway(servers, self._context.selector),
             age,
             http_origins=((host.ingresses[0].annotations.resource, 0),) * len(servers),
-            server_additions=attrs.evolve(additions, ciphers=ciphers),
+            server_additions=attrs.evolve(additions, ciphers=self.rules.ciphers(host)),
         )
 
     def _certificate(self, name: str, host: Host) -> str:
         """The Secret as ``NAMESPACE/NAME``; "" if there is none."""
-        wildcard = _wildcard_of(name)
+        wildcard = wildcard_of(name)
         host_entries = [entry for each in host.ingresses for entry in tls_entries(each) if entry.secret]
         parent = self._owner(wildcard).hosts.get(wildcard, Host(wildcard))
         candidates = (
@@ -251,7 +246,7 @@ class HostGroup:
         if not certificate:
             return None
         tls = ServerTLSSettings(mode=ServerTLSmode.SIMPLE, credentialName=self._credential(certificate))
-        clients = next((each for each in host.ingresses if each.authorities), None)
+        clients = next((each for each in host.members if each.authorities), None)
         if clients is None:
             return tls
         # The filter of each route refuses clients without a certificate, so that they get an HTTP response.

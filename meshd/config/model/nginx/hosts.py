@@ -21,7 +21,7 @@ from meshd.config.kinds.fields import StringMatch, grouped, look_up, look_up_lis
 from meshd.config.kinds.networking.virtual_service import Destination
 from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.backends import Services
-from meshd.config.model.nginx.settings import Settings
+from meshd.config.model.nginx.settings import BackendTls, Settings
 from meshd.config.model.nginx.snippets import SnippetLocation, ordered_locations, whole_path_regex
 from meshd.config.model.nginx.syntax import is_pattern, to_re2
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path
@@ -70,13 +70,20 @@ class Host:
     ingresses: list[Settings] = attrs.field(factory=list)
     locations: dict[tuple[str, bool], Location] = attrs.field(factory=dict)
     """By the path, and whether it is exact."""
+    canaries: list[Settings] = attrs.field(factory=list)
 
     # Each path needs these values, and a host may have thousands of Ingresses.
 
     @cached_property
+    def members(self) -> list[Settings]:
+        """Its Ingresses and canaries, the oldest first."""
+        return sorted((*self.ingresses, *self.canaries), key=lambda each: each.annotations.document.age_key)
+
+    @cached_property
     def has_tls(self) -> bool:
-        """Whether one of its Ingresses has ``spec.tls``."""
-        return any(look_up_list(each.annotations.document.resource.get("spec", "tls")) for each in self.ingresses)
+        """Whether the controller has a certificate for its name."""
+        entries = (look_up_list(each.annotations.document.resource.get("spec", "tls")) for each in self.ingresses)
+        return self.name != ANY_HOST and any(entries)
 
     @cached_property
     def wants_passthrough(self) -> bool:
@@ -91,12 +98,33 @@ class Host:
     @cached_property
     def client_certificate(self) -> ClientCertificate | None:
         """The check of the oldest Ingress that verifies clients."""
-        return next((each.location.client_certificate for each in self.ingresses if each.authorities), None)
+        return next((each.location.client_certificate for each in self.members if each.authorities), None)
+
+    @cached_property
+    def backend_tls(self) -> BackendTls:
+        """The settings of the oldest Ingress with ``proxy-ssl-secret``."""
+        return next((each.backend_tls for each in self.members if each.backend_tls.has_annotation), BackendTls())
+
+    @cached_property
+    def aliases(self) -> tuple[str, ...]:
+        """Those of the oldest Ingress that has any."""
+        return next((each.aliases for each in self.ingresses if each.aliases), ())
+
+    @cached_property
+    def root_owner(self) -> Settings | None:
+        """The Ingress whose ``app-root`` counts. The controller writes that of the longest path first."""
+        locations = sorted(self.locations.values(), key=lambda each: (len(each.path), each.path), reverse=True)
+        return next((each for each in (*(one.settings for one in locations), self.ingresses[0]) if each.app_root), None)
 
     @cached_property
     def snippet_owner(self) -> Settings | None:
         """The Ingress whose ``server-snippet`` counts."""
         return next((each for each in self.ingresses if each.server_snippet is not None), None)
+
+
+def wildcard_of(name: str) -> str:
+    """The wildcard that stands for a host name."""
+    return f"*.{name.partition('.')[2]}"
 
 
 def collect_hosts(ingresses: Iterable[Settings], services: Services) -> dict[str, Host]:
@@ -120,7 +148,12 @@ def collect_hosts(ingresses: Iterable[Settings], services: Services) -> dict[str
                     UnsupportedPart(location.field_path, "a path that an older Ingress also has", protects=False)
                 )
     for name, location in defaults:
-        hosts[name].locations.setdefault(("/", False), location)
+        host = hosts[name]
+        if name == ANY_HOST or location.settings is host.ingresses[0]:
+            host.locations.setdefault(("/", False), location)
+        elif ("/", False) not in host.locations:
+            what = "a default backend for a host that an older Ingress also has"
+            location.settings.annotations.add(UnsupportedPart(location.field_path, what, protects=False))
     return hosts
 
 
@@ -155,6 +188,8 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
 def _add_canary(host: Host | None, canary: Location | None) -> None:
     assert canary is not None
     annotations, key = canary.settings.annotations, canary.key
+    if host is not None and (not host.canaries or host.canaries[-1] is not canary.settings):
+        host.canaries.append(canary.settings)
     main = None if host is None else host.locations.get(key)
     if host is None or main is None or main.canary is not None:
         feature = "a canary without a main Ingress of its own for this path"
@@ -225,7 +260,8 @@ def _ingress_matches(host: Host) -> list[Match]:
     """The conditions of the Ingresses' paths, in nginx's order."""
     locations: dict[tuple[str, bool], Location] = {key: each for key, each in host.locations.items() if key[1]}
     for (path, exact), location in host.locations.items():
-        if not exact and location.kind == "Prefix" and path != "/" and not location.is_regex:
+        # The controller replaces the type ImplementationSpecific by Prefix.
+        if not exact and path != "/" and not location.is_regex:
             locations.setdefault((path.removesuffix("/") + "/", False), location)
             locations.setdefault((path, True), location)
         elif not exact:

@@ -22,13 +22,14 @@ from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.nginx.annotations import SERVICE_VARIABLE
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.controller import ACME_CHALLENGE_PATH, Controller, compression_of
-from meshd.config.model.nginx.hosts import Host, Location, Match, ordered_matches
+from meshd.config.model.nginx.hosts import Host, Location, Match, ordered_matches, wildcard_of
 from meshd.config.model.nginx.inheritance import Blocks, inherit
 from meshd.config.model.nginx.result import Backend
-from meshd.config.model.nginx.settings import Canary, Settings, with_directives
+from meshd.config.model.nginx.settings import BackendTls, Canary, Settings, with_directives
 from meshd.config.model.nginx.snippets import Snippet, SnippetLocation, join_snippets
 from meshd.config.model.nginx.syntax import is_pattern
 from meshd.config.model.resource import LAST_ROUTE, RuleAdditions
+from meshd.config.model.secrets import CA_SUFFIX
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
@@ -48,6 +49,11 @@ _NO_BACKEND: Final = HTTPDirectResponse(503)
 _NOT_FOUND: Final = HTTPDirectResponse(404, reason="no Ingress has this path: correct the URL, or add the path")
 _NO_FILES: Final = HTTPDirectResponse(404, reason="this location of a server-snippet has no backend")
 _ROOT: Final = StringMatch(prefix="/")
+_NO_CERTIFICATE: Final = (
+    ("ssl-client-verify", "NONE"),
+    *((f"ssl-client-{each}", "") for each in ("subject-dn", "issuer-dn", "cert")),
+)
+"""The headers of a host with ``auth-tls-secret`` that verifies no client."""
 
 
 @attrs.frozen
@@ -92,7 +98,7 @@ class HostRules:
         self._matches = {name: ordered_matches(host, self._servers[name].locations) for name, host in hosts.items()}
         self.aliases: dict[str, Host] = {}
         for host in hosts.values():
-            for alias in (alias for each in host.ingresses for alias in each.aliases if alias not in hosts):
+            for alias in (alias for alias in host.aliases if alias not in hosts):
                 self.aliases.setdefault(alias, host)
         self.refusals: dict[str, IngressRefusal] = {}
         """By the Ingress whose traffic is closed."""
@@ -104,13 +110,21 @@ class HostRules:
     def _server_snippet(self, host: Host) -> Snippet:
         owner, controller = host.snippet_owner, self._controller
         server_snippet = owner.server_snippet if owner is not None else None
-        return join_snippets(
-            Snippet(script=controller.blocked_clients), server_snippet or Snippet(), controller.server_snippet
+        is_off = not host.client_certificate and any(each.annotations.peek("auth-tls-secret") for each in host.members)
+        template = Snippet(script=controller.blocked_clients, input_headers=_NO_CERTIFICATE if is_off else ())
+        return join_snippets(template, server_snippet or Snippet(), controller.server_snippet)
+
+    def ciphers(self, host: Host) -> str:
+        """The cipher suites of a host; "" for the default ones."""
+        of_snippets = join_snippets(self._controller.http_snippet, self._server_snippet(host)).option("ssl_ciphers")
+        return next(
+            (each.ciphers for each in host.ingresses if each.ciphers), of_snippets or self._controller.server.ciphers
         )
 
     def find_unsupported(self, host: Host, settings: Settings) -> None:
         """Record the unsupported parts of an Ingress that depend on other resources."""
         self._auth(host, settings)
+        self._find_conflicts(host, settings)
         server = self._servers[host.name]
         for each in (
             *settings.snippet.error_redirects,
@@ -125,9 +139,25 @@ class HostRules:
             source = annotations if annotations.declared.get("custom-http-errors") else self._controller.settings
             source.report_unsupported("custom-http-errors", "without the Service of its default backend")
 
+    def _find_conflicts(self, host: Host, settings: Settings) -> None:
+        """Record the problems with the annotations that apply to the whole host."""
+        annotations = settings.annotations
+        if not set(settings.aliases) <= set(host.aliases):
+            annotations.report_unsupported("server-alias", "for a host that has the aliases of an older Ingress")
+        if host.client_certificate and annotations.peek("auth-tls-verify-client") == "off":
+            annotations.report_unsupported("auth-tls-verify-client", "for a host whose other Ingress verifies clients")
+        tls = self._backend_tls(host, settings)
+        if settings.backend.tls is None:
+            return
+        if tls.verifies and not tls.name:
+            annotations.report_unsupported("proxy-ssl-verify", "without proxy-ssl-name", RefusalScope.PATHS)
+        elif tls.has_annotation and not tls.secret and not settings.backend_tls.has_annotation:
+            detail = f"with the unsupported proxy-ssl-secret of another Ingress for {host.name}"
+            annotations.report_unsupported("backend-protocol", detail, RefusalScope.PATHS)
+
     def host_refusal(self, host: Host) -> Rule | None:
         """The only rule of a host that is closed completely."""
-        for resource in (each.annotations.resource for each in host.ingresses):
+        for resource in (each.annotations.resource for each in host.members):
             if resource in self.refusals and self.refusals[resource].scope is RefusalScope.HOSTS:
                 return Rule(self.refusals[resource].http, RuleAdditions((NginxLocation(resource),)), (resource, 0))
         return None
@@ -137,7 +167,7 @@ class HostRules:
         if refusal := self.host_refusal(host):
             yield refusal
             return
-        if root := next((each for each in host.ingresses if each.app_root), None):
+        if root := host.root_owner:
             yield self.redirect(host, root, StringMatch(exact="/"), (302, f"$scheme://$http_host{root.app_root}"))
         for match in self._matches[host.name]:
             rules = self._of_match(host, match)
@@ -193,7 +223,9 @@ class HostRules:
     def redirect(self, host: Host, settings: Settings, uri: StringMatch | None, redirect: tuple[int, str]) -> Rule:
         """A rule that redirects. Its filter responds, so the action of the rule is never used."""
         resource = settings.annotations.resource
-        location = attrs.evolve(self._controller.location, resource=resource, redirect=redirect)
+        location = attrs.evolve(
+            self._controller.location, resource=resource, redirect=redirect, client_certificate=host.client_certificate
+        )
         location = self._inherit(location, host, Snippet(variables=settings.annotations.variables))
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_BACKEND)
         return Rule(http, RuleAdditions((location,)), (resource, 0))
@@ -231,7 +263,8 @@ class HostRules:
         session = SessionPersistence(sessionName=specification.cookie[0]) if specification.cookie else None
         http = HTTPRoute(retries=settings.retries, session=session)
         route: tuple[HTTPRouteDestination, ...] = (HTTPRouteDestination(location.destination),)
-        if canary and canary.destination and (rules := canary.settings.canary) is not None:
+        is_served = canary is not None and canary.settings.annotations.resource not in self.refusals
+        if canary and is_served and canary.destination and (rules := canary.settings.canary) is not None:
             canary_origin = (canary.settings.annotations.resource, canary.rule)
             with_canary = attrs.evolve(additions, fallback=WeightedCluster(_cluster(location.destination, subset)))
             for header, condition, chosen in _canary_conditions(rules):
@@ -246,13 +279,33 @@ class HostRules:
             )
         yield Rule(attrs.evolve(http, match=(HTTPMatchRequest(uri=uri),), route=route), additions, origin)
 
+    def _shared_tls(self, host: Host) -> BackendTls:
+        return host.backend_tls if self._controller.shares_backend_tls else BackendTls()
+
+    def _backend_tls(self, host: Host, settings: Settings) -> BackendTls:
+        """A path inherits what its own annotations lack. nginx has other directives for gRPC."""
+        own, shared = settings.backend_tls, self._shared_tls(host)
+        if own.has_annotation:
+            return attrs.evolve(own, name=own.name or shared.name)
+        return shared if shared.has_annotation and not settings.backend.http2 else own
+
+    def _upstream_tls(self, tls: BackendTls, shared: BackendTls) -> UpstreamTls:
+        # A proxy-ssl-secret may have only the authorities for the backend.
+        secrets = (tls.secret, shared.secret) if tls.secret else ()
+        client = next((each for each in secrets if each and self._has_certificate.get(each) is not False), "")
+        return UpstreamTls(
+            TlsMode.MUTUAL if client else TlsMode.SIMPLE,
+            sni=tls.name if tls.sends_name else "",
+            subject_alt_names=(tls.name,) if tls.verifies else (),
+            credential=client and f"{CREDENTIAL}{client}",
+            insecure_skip_verify=not tls.verifies,
+            validation=f"{CREDENTIAL}{tls.secret}{CA_SUFFIX}" if tls.verifies else "",
+        )
+
     def _backend(self, host: Host, settings: Settings) -> Backend:
-        backend, tls = settings.backend, settings.backend.tls
-        if tls is None and passthrough_destination(host) is not None:
-            tls = UpstreamTls(TlsMode.SIMPLE, insecure_skip_verify=True)
-        if tls is not None and self._has_certificate.get(tls.credential.removeprefix(CREDENTIAL)) is False:
-            # The proxy-ssl-secret has only the authorities for the backend.
-            tls = attrs.evolve(tls, mode=TlsMode.SIMPLE, credential="")
+        backend, tls = settings.backend, None
+        if backend.tls is not None or passthrough_destination(host) is not None:
+            tls = self._upstream_tls(self._backend_tls(host, settings), self._shared_tls(host))
         options = join_snippets(self._servers[host.name], settings.snippet)
         for module in ("grpc", "proxy") if backend.http2 else ("proxy",):
             if tls is not None and not tls.sni and options.option(f"{module}_ssl_server_name") == "on":
@@ -268,7 +321,7 @@ class HostRules:
             pattern=f"(?i){location.path}" if location.is_regex else "",
             rewrite=annotated.rewrite if location.rewrites else "",
             client_certificate=host.client_certificate,
-            https_only=annotated.https_only or (settings.ssl_redirect and host.has_tls),
+            https_only=annotated.https_only or (settings.ssl_redirect and self._has_tls(host)),
             auth=self._auth(host, settings),
             request_headers=tuple(
                 (name, _with_service(value, location))
@@ -287,6 +340,11 @@ class HostRules:
         self.secrets.update(filter(None, (found.passwords,)))
         snippet = attrs.evolve(settings.snippet, variables=settings.annotations.variables)
         return self._inherit(found, host, snippet, location)
+
+    def _has_tls(self, host: Host) -> bool:
+        """The controller also redirects a host for which a wildcard has a certificate."""
+        wildcard = wildcard_of(host.name)
+        return host.has_tls or self._rules_of(wildcard)._hosts.get(wildcard, host).has_tls
 
     def _inherit(
         self, location: NginxLocation, host: Host, inner: Snippet, path: Location | None = None
@@ -340,14 +398,17 @@ class HostRules:
         served = owner._hosts.get(url.host or host.name) or owner.aliases.get(url.host)
         location = owner._plain_location(served, auth.target) if served and url.port in (80, 443) else None
         if location is not None and location.destination is not None and location.destination.port is not None:
-            name, port, backend = location.destination.host, location.destination.port.number, location.settings.backend
+            assert served is not None
+            name, port = location.destination.host, location.destination.port.number
+            backend = owner._backend(served, location.settings)
         elif url.host:
             name, port = f"{url.host}.{DOMAIN}" if url.host.endswith(".svc") else url.host, url.port
-            # nginx verifies no server. meshd does so outside of the cluster, where servers have public certificates.
-            in_cluster = name.endswith(f".svc.{DOMAIN}")
-            backend = Backend(
-                tls=UpstreamTls(TlsMode.SIMPLE, sni=url.host, insecure_skip_verify=in_cluster) if url.tls else None
-            )
+            shared = self._shared_tls(host)
+            tls = self._upstream_tls(attrs.evolve(shared, name=shared.name or url.host, sends_name=True), shared)
+            if not shared.verifies and not name.endswith(f".svc.{DOMAIN}"):
+                # nginx verifies no such server. meshd does so outside of the cluster, where certificates are public.
+                tls = attrs.evolve(tls, sni=url.host, insecure_skip_verify=False)
+            backend = Backend(tls=tls if url.tls else None)
         else:
             # A DNS lookup would let the client choose the server.
             detail = f"with a variable host, unless {host.name} forwards its path without a rewrite or a protection"

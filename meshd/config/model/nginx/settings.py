@@ -12,15 +12,14 @@ import attrs
 
 from meshd.config.kinds.fields import Duration
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
-from meshd.config.model.gateway_api.annotations import CREDENTIAL
-from meshd.config.model.nginx.annotations import FIREWALL, NAME_FORM, URL, Annotations
-from meshd.config.model.nginx.controller import CIPHERS, MAX_HEAD_SIZE, Controller, headers_of_map
+from meshd.config.model.nginx.annotations import CIPHERS, FIREWALL, NAME_FORM, URL, Annotations
+from meshd.config.model.nginx.controller import MAX_HEAD_SIZE, Controller, headers_of_map
 from meshd.config.model.nginx.lookups import known_variables
 from meshd.config.model.nginx.result import Backend
 from meshd.config.model.nginx.snippets import Level, Snippet, declared_variables, join_snippets, read_snippet, translate
 from meshd.config.model.nginx.support import ANNOTATIONS
 from meshd.config.model.nginx.syntax import Directive, is_pattern, parse_directives
-from meshd.config.model.secrets import CA_SUFFIX, PASSWORD_FILE, PASSWORD_MAP
+from meshd.config.model.secrets import PASSWORD_FILE, PASSWORD_MAP
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import accepts_unenforced
 from meshd.config.validation.fields import check_regex
@@ -75,6 +74,17 @@ class AuthUrl:
 
 
 @attrs.frozen
+class BackendTls:
+    """The annotations ``proxy-ssl-*``. ``secret`` is "" if the annotation is missing or unsupported."""
+
+    has_annotation: bool = False
+    secret: str = ""
+    verifies: bool = False
+    name: str = ""
+    sends_name: bool = False
+
+
+@attrs.frozen
 class Canary:
     """The requests that go to the backends of a canary Ingress."""
 
@@ -107,6 +117,7 @@ class Settings:
     """The Service for error pages, and for the time without endpoints, as ``NAMESPACE/NAME``."""
     # These apply to the whole host.
     server_snippet: Snippet | None = None
+    backend_tls: BackendTls = BackendTls()
     ciphers: str = ""
     authorities: str = ""
     """The Secret for client certificates."""
@@ -124,8 +135,9 @@ def read_settings(document: Document, controller: Controller) -> Settings:
     annotations.allows_other_namespaces = controller.allows_other_namespaces
     _check_admission(annotations, controller)
     if annotations.flag("canary"):
-        # A canary has the other settings of its main Ingress.
-        return Settings(annotations, NginxLocation(annotations.resource), canary=_canary(annotations))
+        return _with_certificates(
+            Settings(annotations, NginxLocation(annotations.resource), canary=_canary(annotations))
+        )
     annotations.uses_global_auth = not annotations.peek("auth-url") and annotations.flag(
         "enable-global-auth", default=True
     )
@@ -140,10 +152,9 @@ def read_settings(document: Document, controller: Controller) -> Settings:
     annotations.text("connection-proxy-header", "(?i)keep-alive|upgrade")
     backend = _backend(annotations)
     auth_url, auth = _auth(annotations, controller)
-    authorities, certificate = _client_certificate(annotations)
-    location = attrs.evolve(_location(annotations, controller), auth=auth, client_certificate=certificate)
+    location = attrs.evolve(_location(annotations, controller), auth=auth)
     service = annotations.text("default-backend", NAME_FORM)
-    return Settings(
+    settings = Settings(
         annotations,
         attrs.evolve(location, buffers_body=location.buffers_body and not backend.http2),
         attrs.evolve(backend, hashed=bool(location.hash_key)),
@@ -161,8 +172,6 @@ def read_settings(document: Document, controller: Controller) -> Settings:
         if annotations.peek("server-snippet")
         else None,
         ciphers=annotations.text("ssl-ciphers", CIPHERS, scope=RefusalScope.HOSTS),
-        authorities=authorities,
-        trust_anyone=bool(authorities) and annotations.peek("auth-tls-verify-client") == "optional_no_ca",
         passthrough=annotations.flag("ssl-passthrough") and controller.spec.enableSslPassthrough,
         app_root=annotations.template("app-root", r"/[!-~]*"),
         aliases=tuple(
@@ -170,6 +179,26 @@ def read_settings(document: Document, controller: Controller) -> Settings:
         ),
         www_redirect=annotations.flag("from-to-www-redirect"),
     )
+    return _with_certificates(settings if document.resource.get("spec", "rules") else _without_redirects(settings))
+
+
+def _with_certificates(settings: Settings) -> Settings:
+    """The controller also gives a host these annotations of a canary, which has no other settings of its own."""
+    annotations = settings.annotations
+    authorities, certificate = _client_certificate(annotations)
+    return attrs.evolve(
+        settings,
+        location=attrs.evolve(settings.location, client_certificate=certificate),
+        backend_tls=_backend_tls(annotations),
+        authorities=authorities,
+        trust_anyone=bool(authorities) and annotations.peek("auth-tls-verify-client") == "optional_no_ca",
+    )
+
+
+def _without_redirects(settings: Settings) -> Settings:
+    """The controller ignores the redirects and rewrites of an Ingress that has only a ``defaultBackend``."""
+    location = attrs.evolve(settings.location, redirect=None, rewrite="", https_only=False)
+    return attrs.evolve(settings, location=location, use_regex=False, app_root="", www_redirect=False)
 
 
 def with_directives(settings: Settings, outer: Snippet) -> Settings:
@@ -296,26 +325,21 @@ def _backend(annotations: Annotations) -> Backend:
     return Backend(
         connect_timeout=float(annotations.number("proxy-connect-timeout")),
         http2=protocol in ("GRPC", "GRPCS"),
-        tls=_backend_tls(annotations) if protocol in ("HTTPS", "GRPCS") else None,
+        tls=UpstreamTls(TlsMode.SIMPLE, insecure_skip_verify=True) if protocol in ("HTTPS", "GRPCS") else None,
         balancing=_BALANCING.get(annotations.text("load-balance", "|".join(_BALANCING))),
         max_response_head=min(annotations.size("proxy-buffer-size", Backend().max_response_head), MAX_HEAD_SIZE),
     )
 
 
-def _backend_tls(annotations: Annotations) -> UpstreamTls:
-    """Nginx verifies the server only with ``proxy-ssl-verify`` and ``proxy-ssl-secret``."""
+def _backend_tls(annotations: Annotations) -> BackendTls:
+    """Nginx verifies the server only with ``proxy-ssl-secret``, and the exact value ``on``."""
     secret = annotations.secret("proxy-ssl-secret", RefusalScope.PATHS)
-    verifies = bool(secret) and annotations.text("proxy-ssl-verify", "on|off", scope=RefusalScope.PATHS) == "on"
-    name = annotations.text("proxy-ssl-name", NAME_FORM, scope=RefusalScope.PATHS)
-    if verifies and not name:
-        annotations.report_unsupported("proxy-ssl-verify", "without proxy-ssl-name", RefusalScope.PATHS)
-    return UpstreamTls(
-        TlsMode.MUTUAL if secret else TlsMode.SIMPLE,
-        sni=name if annotations.text("proxy-ssl-server-name", "on|off") == "on" else "",
-        subject_alt_names=(name,) if verifies else (),
-        credential=f"{CREDENTIAL}{secret}" if secret else "",
-        insecure_skip_verify=not verifies,
-        validation=f"{CREDENTIAL}{secret}{CA_SUFFIX}" if verifies else "",
+    return BackendTls(
+        has_annotation=bool(annotations.peek("proxy-ssl-secret")),
+        secret=secret,
+        verifies=bool(secret) and annotations.text("proxy-ssl-verify", "on|off") == "on",
+        name=annotations.text("proxy-ssl-name", NAME_FORM),
+        sends_name=annotations.text("proxy-ssl-server-name", "on|off") == "on",
     )
 
 

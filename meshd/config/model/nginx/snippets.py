@@ -15,8 +15,9 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.model.nginx.annotations import Annotations, parse_size
+from meshd.config.model.nginx.annotations import CIPHERS, Annotations, parse_size
 from meshd.config.model.nginx.lookups import DEFINITIONS, defined_variable
+from meshd.config.model.nginx.protections import may_refuse
 from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN, Support
 from meshd.config.model.nginx.syntax import Directive, parse_directives, parse_time, read_pattern, walk
 from meshd.config.model.unsupported.ingress import RefusalScope
@@ -195,7 +196,7 @@ class _Translator:
                 parts.append(self._directive(each, level))
             except ConfigError as error:
                 detail = f"{each.name}: {error.message}"
-                if not _protects(each):
+                if not _protects(each, self._names):
                     self._warn(detail)
                 elif refusal := self._refuse(detail):
                     parts.append(Snippet(guards=(Branch(refusal),)))
@@ -251,6 +252,8 @@ class _Translator:
                 return Snippet(address_rules=((name, block if block == "all" else str(read_block(block))),))
             case ("set_real_ip_from", block) if level in (Level.HTTP, Level.SERVER):
                 return Snippet(trusted_addresses=(str(read_block(block)),))
+            case ("ssl_ciphers", ciphers) if level in (Level.HTTP, Level.SERVER) and re.fullmatch(CIPHERS, ciphers):
+                return Snippet(options=((name, ciphers),))
             case "proxy_set_header", header, value:
                 return self._request_header(_header_name(header), value)
             case "grpc_set_header", header, value:
@@ -479,16 +482,16 @@ def _needs_no_translation(directive: Directive, level: Level) -> bool:
     return entry.support is Support.TUNING or (bool(entry.neutral) and set(directive.arguments) == set(entry.neutral))
 
 
-def _protects(directive: Directive) -> bool:
+def _protects(directive: Directive, variables: frozenset[str]) -> bool:
     """Whether requests that nginx refuses could pass without a directive."""
     block = directive.block or ()
     if directive.name == "if":
-        return any(map(_protects, block))
+        return any(_protects(each, variables) for each in block)
     if directive.name == "server":
         addresses = ["".join(each.arguments[:1]) for each in block if each.name == "listen"]
         return not (addresses and all(map(_LISTEN_PORT.fullmatch, addresses)))
     # The definition may replace a variable that a check reads.
-    return directive.name in DEFINITIONS or DIRECTIVES.get(directive.name, UNKNOWN).protects
+    return directive.name in DEFINITIONS or may_refuse(directive, variables)
 
 
 def _denial(address_rules: Sequence[tuple[str, str]]) -> tuple[Statement, ...]:

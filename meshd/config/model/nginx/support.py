@@ -25,7 +25,7 @@ class Support(Enum):
     IGNORED = auto()
     """It has no effect on access, and gets a warning."""
     PROTECTING = auto()
-    """It is not carried out, and could refuse requests. So it closes them."""
+    """It is not carried out, and could refuse requests. So it closes them, unless its value cannot (``protections.py``)."""
 
 
 @attrs.frozen
@@ -73,47 +73,47 @@ DIRECTIVES: Final = _entries(
     grpc_send_timeout grpc_ssl_name grpc_ssl_server_name gzip gzip_min_length gzip_types large_client_header_buffers map
     more_clear_headers more_set_headers proxy_connect_timeout proxy_cookie_domain proxy_cookie_flags proxy_cookie_path
     proxy_hide_header proxy_intercept_errors proxy_next_upstream proxy_next_upstream_tries proxy_read_timeout
-    proxy_redirect proxy_send_timeout proxy_ssl_name proxy_ssl_server_name sub_filter sub_filter_last_modified
-    sub_filter_once sub_filter_types
+    proxy_redirect proxy_send_timeout proxy_ssl_name proxy_ssl_server_name ssl_ciphers sub_filter
+    sub_filter_last_modified sub_filter_once sub_filter_types
     """,
     protecting="""
-    access_by_lua access_by_lua_block access_by_lua_file auth_basic=off auth_basic_user_file auth_digest=off
-    auth_digest_user_file auth_request=off balancer_by_lua_block balancer_by_lua_file body_filter_by_lua
-    body_filter_by_lua_block body_filter_by_lua_file content_by_lua content_by_lua_block content_by_lua_file empty_gif
-    fastcgi_allow_upstream fastcgi_pass grpc_allow_upstream grpc_pass grpc_ssl_certificate grpc_ssl_certificate_key
-    grpc_ssl_conf_command grpc_ssl_crl grpc_ssl_trusted_certificate grpc_ssl_verify=off grpc_ssl_verify_depth
-    header_filter_by_lua header_filter_by_lua_block header_filter_by_lua_file http include init_by_lua init_by_lua_block
-    init_by_lua_file init_worker_by_lua init_worker_by_lua_block init_worker_by_lua_file js_access js_body_filter
-    js_content js_filter js_header_filter js_include js_preread js_set js_var listen load_module max_headers
-    memcached_allow_upstream memcached_pass merge_slashes=on modsecurity=off modsecurity_rules modsecurity_rules_file
-    modsecurity_rules_remote pass precontent_by_lua_block precontent_by_lua_file preread_by_lua_block
-    preread_by_lua_file proxy_allow_upstream proxy_method proxy_pass proxy_pass_request_body=on
-    proxy_pass_request_headers=on proxy_protocol proxy_set_body proxy_ssl proxy_ssl_certificate
-    proxy_ssl_certificate_by_lua_block proxy_ssl_certificate_by_lua_file proxy_ssl_certificate_key
-    proxy_ssl_conf_command proxy_ssl_crl proxy_ssl_trusted_certificate proxy_ssl_verify=off
-    proxy_ssl_verify_by_lua_block proxy_ssl_verify_by_lua_file proxy_ssl_verify_depth rewrite_by_lua
-    rewrite_by_lua_block rewrite_by_lua_file rewrite_by_lua_no_postpone secure_link secure_link_md5 secure_link_secret
-    server server_name server_rewrite_by_lua_block server_rewrite_by_lua_file set_by_lua set_by_lua_block
-    set_by_lua_file set_decode_base32 set_decode_base64 set_decode_base64url set_decode_hex set_encode_base32
-    set_encode_base64 set_encode_base64url set_encode_hex set_escape_uri set_formatted_gmt_time set_formatted_local_time
-    set_hashed_upstream set_hmac_sha1 set_hmac_sha256 set_if_empty set_local_today set_md5 set_quote_json_str
-    set_quote_pgsql_str set_quote_sql_str set_random set_rotate set_secure_random_alphanum set_secure_random_lcalpha
-    set_sha1 set_unescape_uri ssl ssl_alpn ssl_certificate_by_lua_block ssl_certificate_by_lua_file ssl_ciphers
-    ssl_client_certificate ssl_client_hello_by_lua_block ssl_client_hello_by_lua_file ssl_conf_command ssl_crl
-    ssl_ocsp=off ssl_protocols=TLSv1.2,TLSv1.3 ssl_reject_handshake=off ssl_verify_client=off ssl_verify_depth stream
-    stub_status try_files valid_referers
+    access_by_lua access_by_lua_block access_by_lua_file auth_basic=off auth_digest=off auth_request=off
+    balancer_by_lua_block balancer_by_lua_file body_filter_by_lua body_filter_by_lua_block body_filter_by_lua_file
+    content_by_lua content_by_lua_block content_by_lua_file empty_gif fastcgi_allow_upstream fastcgi_pass
+    grpc_allow_upstream grpc_pass grpc_ssl_conf_command grpc_ssl_verify=off header_filter_by_lua
+    header_filter_by_lua_block header_filter_by_lua_file http include init_by_lua init_by_lua_block init_by_lua_file
+    init_worker_by_lua init_worker_by_lua_block init_worker_by_lua_file js_access js_body_filter js_content js_filter
+    js_header_filter js_preread js_set js_var listen load_module max_headers memcached_allow_upstream memcached_pass
+    merge_slashes=on modsecurity_rules modsecurity_rules_file modsecurity_rules_remote pass precontent_by_lua_block
+    precontent_by_lua_file preread_by_lua_block preread_by_lua_file proxy_allow_upstream proxy_method proxy_pass
+    proxy_pass_request_body=on proxy_pass_request_headers=on proxy_protocol proxy_set_body proxy_ssl
+    proxy_ssl_certificate_by_lua_block proxy_ssl_certificate_by_lua_file proxy_ssl_conf_command proxy_ssl_crl
+    proxy_ssl_trusted_certificate proxy_ssl_verify=off proxy_ssl_verify_by_lua_block proxy_ssl_verify_by_lua_file
+    proxy_ssl_verify_depth rewrite_by_lua rewrite_by_lua_block rewrite_by_lua_file server server_rewrite_by_lua_block
+    server_rewrite_by_lua_file set_by_lua set_by_lua_block set_by_lua_file set_decode_base32 set_decode_base64
+    set_decode_base64url set_decode_hex set_encode_base32 set_encode_base64 set_encode_base64url set_encode_hex
+    set_escape_uri set_formatted_gmt_time set_formatted_local_time set_hashed_upstream set_hmac_sha1 set_hmac_sha256
+    set_if_empty set_local_today set_md5 set_quote_json_str set_quote_pgsql_str set_quote_sql_str set_random set_rotate
+    set_secure_random_alphanum set_secure_random_lcalpha set_sha1 set_unescape_uri ssl ssl_alpn
+    ssl_certificate_by_lua_block ssl_certificate_by_lua_file ssl_client_hello_by_lua_block ssl_client_hello_by_lua_file
+    ssl_conf_command ssl_crl ssl_ocsp=off ssl_protocols=TLSv1.2,TLSv1.3 ssl_reject_handshake=off ssl_verify_client=off
+    stream stub_status try_files
     """,
     ignored="""
-    add_after_body add_before_body add_header_inherit add_trailer add_trailer_inherit alias auth_delay autoindex=off
-    brotli brotli_types charset=off early_hints exit_worker_by_lua_block exit_worker_by_lua_file grpc_bind
-    grpc_ignore_headers grpc_pass_header grpc_ssl_ciphers grpc_ssl_protocols gunzip=off http2=on http3=off js_periodic
-    limit_conn limit_conn_dry_run limit_conn_status limit_rate=0 limit_req limit_req_dry_run limit_req_status log_by_lua
-    log_by_lua_block log_by_lua_file mirror=off opentelemetry=off override_charset=off port_in_redirect=off proxy_bind
-    proxy_cache=off proxy_download_rate proxy_force_ranges=off proxy_http_version=1.1 proxy_ignore_client_abort=off
-    proxy_ignore_headers proxy_limit_rate proxy_pass_header proxy_ssl_ciphers proxy_ssl_protocols proxy_store=off
-    proxy_timeout proxy_upload_rate recursive_error_pages=off root server_name_in_redirect=off source_charset ssi=off
-    ssl_certificate ssl_certificate_key ssl_ecdh_curve ssl_ech_file ssl_session_fetch_by_lua_block
-    ssl_session_fetch_by_lua_file ssl_session_store_by_lua_block ssl_session_store_by_lua_file types userid=off
+    add_after_body add_before_body add_header_inherit add_trailer add_trailer_inherit alias auth_basic_user_file
+    auth_delay auth_digest_user_file autoindex=off brotli brotli_types charset=off early_hints exit_worker_by_lua_block
+    exit_worker_by_lua_file grpc_bind grpc_ignore_headers grpc_pass_header grpc_ssl_certificate grpc_ssl_certificate_key
+    grpc_ssl_ciphers grpc_ssl_crl grpc_ssl_protocols grpc_ssl_trusted_certificate grpc_ssl_verify_depth gunzip=off
+    http2=on http3=off js_include js_periodic limit_conn limit_conn_dry_run limit_conn_status limit_rate=0 limit_req
+    limit_req_dry_run limit_req_status log_by_lua log_by_lua_block log_by_lua_file mirror=off modsecurity=off
+    opentelemetry=off override_charset=off port_in_redirect=off proxy_bind proxy_cache=off proxy_download_rate
+    proxy_force_ranges=off proxy_http_version=1.1 proxy_ignore_client_abort=off proxy_ignore_headers proxy_limit_rate
+    proxy_pass_header proxy_ssl_certificate proxy_ssl_certificate_key proxy_ssl_ciphers proxy_ssl_protocols
+    proxy_store=off proxy_timeout proxy_upload_rate recursive_error_pages=off root secure_link secure_link_md5
+    secure_link_secret server_name server_name_in_redirect=off source_charset ssi=off ssl_certificate
+    ssl_certificate_key ssl_client_certificate ssl_ecdh_curve ssl_ech_file ssl_session_fetch_by_lua_block
+    ssl_session_fetch_by_lua_file ssl_session_store_by_lua_block ssl_session_store_by_lua_file ssl_verify_depth types
+    userid=off valid_referers
     """,
     tuning="""
     accept_mutex accept_mutex_delay access_by_lua_no_postpone access_log addition_types aio aio_write ancient_browser
@@ -179,12 +179,12 @@ DIRECTIVES: Final = _entries(
     proxy_ssl_session_reuse proxy_store_access proxy_temp_file_write_size proxy_temp_path queue
     quic_active_connection_id_limit quic_bpf quic_gso quic_host_key quic_retry random read_ahead
     referer_hash_bucket_size referer_hash_max_size request_pool_size reset_timedout_connection resolver resolver_timeout
-    rewrite_log send_lowat send_timeout sendfile sendfile_max_chunk server_names_hash_bucket_size
-    server_names_hash_max_size server_tokens set_base32_alphabet set_base32_padding set_misc_base32_padding
-    split_clients ssi_last_modified ssi_min_file_chunk ssi_silent_errors ssi_types ssi_value_length ssl_buffer_size
-    ssl_certificate_cache ssl_certificate_compression ssl_dhparam ssl_early_data ssl_engine ssl_handshake_timeout
-    ssl_key_log ssl_object_cache_inheritable ssl_ocsp_cache ssl_ocsp_responder ssl_password_file
-    ssl_prefer_server_ciphers ssl_preread ssl_session_cache ssl_session_ticket_key ssl_session_tickets
+    rewrite_by_lua_no_postpone rewrite_log send_lowat send_timeout sendfile sendfile_max_chunk
+    server_names_hash_bucket_size server_names_hash_max_size server_tokens set_base32_alphabet set_base32_padding
+    set_misc_base32_padding split_clients ssi_last_modified ssi_min_file_chunk ssi_silent_errors ssi_types
+    ssi_value_length ssl_buffer_size ssl_certificate_cache ssl_certificate_compression ssl_dhparam ssl_early_data
+    ssl_engine ssl_handshake_timeout ssl_key_log ssl_object_cache_inheritable ssl_ocsp_cache ssl_ocsp_responder
+    ssl_password_file ssl_prefer_server_ciphers ssl_preread ssl_session_cache ssl_session_ticket_key ssl_session_tickets
     ssl_session_timeout ssl_stapling ssl_stapling_file ssl_stapling_responder ssl_stapling_verify
     ssl_trusted_certificate stall_threshold state sticky subrequest_output_buffer_size tcp_nodelay tcp_nopush
     thread_pool timer_resolution types_hash_bucket_size types_hash_max_size uninitialized_variable_warn upstream use
@@ -199,8 +199,8 @@ ANNOTATIONS: Final = _entries(
     enforced="""
     allowlist-source-range auth-method auth-proxy-set-headers auth-response-headers auth-secret auth-secret-type
     auth-snippet auth-tls-match-cn auth-tls-secret auth-tls-verify-client auth-tls-verify-depth auth-type auth-url
-    configuration-snippet custom-headers denylist-source-range permanent-redirect proxy-ssl-name proxy-ssl-secret
-    proxy-ssl-verify rewrite-target server-snippet ssl-ciphers ssl-passthrough temporal-redirect whitelist-source-range
+    configuration-snippet custom-headers denylist-source-range permanent-redirect proxy-ssl-secret rewrite-target
+    server-snippet ssl-ciphers ssl-passthrough temporal-redirect whitelist-source-range
     """,
     carried_out="""
     affinity affinity-canary-behavior app-root auth-always-set-cookie auth-realm auth-request-redirect auth-signin
@@ -212,18 +212,18 @@ ANNOTATIONS: Final = _entries(
     limit-rpm limit-rps limit-whitelist load-balance permanent-redirect-code preserve-trailing-slash proxy-body-size
     proxy-buffer-size proxy-connect-timeout proxy-cookie-domain proxy-cookie-path proxy-http-version proxy-next-upstream
     proxy-next-upstream-tries proxy-read-timeout proxy-redirect-from proxy-redirect-to proxy-request-buffering
-    proxy-send-timeout proxy-ssl-server-name relative-redirects satisfy server-alias session-cookie-domain
-    session-cookie-expires session-cookie-max-age session-cookie-name session-cookie-path session-cookie-samesite
-    session-cookie-secure ssl-redirect temporal-redirect-code upstream-hash-by upstream-vhost use-regex
-    x-forwarded-prefix
+    proxy-send-timeout proxy-ssl-name proxy-ssl-server-name proxy-ssl-verify relative-redirects satisfy server-alias
+    session-cookie-domain session-cookie-expires session-cookie-max-age session-cookie-name session-cookie-path
+    session-cookie-samesite session-cookie-secure ssl-redirect temporal-redirect-code upstream-hash-by upstream-vhost
+    use-regex x-forwarded-prefix
     """,
     protecting="""
-    enable-modsecurity lua-resty-waf
+    enable-modsecurity
     """,
     ignored="""
-    enable-influxdb enable-opentelemetry enable-opentracing global-rate-limit limit-rate mirror-target proxy-ssl-ciphers
-    proxy-ssl-protocols session-cookie-conditional-samesite-none stream-snippet upstream-hash-by-subset
-    use-port-in-redirects
+    enable-influxdb enable-opentelemetry enable-opentracing global-rate-limit limit-rate lua-resty-waf mirror-target
+    proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-verify-depth session-cookie-conditional-samesite-none stream-snippet
+    upstream-hash-by-subset use-port-in-redirects
     """,
     tuning="""
     affinity-mode auth-cache-duration auth-cache-key auth-keepalive auth-keepalive-requests auth-keepalive-share-vars
@@ -232,9 +232,8 @@ ANNOTATIONS: Final = _entries(
     global-rate-limit-window http2-push-preload influxdb-host influxdb-measurement influxdb-port influxdb-server-name
     limit-rate-after mirror-host mirror-request-body modsecurity-snippet modsecurity-transaction-id
     opentelemetry-operation-name opentelemetry-trust-incoming-span opentracing-trust-incoming-span proxy-buffering
-    proxy-buffers-number proxy-busy-buffers-size proxy-max-temp-file-size proxy-next-upstream-timeout
-    proxy-ssl-verify-depth service-upstream session-cookie-change-on-failure ssl-prefer-server-ciphers
-    upstream-hash-by-subset-size
+    proxy-buffers-number proxy-busy-buffers-size proxy-max-temp-file-size proxy-next-upstream-timeout service-upstream
+    session-cookie-change-on-failure ssl-prefer-server-ciphers upstream-hash-by-subset-size
     """,
 )
 
@@ -257,11 +256,11 @@ KEYS: Final = _entries(
     no-tls-redirect-locations preserve-trailing-slash proxy-add-original-uri-header proxy-body-size proxy-buffer-size
     proxy-connect-timeout proxy-cookie-domain proxy-cookie-path proxy-http-version proxy-next-upstream
     proxy-next-upstream-tries proxy-read-timeout proxy-redirect-from proxy-redirect-to proxy-request-buffering
-    proxy-send-timeout proxy-stream-timeout relative-redirects server-tokens ssl-ecdh-curve ssl-redirect
-    ssl-reject-handshake use-gzip use-http2
+    proxy-send-timeout proxy-ssl-location-only proxy-stream-timeout relative-redirects server-tokens ssl-ecdh-curve
+    ssl-redirect ssl-reject-handshake use-gzip use-http2
     """,
     protecting="""
-    bind-address bind-address-ipv4 bind-address-ipv6 enable-modsecurity plugins
+    bind-address=0.0.0.0 bind-address-ipv4=0.0.0.0 bind-address-ipv6=:: enable-modsecurity plugins
     """,
     ignored="""
     default-type=text/html enable-opentelemetry enable-opentracing forwarded-host-header=X-Forwarded-Host
@@ -289,7 +288,7 @@ KEYS: Final = _entries(
     otel-sampler otel-sampler-parent-based otel-sampler-ratio otel-schedule-delay-millis otel-service-name
     otlp-collector-host otlp-collector-port proxy-buffering proxy-buffers-number proxy-busy-buffers-size
     proxy-headers-hash-bucket-size proxy-headers-hash-max-size proxy-max-temp-file-size proxy-next-upstream-timeout
-    proxy-protocol-header-timeout proxy-ssl-location-only proxy-stream-next-upstream proxy-stream-next-upstream-timeout
+    proxy-protocol-header-timeout proxy-stream-next-upstream proxy-stream-next-upstream-timeout
     proxy-stream-next-upstream-tries proxy-stream-responses reuse-port server-name-hash-bucket-size
     server-name-hash-max-size service-upstream skip-access-log-urls ssl-buffer-size ssl-dh-param ssl-early-data
     ssl-session-cache ssl-session-cache-size ssl-session-ticket-key ssl-session-tickets ssl-session-timeout

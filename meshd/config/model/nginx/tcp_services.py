@@ -15,9 +15,11 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.conversion import ClassContext
 from meshd.config.model.nginx.result import Backend, Conversion, NginxIngresses
-from meshd.config.model.nginx.syntax import parse_time
+from meshd.config.model.nginx.support import KEYS
+from meshd.config.model.nginx.syntax import parse_directives, parse_time
 from meshd.config.model.resource import NamedResource, ServerAdditions
 from meshd.config.model.routing.ingress import NAMESPACE
+from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.nginx_controller import REPLACEMENT
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.config.yaml.document import Document
@@ -31,7 +33,7 @@ DEFAULT_IDLE_TIMEOUT: Final = 600.0
 _ENTRY: Final = re.compile(
     r"(?P<namespace>[a-z0-9-]+)/(?P<service>[a-z0-9-]+):(?P<port>[A-Za-z0-9-]{1,63})(?::(?P<reads>\w*))?(?::(?P<sends>\w*))?"
 )
-_PROTECTING_DIRECTIVE: Final = re.compile(r"\b(?:deny|limit_conn|include|js_access|js_preread|preread_by_lua\w*)\b")
+_PROTECTING_DIRECTIVE: Final = re.compile(r"deny|limit_conn|include|js_access|js_preread|preread_by_lua\w*")
 
 
 def convert_tcp_services(
@@ -75,10 +77,26 @@ def _lost_protection(context: ClassContext, ingresses: Iterable[Annotations]) ->
         return context.exposure.what
     if context.controller.problem or settings.document.stands_in:
         return context.controller.problem or f"the invalid {settings.document.key}"
-    if settings.peek("bind-address") and not accepts_unenforced(settings.document):
+    if KEYS["bind-address"].is_enabled(settings.peek("bind-address")) and not accepts_unenforced(settings.document):
         return f"bind-address in {settings.resource}"
-    protecting = (each for each in (settings, *ingresses) if _PROTECTING_DIRECTIVE.search(each.peek("stream-snippet")))
+    protecting = (each for each in (settings, *ingresses) if _protects_ports(each.peek("stream-snippet")))
     return min((f"stream-snippet in {each.resource}" for each in protecting), default="")
+
+
+def _protects_ports(snippet: str) -> bool:
+    """The directives inside a ``server`` of the snippet apply only to its own port."""
+    try:
+        return any(_PROTECTING_DIRECTIVE.fullmatch(each.name) for each in parse_directives(snippet))
+    except ConfigError:
+        return True
+
+
+def _trusted_senders(settings: Annotations, *, sends_header: bool) -> tuple[str, ...] | None:
+    """Without ``enable-real-ip``, nginx reads a PROXY header, but gives the application the address of its sender."""
+    if not settings.flag("enable-real-ip"):
+        return () if sends_header else None
+    is_limited = settings.peek("proxy-real-ip-cidr")
+    return settings.blocks("proxy-real-ip-cidr", scope=RefusalScope.PATHS) if is_limited else ("0.0.0.0/0",)
 
 
 def _convert_port(document: Document, key: str, context: ClassContext) -> Conversion:
@@ -96,6 +114,7 @@ def _convert_port(document: Document, key: str, context: ClassContext) -> Conver
     reads_header, sends_header = ((entry[each] or "").upper() == "PROXY" for each in ("reads", "sends"))
     backend, class_name = Backend(sends_proxy_header=sends_header), context.controller.spec.className
     timeout = _seconds(context.controller.settings.peek("proxy-stream-timeout")) or DEFAULT_IDLE_TIMEOUT
+    senders = _trusted_senders(context.controller.settings, sends_header=sends_header) if reads_header else None
     gateway = NamedResource(
         "Gateway",
         NAMESPACE,
@@ -104,7 +123,9 @@ def _convert_port(document: Document, key: str, context: ClassContext) -> Conver
         # A Gateway that the operator has written for this port keeps it.
         ("~~", class_name, key),
         http_origins=((str(document.key), 0),),
-        server_additions=ServerAdditions(class_name, reads_header, tcp_subset=backend.subset, tcp_idle_timeout=timeout),
+        server_additions=ServerAdditions(
+            class_name, reads_header, proxy_senders=senders, tcp_subset=backend.subset, tcp_idle_timeout=timeout
+        ),
     )
     route = TCPRoute(route=(RouteDestination(destination),))
     spec = VirtualService(("*",), (f"{NAMESPACE}/{gateway.name}",), tcp=(route,))

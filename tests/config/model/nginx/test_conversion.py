@@ -226,6 +226,7 @@ def test_findings_name_the_annotation() -> None:
         "default-backend": "missing",
         "backend-protocol": "TCP",
         "enable-modsecurity": "true",
+        "modsecurity-snippet": "SecRuleEngine On",
     }
     unsupported = Mesh.of(documents(SETTING + ingress(annotations))).nginx.unsupported["default", "web"]
     assert {part.path[-1].partition("/")[2]: part.protects for part in unsupported} == {

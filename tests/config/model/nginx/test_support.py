@@ -53,7 +53,7 @@ def test_no_name_is_missing() -> None:
 def test_each_other_directive_has_the_finding_of_its_group() -> None:
     assert findings("auth_ldap on;") == [True]
     for name in DIRECTIVES.keys() - carried_out(DIRECTIVES) - {"split_clients"}:
-        assert findings(f"{name} a;") == FINDINGS[DIRECTIVES[name].support], name
+        assert findings(f"{name} SecRuleEngine;") == FINDINGS[DIRECTIVES[name].support], name
     assert findings("ssl_verify_client off; merge_slashes on; ssl_protocols TLSv1.3 TLSv1.2;") == []
     assert findings("ssl_verify_client on; merge_slashes off; ssl_protocols TLSv1.3;") == [True] * 3
 
@@ -61,7 +61,7 @@ def test_each_other_directive_has_the_finding_of_its_group() -> None:
 def test_each_supported_directive_has_a_translation() -> None:
     inner, outer = (
         EXAMPLES + TWINS + TWINS.replace("proxy_", "grpc_"),
-        "map $uri $b { } geo $c { } set_real_ip_from ::1;",
+        "map $uri $b { } geo $c { } set_real_ip_from ::1; ssl_ciphers HIGH;",
     )
     assert findings(inner) == findings(outer, snippets.Level.HTTP) == []
     assert set(re.findall(r"(?:^|[;{}])\s*(\w+)", inner + outer)) == carried_out(DIRECTIVES)
@@ -70,7 +70,8 @@ def test_each_supported_directive_has_a_translation() -> None:
 
 
 def test_each_other_annotation_and_key_has_the_finding_of_its_group() -> None:
-    annotations, keys = (dict.fromkeys(each.keys() - carried_out(each), "1") for each in (ANNOTATIONS, KEYS))
+    rules = {"modsecurity-snippet": "SecRuleEngine On"}
+    annotations, keys = (dict.fromkeys(each.keys() - carried_out(each), "1") | rules for each in (ANNOTATIONS, KEYS))
     of_ingress = Mesh.of(documents(SETTING + ingress(annotations))).nginx.unsupported
     of_map = Mesh.of(documents(SETTING + config_map(keys))).nginx.controller_unsupported
     for table, names, found in ((ANNOTATIONS, annotations, of_ingress), (KEYS, keys, of_map)):
