@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Protocol
@@ -146,3 +147,5 @@ class FilterContext:
     """The private text of a secret of the snapshot, such as password hashes; "" if it is missing."""
     in_thread: Callable[[Callable[[], bool]], Awaitable[bool]] = run_inline
     """Runs a slow function without blocking the event loop."""
+    random_bytes: Callable[[int], bytes] = os.urandom
+    """For values that clients must not predict."""

@@ -70,7 +70,7 @@ class LocationFilter:
         self._variables = {name: value.encode() for name, value in location.variables}
         names = {*self._variables, *(each.name for each in location.lookups)}
         self._lookups = {each.name: compile_lookup(each, names) for each in location.lookups}
-        self._wall_clock = context.wall_clock
+        self._context = context
         self._is_trusted = compile_blocks(location.forwarding.trusted)
         self._untrusted_headers = _UNTRUSTED[
             location.keeps_underscores, location.keeps_invalid_names, location.client_certificate is not None
@@ -142,7 +142,7 @@ class LocationFilter:
 
     def _begin(self, exchange: Exchange) -> NginxRequest:
         exchange.request.headers.cut(self._untrusted_headers)
-        return NginxRequest(exchange, self._location, self._is_trusted, self._wall_clock)
+        return NginxRequest(exchange, self._location, self._is_trusted, self._context)
 
     def _rewrite(self, request: NginxRequest, origin: bytes, certificate: Check | None) -> Outcome:
         """Run the phases that come before the limits."""

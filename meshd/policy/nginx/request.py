@@ -16,6 +16,7 @@ from urllib.parse import unquote_to_bytes
 from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.authz.attributes import remote_ip
+from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matching import decoded_path
 from meshd.protocol.snapshot.nginx import Forwarding, NginxLocation
@@ -47,6 +48,7 @@ class NginxRequest:
         "needs_server_script",
         "peer",
         "port",
+        "request_id",
         "request_uri",
         "rewrites",
         "scheme",
@@ -55,9 +57,7 @@ class NginxRequest:
         "wall_clock",
     )
 
-    def __init__(
-        self, exchange: Exchange, location: NginxLocation, trusted: Blocks, wall_clock: Callable[[], float]
-    ) -> None:
+    def __init__(self, exchange: Exchange, location: NginxLocation, trusted: Blocks, context: FilterContext) -> None:
         head, connection, forwarding = exchange.request, exchange.connection, location.forwarding
         removed = exchange.get_state(RemovedHeaders)
         self.exchange = exchange
@@ -72,7 +72,9 @@ class NginxRequest:
         """The groups of the last regular expression."""
         self.variables: dict[str, bytes] = {}
         self.lookups: Mapping[str, Callable[[NginxRequest], bytes]] = {}
-        self.wall_clock = wall_clock
+        self.wall_clock = context.wall_clock
+        self.request_id = context.random_bytes(16).hex().encode()
+        """Snippets use it as a nonce, so no client can choose or predict it."""
         self.needs_server_script = True
         self.error_status: int | None = None
         """After ``error_page``: the status for the client, or 0 for that of the page."""
@@ -97,7 +99,7 @@ class NginxRequest:
             exchange.remote_host = self._client_address(forwarding, trusted)
         client_id = self.header(b"x-request-id")
         if client_id or location.creates_request_id:
-            exchange.request_id = client_id or exchange.request_id.replace(b"-", b"")
+            exchange.request_id = client_id or self.request_id
 
     def _read_forwarded_headers(self) -> None:
         self.scheme = self.header(b"x-forwarded-proto") or self.scheme
