@@ -467,7 +467,7 @@ class Nodes:
 
 def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
     """Log when the application of a proxy becomes unhealthy or healthy, or when its registration is rejected."""
-    was, problem = before.registration.problem, now.registration.problem
+    was, problem = before.registration.failure, now.registration.failure
     if problem and problem != was:
         log.warning("the application of a proxy is unhealthy", extra={"node": key.name, "why": problem})
     elif was and not problem:

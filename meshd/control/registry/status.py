@@ -196,7 +196,7 @@ def status_row(node: Node, version: str) -> NodeStatus:
         reason=status.reason or "; ".join(f"{each.resource}: {each.problem}" for each in node.problems.rows),
         last_seen=node.last_seen,
         certificate_expiry=node.certificate_expiry,
-        healthy=registration.healthy and not registration.problem and node.last_seen > 0 and not node.lost_at,
+        healthy=registration.healthy and not registration.failure and node.last_seen > 0 and not node.lost_at,
         release=registration.release,
     )
 
@@ -227,8 +227,8 @@ def ejection_counts(nodes: Iterable[Node], now: float) -> tuple[EjectingNode, ..
 
 def has_failed(node: Node, workload: Workload) -> bool:
     """Whether a new registration reports a problem of an application that has already served."""
-    served = node.status is not None and node.status.applied and not node.workload.registration.problem
-    return bool(served and workload.registration.problem)
+    served = node.status is not None and node.status.applied and not node.workload.registration.failure
+    return bool(served and workload.registration.failure)
 
 
 def starting_proxies(nodes: Iterable[Node], now: float) -> tuple[StartingNode, ...]:

@@ -26,7 +26,7 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.config.yaml.document import Document, Origin
-from meshd.control.sources.sidecars.workloads import is_silent_service
+from meshd.control.sources.sidecars.workloads import UNREADY, is_silent_service
 
 ORIGIN: Final = Origin("remembered")
 SERVICE_GONE: Final = "MD0092"
@@ -122,10 +122,11 @@ def is_protected(mesh: Mesh, service: Service) -> bool:
 
 @attrs.frozen
 class DeclaredHosts:
-    """The hosts of the services that the resources declare. ``silent``: those that only silent sidecars declare."""
+    """The hosts of the services that the resources declare."""
 
     active: frozenset[str] = frozenset()
     silent: frozenset[str] = frozenset()
+    """Those that only silent sidecars declare, or only unready containers. The mesh does not begin to remember them."""
     clusters: Mapping[str, str] = attrs.field(factory=dict)
     """The cluster of each host that is a Service for the pods of a Kubernetes cluster."""
 
@@ -139,6 +140,9 @@ def declared_hosts(documents: Iterable[Document]) -> DeclaredHosts:
         if isinstance(document.resource, KubernetesService):
             host = service_host(document.name, document.namespace)
             (silent if is_silent_service(document) else active).add(host)
+            # A job with the image of a server has its ports, and ends without having served.
+            if UNREADY in document.annotations:
+                silent.add(host)
             if document.origin.file.startswith(CLUSTER_PREFIX) and SERVICE_LABEL not in document.resource.selector:
                 clusters[host] = document.cluster
         elif isinstance(document.resource, ServiceEntry):

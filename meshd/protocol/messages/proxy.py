@@ -22,6 +22,7 @@ from typing import Any, Protocol, TypeVar, cast
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.protocol.messages.problems import NEVER_LISTENED
 from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -164,6 +165,11 @@ class Registration:
     """The ports of a container, instead of ``app_port``."""
     sites: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_SITES))
     """The hosts at which gateways publish the first of ``ports``."""
+
+    @property
+    def failure(self) -> str:
+        """The ``problem``, unless it only lets callers prefer other instances."""
+        return "" if self.problem == NEVER_LISTENED else self.problem
 
 
 @attrs.frozen

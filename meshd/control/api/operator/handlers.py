@@ -194,7 +194,7 @@ class OperatorApiHandlers:
 
     def _unhealthy_nodes(self) -> Iterator[UnhealthyNode]:
         for each in self._context.nodes.workloads:
-            if problem := "; ".join(filter(None, (each.registration.problem, each.refused))):
+            if problem := "; ".join(filter(None, (each.registration.failure, each.refused))):
                 yield UnhealthyNode(each.node, each.namespace, each.service_account, problem)
 
     def _cluster_nodes(self) -> Iterator[ClusterNode]:

@@ -47,6 +47,8 @@ from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
 
 ORIGIN = Origin("registration")
 HTTP_PORT = 80
+UNREADY = "meshd.dev/unready"
+"""Annotation of a generated Service: none of its containers is ready."""
 
 
 @attrs.frozen
@@ -190,7 +192,10 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
         return entries
     namespace = members[0].namespace
     address = service_address(service_host(service, namespace)) if _has_container(described) else ""
-    return (*entries, _generated_service(namespace, service, ports, address, silent=not connected))
+    annotations = {} if connected else {LAST_CHOICE: "true"}
+    if connected and all(member.registration.ports and member.registration.problem for member in connected):
+        annotations[UNREADY] = "true"
+    return (*entries, _generated_service(namespace, service, ports, address, Map(annotations)))
 
 
 def _has_container(members: Sequence[Workload]) -> bool:
@@ -351,7 +356,9 @@ def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: boo
     )
 
 
-def _generated_service(namespace: str, name: str, ports: tuple[_Port, ...], address: str, *, silent: bool) -> Document:
+def _generated_service(
+    namespace: str, name: str, ports: tuple[_Port, ...], address: str, annotations: Map[str, str]
+) -> Document:
     return Document.of(
         Service(
             ports=tuple(
@@ -363,6 +370,6 @@ def _generated_service(namespace: str, name: str, ports: tuple[_Port, ...], addr
         ),
         name,
         namespace=namespace,
-        annotations=Map({LAST_CHOICE: "true"} if silent else {}),
+        annotations=annotations,
         origin=ORIGIN,
     )

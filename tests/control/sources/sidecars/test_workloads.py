@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,9 @@ from meshd.control.sources.sidecars.workloads import (
     is_user_actionable,
     join_groups,
 )
+from meshd.control.sources.tombstone_file import ServiceMemory
+from meshd.protocol.messages.problems import NEVER_LISTENED
+from meshd.protocol.messages.proxy import ContainerPort
 from tests.support.builders.workloads import endpoints, workload
 
 
@@ -206,3 +210,17 @@ def test_only_the_service_that_changed_is_made_again() -> None:
     assert tuple(each.document for each in after) == documents(
         [reviews, workload("x", service="ratings", healthy=False)]
     )
+
+
+@pytest.mark.parametrize(
+    ("problems", "is_missed"), [([NEVER_LISTENED], False), ([NEVER_LISTENED, "", "crashed"], True)]
+)
+def test_an_ended_container_is_missed_only_if_it_has_served(tmp_path, problems, is_missed) -> None:
+    memory = ServiceMemory(tmp_path / "services.json")
+    for problem in problems:
+        job = workload(app_port=0, ports=(ContainerPort(8080),), problem=problem)
+        assert job.registration.failure == problem.removeprefix(NEVER_LISTENED)
+        memory.learn(Mesh.of(memory.complete(documents([job]))))
+        assert not memory.findings
+    memory.complete(())
+    assert bool(memory.gone) == is_missed
