@@ -79,6 +79,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "ca": Entry("ca.command:app", "Show and rotate the certificate authority"),
     },
     "Other commands": {
+        "compose": Entry("compose:compose", "Add sidecars to a Docker Compose project"),
         "inject": Entry("inject.command:inject", "Add sidecars to the pods in Kubernetes YAML"),
         "create-remote-secret": Entry(
             "remote_secret:create_remote_secret", "Give other Kubernetes clusters access to this one"

@@ -221,7 +221,7 @@ class Bridge:
         options = network.get("Options") or {}
         return cls(
             id=network["Id"],
-            is_closed=options.get(ICC_OPTION, "").lower() in {"false", "f", "0"},
+            is_closed=is_closed_network(options),
             interface=options.get("com.docker.network.bridge.name") or f"br-{network['Id'][:12]}",
             labels=network.get("Labels") or {},
             subnets=tuple(each["Subnet"] for each in ranges),
@@ -370,8 +370,18 @@ def closed_ports(container: Container, workload: ContainerWorkload) -> tuple[str
     return tuple(each for each in container.bound if not each.endswith("/tcp") and each not in excluded)
 
 
+def is_closed_network(options: Mapping[str, str]) -> bool:
+    """Whether Docker keeps the containers of a bridge with these options apart."""
+    return options.get(ICC_OPTION, "").lower() in {"false", "f", "0"}
+
+
+def default_name(name: str) -> str:
+    """The name in the mesh of a service, container or project."""
+    return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
+
+
 def _name(labels: Mapping[str, str], label: str, default: str) -> str:
-    name = labels.get(label) or re.sub(r"[^a-z0-9]+", "-", default.lower()).strip("-")
+    name = labels.get(label) or default_name(default)
     if not _DNS_LABEL.fullmatch(name):
         raise ConfigError(f"{name[:80]!r} is not a valid name: set {label} to at most 63 of a-z, 0-9 and '-'")
     return name

@@ -1,0 +1,1 @@
+"""``meshd compose``: the override file that adds a Compose project to the mesh."""
