@@ -120,9 +120,13 @@ ONLY_IPV6 = 11
 """The attribute ``INET_DIAG_SKV6ONLY``, which every listening IPv6 socket has."""
 
 NETLINK_HEADER = struct.Struct("=IHHII")
-SOCKET = struct.Struct("=8x16s48x")
-"""``struct inet_diag_msg``. Only its address is needed."""
+SOCKET = struct.Struct("!4xH2x16s48x")
+"""``struct inet_diag_msg``. Only its port and address are needed."""
 ATTRIBUTE = struct.Struct("=HH")
+_LOOPBACK_PREFIXES: Final = (
+    (socket.AF_INET, (b"\x7f",)),
+    (socket.AF_INET6, ((1).to_bytes(16), bytes(10) + b"\xff\xff\x7f")),
+)
 
 
 def is_listening(address: Address) -> bool:
@@ -148,7 +152,7 @@ def find_listener(address: Address) -> bool:
         kernel.setblocking(False)  # noqa: FBT003
         if server_address.version == 4:
             kernel.send(diag_request(socket.AF_INET, address.port))
-            if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
+            if any(bound[:4] in (bytes(4), server_address.packed) for _, bound, _ in _bound_addresses(kernel)):
                 return True
             # An IPv6 socket may also accept IPv4.
             server_address = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + server_address.packed)
@@ -156,23 +160,23 @@ def find_listener(address: Address) -> bool:
         mapped = server_address.ipv4_mapped is not None
         return any(
             bound == server_address.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
-            for bound, only_ipv6 in _bound_addresses(kernel)
+            for _, bound, only_ipv6 in _bound_addresses(kernel)
         )
 
 
-def is_port_open(kernel: socket.socket, port: int) -> bool:
-    """Whether a program listens at a port, and not only at loopback, in the network of a ``SOCK_DIAG`` socket.
+def find_open_ports(kernel: socket.socket, port: int = 0) -> frozenset[int]:
+    """The ports at which a program listens, and not only at loopback, in the network of a ``SOCK_DIAG`` socket.
+
+    With ``port``, the result has only that one.
 
     Raises:
         OSError: the kernel does not tell it.
     """
-    for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+    ports: set[int] = set()
+    for family, loopback in _LOOPBACK_PREFIXES:
         kernel.send(diag_request(family, port))
-        # The whole response must be read before the next request.
-        hosts = [socket.inet_ntop(family, bound[:size]) for bound, _ in _bound_addresses(kernel)]
-        if any(host != "::1" and not host.startswith(("127.", "::ffff:127.")) for host in hosts):
-            return True
-    return False
+        ports.update(number for number, bound, _ in _bound_addresses(kernel) if not bound.startswith(loopback))
+    return frozenset(ports)
 
 
 def diag_request(family: int, port: int, states: int = LISTENING) -> bytes:
@@ -182,8 +186,8 @@ def diag_request(family: int, port: int, states: int = LISTENING) -> bytes:
     return NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), BY_FAMILY, DUMP, 1, 0) + request
 
 
-def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
-    """The addresses in a response, 16 bytes each, and whether they accept only IPv6."""
+def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[int, bytes, bool]]:
+    """The ports in a response, their addresses of 16 bytes, and whether they accept only IPv6."""
     while True:
         data = kernel.recv(64 * 1024)
         offset = 0
@@ -193,9 +197,9 @@ def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
                 raise OSError(error, "the kernel does not list its sockets")
             if kind in END or length < NETLINK_HEADER.size:
                 return
-            (bound,) = SOCKET.unpack_from(data, offset + NETLINK_HEADER.size)
+            port, bound = SOCKET.unpack_from(data, offset + NETLINK_HEADER.size)
             attributes = netlink_attributes(data[offset + NETLINK_HEADER.size + SOCKET.size : offset + length])
-            yield bound, any(attributes.get(ONLY_IPV6, b""))
+            yield port, bound, any(attributes.get(ONLY_IPV6, b""))
             offset += _aligned_length(length)
 
 

@@ -12,7 +12,7 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -151,20 +151,20 @@ def source_routes(action: str, *, ipv6: bool) -> list[tuple[str, ...]]:
     return [("ip", "route", action, "local", each.cidr, "dev", "lo") for each in ranges]
 
 
-def add_container_routes(interface: str) -> None:
+def add_container_routes(interface: str, scopes: Collection[str], run: ProgramRunner) -> None:
     """Add the routes for ``CaptureConfig.original_source`` to a container that has its rules.
 
     The kernel needs a route to the caller before it translates a response. An internal network has none to other
-    machines, so sockets that already have a local address get one at ``interface``.
+    machines, so sockets that already have a local address get one at ``interface``. ``scopes``: see ``ipv6_scopes``.
     """
     table = str(CaptureConfig().route_table)
-    for family, unbound in (("-4", "0.0.0.0/32"), *([("-6", "::/128")] if has_ipv6() else [])):
-        if interface and not run_program(("ip", family, "route", "show", "default")):
-            run_program(("ip", family, "route", "replace", "default", "dev", interface, "table", table))
-            if not run_program(("ip", family, "rule", "show", "pref", _LAST_RULE)):
-                run_program(("ip", family, "rule", "add", "not", "from", unbound, "lookup", table, "pref", _LAST_RULE))
-    for command in source_routes("replace", ipv6=bool(ipv6_scopes())):
-        run_program(command)
+    for family, unbound in (("-4", "0.0.0.0/32"), *([("-6", "::/128")] if "global" in scopes else [])):
+        if interface and not run(("ip", family, "route", "show", "default")):
+            run(("ip", family, "route", "replace", "default", "dev", interface, "table", table))
+            if not run(("ip", family, "rule", "show", "pref", _LAST_RULE)):
+                run(("ip", family, "rule", "add", "not", "from", unbound, "lookup", table, "pref", _LAST_RULE))
+    for command in source_routes("replace", ipv6=bool(scopes)):
+        run(command)
 
 
 def _remove_source_routes(saved: SavedRules | None, machine: Machine) -> None:

@@ -17,7 +17,7 @@ from meshd.app.agent.program import AgentProgram
 from meshd.app.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.app.docker.control import ComposeResolver, LocalControl
 from meshd.app.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
-from meshd.app.docker.kernel import machine_path
+from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.messages import ProxyPlan
 from meshd.app.docker.proxies import ProxyContext
 from meshd.app.docker.settings import DockerSettings
@@ -56,6 +56,7 @@ class DockerAgent:
 
     settings: AgentSettings
     docker: DockerSettings
+    kernel: Kernel
     _program: AgentProgram | None = attrs.field(default=None, init=False)
     _watcher: EngineWatcher | None = attrs.field(default=None, init=False)
     _stop_timeout: float = attrs.field(default=0.0, init=False)
@@ -72,10 +73,11 @@ class DockerAgent:
             if container is not None:
                 self._stop_timeout = container.stop_timeout
                 if source := container.mounts.get(str(self.docker.socket)):
-                    engine.second_path = machine_path(source)
+                    engine.second_path = self.kernel.machine_path(source)
             deps = attrs.evolve(deps, resolver=ComposeResolver(deps.resolver, engine, project))
             context = ProxyContext(
                 engine,
+                self.kernel,
                 network,
                 self.docker.image or (f"meshd:{__version__}" if container is None else container.image),
                 len(self.settings.control.addresses),
@@ -188,6 +190,7 @@ async def _is_refused(engine: DockerEngine, wait: float) -> bool:
 
 def run(settings: AgentSettings, docker: DockerSettings) -> None:
     """Run the agent until a signal stops it."""
+    kernel = Kernel()
     # iptables-legacy replaces whole tables. Without the lock of the machine, a change of Docker could get lost.
-    os.environ.setdefault("XTABLES_LOCKFILE", str(machine_path("/run/xtables.lock")))
-    runtime.run(Service(DockerAgent(settings, docker)), settings.logging)
+    os.environ.setdefault("XTABLES_LOCKFILE", str(kernel.machine_path("/run/xtables.lock")))
+    runtime.run(Service(DockerAgent(settings, docker, kernel)), settings.logging)

@@ -16,14 +16,13 @@ from typing import Final, NamedTuple
 import attrs
 import trio
 
-from meshd.app.capture.kernel import run_program
-from meshd.app.docker import kernel
 from meshd.app.docker.containers import Container
+from meshd.app.docker.kernel import Iptables, Kernel
 from meshd.app.docker.syn_queue import Verdict, change_sets, create_sets, open_queue, queue_rules, serve_queue
 from meshd.caches import put_or_reset
 from meshd.errors import StartError
 from meshd.net.address import Address
-from meshd.net.linux import SOCK_DIAG, is_port_open
+from meshd.net.linux import SOCK_DIAG, find_open_ports
 from meshd.proxy.capture.iptables import render
 from meshd.units import SECONDS
 
@@ -78,6 +77,7 @@ class Neighbours:
 class ClosedPorts:
     """The queue of one container, and the view of its listening sockets."""
 
+    kernel: Kernel
     neighbours: Neighbours = attrs.field(factory=Neighbours)
     _rule_problem: str = ""
     _queue_problem: str = ""
@@ -92,13 +92,13 @@ class ClosedPorts:
         modules = "xt_NFQUEUE, nfnetlink_queue, xt_set, ip_set_hash_ip and ip_set_hash_ipport"
         return reason and f"its closed ports seem open: load the kernel modules {modules} ({reason})"
 
-    def install(self, iptables: kernel.Iptables) -> None:
-        """Add the rules to those of ``kernel.capture``. This blocks, and the thread must be in the container's network."""
+    def install(self, iptables: Iptables) -> None:
+        """Add the rules to those of ``Kernel.capture``. This blocks, and the thread must be in the container's network."""
         self._rule_problem = ""
         try:
             create_sets()
             # In other networks than bridges, the agent does not know the neighbours.
-            links = json.loads(run_program(("ip", "-json", "address", "show", "type", "veth")))
+            links = json.loads(self.kernel.run(("ip", "-json", "address", "show", "type", "veth")))
             addresses = [each for link in links for each in link.get("addr_info", ()) if each["scope"] == "global"]
             for family in sorted({each["family"] for each in addresses}):
                 subnets = [f"{each['local']}/{each['prefixlen']}" for each in addresses if each["family"] == family]
@@ -117,14 +117,20 @@ class ClosedPorts:
     def is_closed(self, port: int) -> bool:
         """Whether it is certain that no program of this container accepts other containers at a port."""
         with suppress(OSError):
-            return self._diagnostics is not None and not is_port_open(self._diagnostics, port)
+            return self._diagnostics is not None and not find_open_ports(self._diagnostics, port)
         return False
+
+    def listening_ports(self) -> frozenset[int] | None:
+        """As ``Kernel.listening_ports``, but a hundred times faster; None if the kernel does not tell them this way."""
+        with suppress(OSError):
+            return None if self._diagnostics is None else find_open_ports(self._diagnostics)
+        return None
 
     async def run(self, container: Container) -> None:
         """Serve the queue until cancelled."""
 
         def open_sockets(sockets: ExitStack) -> socket.socket:
-            with kernel.inside(container):
+            with self.kernel.inside(container):
                 kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
                 self._diagnostics = sockets.enter_context(socket.socket(socket.AF_NETLINK, kind, SOCK_DIAG))
                 return sockets.enter_context(open_queue())
@@ -135,7 +141,7 @@ class ClosedPorts:
                     queue = await trio.to_thread.run_sync(open_sockets, sockets)
                     change_sets(queue, (), self._open)
                 except OSError as error:
-                    self._queue_problem = str(error) if kernel.is_running(container) else ""
+                    self._queue_problem = str(error) if self.kernel.is_running(container) else ""
                 else:
                     self._queue, self._queue_problem = queue, ""
                     await serve_queue(queue, lambda wanted: self.neighbours.decide(wanted, trio.current_time()))

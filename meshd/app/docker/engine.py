@@ -27,7 +27,7 @@ MAX_RESPONSE_SIZE: Final = 64 * MIB
 MIN_API_VERSION: Final = (1, 41)
 """That of Docker 20.10."""
 EVENTS: Final = (
-    *("create", "start", "kill", "die", "destroy", "rename", "pause", "unpause", "health_status"),
+    *("create", "start", "kill", "die", "destroy", "rename", "update", "pause", "unpause", "health_status"),
     *("connect", "disconnect"),
 )
 

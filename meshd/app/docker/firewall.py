@@ -7,11 +7,23 @@ from contextlib import suppress
 
 import attrs
 
-from meshd.app.docker import kernel, rules
+from meshd.app.docker import rules
+from meshd.app.docker.kernel import Iptables, Kernel
 from meshd.app.docker.nftables import Nftables
 from meshd.app.docker.rules import Hold, NftFeatures
+from meshd.app.docker.versions import RuleVersion
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import SavedRules
+
+
+@attrs.frozen(kw_only=True)
+class _Applied:
+    """Everything that decides what ``Firewall.apply`` changes."""
+
+    hold: Hold
+    has_lasting_rules: bool
+    has_bridge_filter: bool
+    version: RuleVersion | None
 
 
 @attrs.define(eq=False)
@@ -20,25 +32,32 @@ class Firewall:
 
     chain: str
     wall_clock: Callable[[], float]
-    open_nftables: Callable[[], Nftables] = Nftables
-    iptables: kernel.Iptables = attrs.field(factory=kernel.Iptables, init=False)
+    kernel: Kernel
+    iptables: Iptables = attrs.field(init=False)
     features: NftFeatures | None = attrs.field(default=None, init=False)
     """None if the machine has no nftables for bridges."""
     _nftables: Nftables | None = attrs.field(default=None, init=False)
     _has_predecessor: bool = attrs.field(default=False, init=False)
+    _applied: _Applied | None = attrs.field(default=None, init=False)
+    _has_docker_ipv6: bool | None = attrs.field(default=None, init=False)
+    _owners: set[str] | None = attrs.field(default=None, init=False)
+    """Both are None if the rules may have changed since they were read."""
+
+    def __attrs_post_init__(self) -> None:
+        self.iptables = Iptables(self.kernel)
 
     def start(self) -> Hold:
         """Hold the interfaces that appear from now on, and return this hold."""
-        self.iptables = kernel.Iptables.of_engine()
+        self.iptables = Iptables.of_engine(self.kernel)
         saved, listed_set = self.iptables.read(), ""
         with suppress(StartError):
-            self._find_features(self.open_nftables())
+            self._find_features(self.kernel.open_nftables())
         table = rules.table_of(self.chain, is_live=False)
         if self._nftables is not None:
             with suppress(StartError):
                 listed_set = self._nftables.run(f"list set {table} released")
         self._has_predecessor = bool(listed_set) or self.chain in rules.find_owners(saved)
-        present = frozenset(each.name for each in kernel.list_interfaces() if each.is_virtual)
+        present = frozenset(each.name for each in self.kernel.list_interfaces() if each.is_virtual)
         released = rules.find_released(self.chain, saved, listed_set) if self._has_predecessor else present
         hold = Hold(released=released, exempt=present)
         self.apply(hold, is_complete=False)
@@ -61,9 +80,34 @@ class Firewall:
 
         ``is_complete``: the agent has read the engine. Until then, the lasting rules of its predecessor stay.
         """
-        self._write_table(hold, is_live=True)
-        if is_complete or not self._has_predecessor:
-            self._write_lasting(hold)
+        before, self._applied = self._applied, None
+        wanted = _Applied(
+            hold=hold,
+            has_lasting_rules=is_complete or not self._has_predecessor,
+            has_bridge_filter=self.kernel.bridge_settings.exists(),
+            version=self.kernel.rule_version(),
+        )
+        transactions = 1
+        if wanted == before and self._nftables is not None:
+            self._nftables.run(rules.render_lease(self.chain))
+        else:
+            self._has_docker_ipv6 = self._owners = None
+            self._write_table(hold, is_live=True)
+            if wanted.has_lasting_rules:
+                self._write_lasting(hold)
+                transactions += 1
+        # After any further change, also by the agent's own iptables, the next call compares all rules again.
+        if (version := wanted.version) is not None:
+            self._applied = attrs.evolve(wanted, version=version._replace(generation=version.generation + transactions))
+
+    def has_docker_ipv6(self) -> bool:
+        """Whether Docker has its chains in ``ip6tables``."""
+        if self._has_docker_ipv6 is None:
+            self._has_docker_ipv6 = False
+            # A machine without IPv6 may lack its tables.
+            with suppress(StartError):
+                self._has_docker_ipv6 = self.iptables.has_docker(ipv6=True)
+        return self._has_docker_ipv6
 
     def leave(self, hold: Hold | None) -> None:
         """Keep only the lasting rules. With a hold, repair them first."""
@@ -80,12 +124,16 @@ class Firewall:
 
     def remove_others(self, known: Collection[str]) -> None:
         """Remove the rules of all agents except these."""
-        tables = () if self._nftables is None else self._nftables.list_tables()
-        for chain in rules.find_owners(self.iptables.read(), tables).difference(known):
-            # The kernel refuses while that agent still runs.
-            with suppress(StartError):
+        if self._owners is None:
+            tables = () if self._nftables is None else self._nftables.list_tables()
+            self._owners = rules.find_owners(self.iptables.read(), tables)
+        for chain in self._owners.difference(known):
+            try:
                 self._delete_table(chain, is_live=True)
-                self.remove(chain)
+            except StartError:
+                # The kernel refuses while that agent still runs.
+                continue
+            self.remove(chain)
 
     def _write_lasting(self, hold: Hold) -> None:
         def render(saved: SavedRules, ipv6: bool) -> str:  # noqa: FBT001
@@ -94,10 +142,10 @@ class Firewall:
 
         lease_end = self.wall_clock() + rules.LEASE_TTL if self._nftables is None else None
         # These rules would load br_netfilter, and Docker's rules would then also drop the packets of other bridges.
-        needs_chains = self._nftables is None or (bool(hold.bridges) and kernel.BRIDGE_SETTINGS.exists())
+        needs_chains = self._nftables is None or (bool(hold.bridges) and self.kernel.bridge_settings.exists())
         self._write_table(hold, is_live=False)
         self._open_bridges(self.chain, hold.opened)
-        before, self.iptables = self.iptables, kernel.Iptables.of_engine(self.iptables)
+        before, self.iptables = self.iptables, Iptables.of_engine(self.kernel, self.iptables)
         self.iptables.change_both(render)
         if before != self.iptables:
             # At boot, the agent installs its rules before the engine has chosen a variant.
@@ -120,5 +168,5 @@ class Firewall:
                     self._nftables.run(commands)
 
 
-def _remove_chains(iptables: kernel.Iptables, chain: str) -> None:
+def _remove_chains(iptables: Iptables, chain: str) -> None:
     iptables.change_both(lambda saved, _ipv6: rules.render_chains(chain, {}, saved))

@@ -23,7 +23,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.docker import kernel
+from meshd.app.docker.kernel import Kernel
 from meshd.units import SECONDS
 
 LOOKUP_TIMEOUT: Final = 30 * SECONDS
@@ -45,6 +45,7 @@ _RESPONSE: Final = struct.Struct("=iI")
 class LookupGate:
     """The creator starts ``run``, and sets ``directory``. Before that, ``hold`` does nothing."""
 
+    kernel: Kernel
     directory: Path | None = None
     """It has a directory for each container."""
     timeout: float = LOOKUP_TIMEOUT
@@ -113,7 +114,7 @@ class LookupGate:
 
     def _find_held(self, process: int) -> str:
         """The container whose lookup this is, or "". Its sidecar opens the same file."""
-        groups = kernel.control_groups(process)
+        groups = self.kernel.control_groups(process)
         return next((each for each in self._held if each in groups), "")
 
     async def _delay(self, file: int, identifier: str, released: trio.Event) -> None:

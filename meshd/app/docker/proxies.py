@@ -18,9 +18,10 @@ from urllib.parse import quote
 import attrs
 import trio
 
-from meshd.app.docker import kernel, messages
+from meshd.app.docker import messages
 from meshd.app.docker.containers import OWNER, ROLE, Container
 from meshd.app.docker.engine import DockerEngine, EngineError
+from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.messages import ContainerState, ProxyPlan
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.internals import switch
@@ -50,6 +51,7 @@ class ProxyContext:
     """What all proxies of an engine need."""
 
     engine: DockerEngine
+    kernel: Kernel
     network: SocketNetwork
     image: str
     control_planes: int
@@ -138,7 +140,7 @@ def _bind_first(host: str) -> BoundSocket:
     return _listen(host, TUNNEL_PORTS[-1])
 
 
-def bind_sidecar_ports(container: Container) -> list[BoundSocket]:
+def bind_sidecar_ports(kernel: Kernel, container: Container) -> list[BoundSocket]:
     """Bind the ports of a sidecar. This blocks.
 
     Raises:
@@ -211,7 +213,7 @@ class ProxyLink:
                 task_status.started()
 
     def _bind(self, container: Container, sockets: ExitStack) -> list[socket.socket]:
-        with kernel.inside(container):
+        with self.context.kernel.inside(container):
             state_listener = sockets.enter_context(
                 socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
             )

@@ -113,9 +113,7 @@ def render_table(chain: str, hold: Hold, features: NftFeatures, *, is_live: bool
     add_set("ports", "iifname; flags dynamic; size 65535", _quoted(hold.ports))
     if is_live:
         add_set("exempt", "iifname", _quoted(hold.exempt - hold.released))
-        # Each packet has one of these types, so the set matches all packets until its elements expire.
-        types = ("host", "broadcast", "multicast", "other")
-        add_set("lease", "meta pkttype; flags timeout", [f"{each} timeout {LEASE_TTL:.0f}s" for each in types])
+        lines += [f"add set {table} lease {{ typeof meta pkttype; flags timeout; }}", render_lease(chain)]
     jumps = {}
     for name, side in (("sender", "i"), ("receiver", "o")):
         lines.append(f"add chain {table} {name}")
@@ -125,6 +123,14 @@ def render_table(chain: str, hold: Hold, features: NftFeatures, *, is_live: bool
         lines.append(f"add chain {table} {hook} {{ type filter hook {hook} priority -250; policy accept; }}")
         lines += [f"add rule {table} {hook} {jumps[side]}" for side in sides]
     return "\n".join(lines)
+
+
+def render_lease(chain: str) -> str:
+    """The input for ``nft`` that renews the lease in the live table."""
+    lease = f"{table_of(chain, is_live=True)} lease"
+    # Each packet has one of these types, so the set matches all packets until its elements expire.
+    elements = (f"{each} timeout {LEASE_TTL:.0f}s" for each in ("host", "broadcast", "multicast", "other"))
+    return f"flush set {lease}\nadd element {lease} {{ {', '.join(elements)} }}"
 
 
 def _port_rules(side: str, hold: Hold, features: NftFeatures, *, is_live: bool) -> Iterator[str]:

@@ -11,10 +11,11 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.docker import kernel, problems, proxies
+from meshd.app.docker import problems, proxies
 from meshd.app.docker.capture import CaptureStatus, has_original_source
 from meshd.app.docker.closed_ports import ClosedPorts
 from meshd.app.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND, OWNER, Bridge, Container, ContainerWorkload
+from meshd.app.docker.kernel import Iptables
 from meshd.app.docker.messages import PROXY_PORTS, ContainerState, Peer, ProxyPlan
 from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
 from meshd.app.docker.syn_queue import Verdict
@@ -58,7 +59,7 @@ class CapturedContainer:
     problem: str = ""
     """Why it has no sidecar."""
     _link: ProxyLink = attrs.field(init=False)
-    _closed_ports: ClosedPorts = attrs.field(factory=ClosedPorts, init=False)
+    _closed_ports: ClosedPorts = attrs.field(init=False)
     _sidecar: str = attrs.field(default="", init=False)
     """The ID of the sidecar's container."""
     _tunnel_port: int = attrs.field(default=0, init=False)
@@ -66,7 +67,9 @@ class CapturedContainer:
     _known_ports: frozenset[int] = attrs.field(factory=frozenset, init=False)
     """A port stays in the service while the application restarts inside of its container."""
     _rules_hash: int = attrs.field(default=0, init=False)
-    _has_dropped_udp: bool = attrs.field(default=False, init=False)
+    """That of the rules which the agent has installed."""
+    _status: CaptureStatus = attrs.field(factory=CaptureStatus, init=False)
+    _status_version: object = attrs.field(default=None, init=False)
     _installed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _is_outdated: bool = attrs.field(default=False, init=False)
     """Whether its sidecar is too old to use the address of a caller."""
@@ -77,6 +80,7 @@ class CapturedContainer:
 
     def __attrs_post_init__(self) -> None:
         self._link = ProxyLink(self.context, self._note_ready)
+        self._closed_ports = ClosedPorts(self.context.kernel)
 
     def _note_ready(self) -> None:
         self.is_ready = True
@@ -99,7 +103,7 @@ class CapturedContainer:
         """The problems of its sidecar and its ports."""
         if self._is_outdated and has_original_source(self.workload):
             yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
-        if self._has_dropped_udp:
+        if self._status.has_dropped_udp:
             hint = f"add their port to {EXCLUDED_OUTBOUND} of the sender, and to {EXCLUDED_INBOUND} of the receiver"
             yield f"UDP packets were dropped, because a sidecar handles only TCP: {hint}"
         if self._closed_ports.problem:
@@ -113,7 +117,7 @@ class CapturedContainer:
     def _owner(self) -> str:
         return f"{self.container.run} {self.advertise}".strip()
 
-    async def capture(self, container: Container, iptables: kernel.Iptables, *, is_retry: bool = False) -> None:
+    async def capture(self, container: Container, iptables: Iptables, *, is_retry: bool = False) -> None:
         """Redirect all connections of the container to the ports of its sidecar. A second call replaces the rules.
 
         Raises:
@@ -121,26 +125,33 @@ class CapturedContainer:
         """
 
         def install() -> CaptureStatus:
-            with kernel.inside(container):
-                kernel.capture(container, self.workload, iptables, is_retry=is_retry)
+            with self.context.kernel.inside(container):
+                self.context.kernel.capture(container, self.workload, iptables, is_retry=is_retry)
                 self._closed_ports.install(iptables)
-                return kernel.read_capture(container, iptables)
+                return self._read_status(container, iptables)
 
         self._rules_hash = (await trio.to_thread.run_sync(install)).rules_hash
         self._installed.set()
         self.container = container
         await self._read_ports()
 
-    async def has_rules(self, iptables: kernel.Iptables) -> bool:
+    async def has_rules(self, iptables: Iptables) -> bool:
         """Whether the rules in the container are unchanged. A program with NET_ADMIN can remove them."""
 
         def read() -> CaptureStatus:
-            with kernel.inside(self.container):
-                return kernel.read_capture(self.container, iptables)
+            with self.context.kernel.inside(self.container):
+                return self._read_status(self.container, iptables)
 
-        status = await trio.to_thread.run_sync(read)
-        self._has_dropped_udp = status.has_dropped_udp
-        return status.rules_hash == self._rules_hash
+        return (await trio.to_thread.run_sync(read)).rules_hash == self._rules_hash
+
+    def _read_status(self, container: Container, iptables: Iptables) -> CaptureStatus:
+        """This thread must be in the container's network. Only a change there costs a child process."""
+        kernel = self.context.kernel
+        rule_version = kernel.rule_version()
+        version = rule_version, kernel.count_lost_packets(container), iptables, container.has_ipv6
+        if rule_version is None or version != self._status_version:
+            self._status, self._status_version = kernel.read_capture(container, iptables), version
+        return self._status
 
     async def adopt_or_bind(self) -> None:
         """Find its running sidecar, or bind the ports for a new one."""
@@ -152,7 +163,7 @@ class CapturedContainer:
                 return
             if labels[OWNER].startswith(self.container.run):
                 await self.context.engine.remove(summary["Id"])
-        sockets = await trio.to_thread.run_sync(proxies.bind_sidecar_ports, self.container)
+        sockets = await trio.to_thread.run_sync(proxies.bind_sidecar_ports, self.context.kernel, self.container)
         self._link.sockets = sockets
         if self.advertise:
             sockets.append(proxies.bind_tunnel(self.advertise))
@@ -196,7 +207,7 @@ class CapturedContainer:
         """Without a sidecar, show the reason in the container's output, and later end its connections."""
         last_served, has_notice = trio.current_time(), False
         while True:
-            await trio.sleep(SIDECAR_CHECK_INTERVAL)
+            await _wait_tick(SIDECAR_CHECK_INTERVAL)
             # An outdated sidecar tells only its first agent that it is ready.
             if self._link.is_serving or self._is_outdated:
                 last_served, has_notice = trio.current_time(), False
@@ -204,7 +215,9 @@ class CapturedContainer:
             is_overdue = trio.current_time() >= last_served + SIDECAR_TIMEOUT
             problem = self.problem or f"its sidecar is not ready: see `docker logs {self.container.sidecar_name}`"
             if (self.problem or is_overdue) and not has_notice:
-                await trio.to_thread.run_sync(kernel.write_stderr, self.container, f"{self.container.name}: {problem}")
+                await trio.to_thread.run_sync(
+                    self.context.kernel.write_stderr, self.container, f"{self.container.name}: {problem}"
+                )
                 has_notice = True
             if is_overdue:
                 self._link.close_waiting()
@@ -282,7 +295,7 @@ class CapturedContainer:
         end_of_start = trio.current_time() + START_PERIOD
         while True:
             before = self._listening, self._is_new, self.is_stopping
-            await trio.sleep(START_SCAN_INTERVAL if self._is_new else SCAN_INTERVAL)
+            await _wait_tick(START_SCAN_INTERVAL if self._is_new else SCAN_INTERVAL)
             await self._read_ports()
             self._is_new = trio.current_time() < end_of_start
             if (self._listening, self._is_new, self.is_stopping) != before:
@@ -290,9 +303,11 @@ class CapturedContainer:
 
     async def _read_ports(self) -> None:
         self._has_listened |= not self._listening.isdisjoint(self._known_ports)
-        self._listening = await trio.to_thread.run_sync(kernel.listening_ports, self.container)
-        ports = self.workload.with_listening(self._known_ports | self._listening)
-        self._known_ports = frozenset(each.number for each in ports)
+        if (listening := self._closed_ports.listening_ports()) is None:
+            listening = await trio.to_thread.run_sync(self.context.kernel.listening_ports, self.container)
+        if listening != self._listening or self._is_new:
+            ports = self.workload.with_listening(self._known_ports | listening)
+            self._listening, self._known_ports = listening, frozenset(each.number for each in ports)
 
     @property
     def _registered_host(self) -> str:
@@ -301,6 +316,11 @@ class CapturedContainer:
     @property
     def _is_healthy(self) -> bool:
         return self.container.health not in {"unhealthy", "paused"}
+
+    @property
+    def version(self) -> object:
+        """It changes with each value of this container that ``publish`` uses, also that of another container."""
+        return self.container, self._listening, self.as_peer(self.container)
 
     def publish(self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge]) -> None:
         """Send the present state to the sidecar."""
@@ -365,3 +385,8 @@ class CapturedContainer:
             has_closed_ports=self._has_listened and self._listening.isdisjoint(ports),
             has_sidecar=self.is_ready,
         )
+
+
+async def _wait_tick(interval: float) -> None:
+    """Sleep until the next multiple of an interval. The process then wakes once for all containers."""
+    await trio.sleep_until((round(trio.current_time() / interval) + 1) * interval)

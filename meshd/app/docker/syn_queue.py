@@ -18,8 +18,8 @@ from typing import Final
 
 import trio
 
-from meshd.app.docker.kernel import NETLINK_NETFILTER
 from meshd.app.docker.messages import PROXY_PORTS, PROXY_USER
+from meshd.app.docker.versions import NETLINK_NETFILTER
 from meshd.net.address import Address
 from meshd.net.linux import NETLINK_HEADER, netlink_attributes
 from meshd.proxy.capture.iptables import Rule, Rules

@@ -11,6 +11,9 @@ closed:
 5. Release the listed interfaces, except those of containers that could not be captured.
 
 Another task repairs the rules of the machine, so that a slow engine does not delay this.
+
+While nothing changes, neither task starts a child process: the engine's list of containers and the versions of the
+rules (``versions.py``) tell what must be read again.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -27,12 +30,12 @@ from urllib.parse import quote
 import attrs
 import trio
 
-from meshd.app.capture.kernel import has_ipv6
-from meshd.app.docker import kernel, plan, problems, rules
+from meshd.app.docker import plan, problems, rules
 from meshd.app.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of
 from meshd.app.docker.engine import refusal_of
 from meshd.app.docker.firewall import Firewall
 from meshd.app.docker.gateway import DockerGateway, remove_gateway
+from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.lookups import LookupGate
 from meshd.app.docker.plan import EngineState, Failure, Interface, Plan, Repair
 from meshd.app.docker.problems import MachineState
@@ -48,7 +51,7 @@ from meshd.units import SECONDS
 logger = logging.getLogger(__name__)
 
 PASS_INTERVAL: Final = 10 * SECONDS
-"""The time between two full passes, which use nothing from an earlier one."""
+"""The time between two full passes, which also compare the rules in the containers, and the proxies."""
 REPAIR_INTERVAL: Final = 3 * SECONDS
 """For the rules of the machine. Several repairs fit into one lease."""
 INSPECT_TIMEOUT: Final = 5 * SECONDS
@@ -67,18 +70,24 @@ class EngineWatcher:
     """The creator calls ``hold``, then ``run``, and ``stop`` after it has cancelled that."""
 
     context: ProxyContext
+    """It has the engine and the kernel."""
     settings: DockerSettings
     project: str | None
     """The Compose project of the agent's own container; None if it does not run in one."""
     wall_clock: Callable[[], float]
+    health_file: Path = HEALTH_FILE
     report: EngineReport = attrs.field(factory=EngineReport, init=False)
     reported: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set and replaced when ``report`` has changed."""
     _firewall: Firewall = attrs.field(init=False)
     _firewall_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _gateway: DockerGateway = attrs.field(init=False)
-    _lookups: LookupGate = attrs.field(factory=LookupGate, init=False)
+    _lookups: LookupGate = attrs.field(init=False)
     _state: EngineState = attrs.field(init=False)
+    _info: Summary | None = attrs.field(default=None, init=False)
+    """The response to ``/info``; None if the engine may have restarted."""
+    _interfaces: list[Interface] | None = attrs.field(default=None, init=False)
+    """None if they may have changed."""
     _machine: MachineState = attrs.field(factory=MachineState, init=False)
     _plan: Plan = attrs.field(factory=Plan, init=False)
     _hold: Hold = attrs.field(factory=Hold, init=False)
@@ -87,6 +96,10 @@ class EngineWatcher:
     _repairs: frozenset[Repair] = attrs.field(factory=frozenset, init=False)
     """Those that the last full pass has found."""
     _changed_ids: set[str] = attrs.field(factory=set, init=False)
+    _inspected: dict[str, object] = attrs.field(factory=dict, init=False)
+    """The version of each container's summary before its last inspection."""
+    _published: object = attrs.field(default=None, init=False)
+    """The version of the last states for the sidecars."""
     _has_hold: bool = attrs.field(default=False, init=False)
     _has_read_engine: bool = attrs.field(default=False, init=False)
     _engine_problem: str = attrs.field(default="", init=False)
@@ -100,8 +113,13 @@ class EngineWatcher:
     def __attrs_post_init__(self) -> None:
         name = f"{self.project}-mesh-gateway" if self.project else "meshd-gateway"
         self._state = EngineState(project=self.project)
-        self._firewall = Firewall(rules.chain_of(self.project), self.wall_clock)
+        self._firewall = Firewall(rules.chain_of(self.project), self.wall_clock, self._kernel)
+        self._lookups = LookupGate(self._kernel)
         self._gateway = DockerGateway(name, self._firewall.chain, self.context, self.settings, self._publish)
+
+    @property
+    def _kernel(self) -> Kernel:
+        return self.context.kernel
 
     async def hold(self) -> None:
         """Hold all containers that start from now on. The engine need not run yet.
@@ -128,6 +146,8 @@ class EngineWatcher:
                 is_unfinished = self._engine_problem or self._plan.undecided
                 with trio.move_on_at(trio.current_time() + RETRY_INTERVAL if is_unfinished else self._next_full_pass):
                     await self._wake.wait()
+                if is_unfinished or self._wake.is_set():
+                    self._interfaces = None
 
     async def wait_applications(self) -> None:
         """At ``docker compose down``, wait while applications stop. Their last calls need the rules."""
@@ -148,9 +168,9 @@ class EngineWatcher:
         """
         if self._refusal:
             return True
-        with suppress(MeshdError):
+        with _log_failure("keep the lasting rules"):
             await trio.to_thread.run_sync(self._firewall.leave, self._hold if self._has_read_engine else None)
-        with suppress(MeshdError):
+        with _log_failure("remove the rules and the gateway"):
             if await self._is_removed():
                 await trio.to_thread.run_sync(self._firewall.remove, self._firewall.chain)
                 await remove_gateway(self.context.engine, self._gateway.name)
@@ -166,7 +186,8 @@ class EngineWatcher:
 
     async def _watch_events(self) -> None:
         def read_all() -> None:
-            self._next_full_pass = 0.0
+            self._next_full_pass, self._info = 0.0, None
+            self._changed_ids.update(self._state.details)
             self._wake.set()
 
         while True:
@@ -191,7 +212,7 @@ class EngineWatcher:
             self._wake.set()
 
     async def _watch_interfaces(self) -> None:
-        with trio.socket.from_stdlib_socket(kernel.open_interface_monitor()) as monitor:
+        with trio.socket.from_stdlib_socket(self._kernel.open_interface_monitor()) as monitor:
             while True:
                 # The kernel reports lost messages as an error.
                 with suppress(OSError):
@@ -202,7 +223,8 @@ class EngineWatcher:
         while True:
             await trio.sleep(REPAIR_INTERVAL)
             # A pass waits while the engine starts, but the containers of other programs need not.
-            self._hold = attrs.evolve(self._hold, exempt=self._hold.exempt | kernel.foreign_interfaces())
+            foreign = self._kernel.foreign_interfaces() - self._hold.released
+            self._hold = attrs.evolve(self._hold, exempt=self._hold.exempt | foreign)
             await self._apply_hold()
 
     async def _apply_hold(self) -> None:
@@ -219,22 +241,24 @@ class EngineWatcher:
                 self._rules_problem = f"the agent cannot change the rules of the machine: {error}"
             problem = next(self._find_health_errors(), "")
             if self.project is not None and (problem or self._has_read_engine):
-                await trio.to_thread.run_sync(_write_health, problem, self.wall_clock() + rules.LEASE_TTL)
+                await trio.to_thread.run_sync(
+                    _write_health, self.health_file, problem, self.wall_clock() + rules.LEASE_TTL
+                )
         self._update_report()
 
     async def _try_pass(self, nursery: trio.Nursery) -> None:
-        interfaces: list[Interface] = []
         try:
-            interfaces = await trio.to_thread.run_sync(kernel.list_interfaces)
-            await self._run_pass(interfaces, nursery)
+            if self._interfaces is None:
+                self._interfaces = await trio.to_thread.run_sync(self._kernel.list_interfaces)
+            await self._run_pass(self._interfaces, nursery)
             self._engine_problem = ""
         except (MeshdError, OSError) as error:
             cause = f"the agent cannot use the engine at {self.settings.socket}: {error}"
             self._engine_problem = f"new containers wait in the networks of the mesh, because {cause}"
-            self._next_full_pass = 0.0
+            self._next_full_pass, self._info = 0.0, None
             # At boot, the engine starts containers before it responds, and nothing tells yet which are labelled.
             if self._has_read_engine or not isinstance(error, DeadlineExceeded):
-                self._hold = plan.hold_without_engine(interfaces, self._hold)
+                self._hold = plan.hold_without_engine(self._interfaces or (), self._hold)
 
     async def _run_pass(self, interfaces: list[Interface], nursery: trio.Nursery) -> None:
         if is_full := trio.current_time() >= self._next_full_pass:
@@ -242,7 +266,7 @@ class EngineWatcher:
             await self._read_machine()
         if self._refusal:
             return
-        state = self._state = await self._read_engine(is_full=is_full)
+        state = self._state = await self._read_engine()
         wanted = self._plan = plan.make_plan(state)
         for identifier in state.details.keys() - wanted.members.keys():
             self._lookups.release(identifier)
@@ -264,33 +288,38 @@ class EngineWatcher:
 
     async def _read_machine(self) -> None:
         engine = self.context.engine
-        info = await engine.request("GET", "/info")
-        self._refusal = refusal_of(await engine.request("GET", "/version"), info)
+        # The engine starts several programs for these requests.
+        if (info := self._info) is None:
+            info = self._info = await engine.request("GET", "/info")
+            self._refusal = refusal_of(await engine.request("GET", "/version"), info)
         if not self._refusal and not self._has_hold:
             await self.hold()
-        self._lookups.directory = kernel.machine_path(info.get("DockerRootDir", "")) / "containers"
-        filters_ipv6 = uses_nftables = "nftables" in (info.get("FirewallBackend") or {}).get("Driver", "")
-        with suppress(MeshdError):
-            filters_ipv6 |= await trio.to_thread.run_sync(partial(self._firewall.iptables.has_docker, ipv6=True))
+        self._lookups.directory = self._kernel.machine_path(info.get("DockerRootDir", "")) / "containers"
+        uses_nftables = "nftables" in (info.get("FirewallBackend") or {}).get("Driver", "")
+        async with self._firewall_lock:
+            filters_ipv6 = uses_nftables or await trio.to_thread.run_sync(self._firewall.has_docker_ipv6)
         self._machine = MachineState(
             features=self._firewall.features,
-            filters_ipv4=kernel.filters_bridges("iptables"),
-            filters_ipv6=kernel.filters_bridges("ip6tables"),
+            filters_ipv4=self._kernel.filters_bridges("iptables"),
+            filters_ipv6=self._kernel.filters_bridges("ip6tables"),
             docker_filters_ipv6=filters_ipv6,
             docker_uses_nftables=uses_nftables,
-            has_ipv6=has_ipv6(),
+            has_ipv6="global" in self._kernel.ipv6_scopes(),
         )
         untested = "Docker Desktop is not tested: check that a container without the label cannot get past STRICT"
         self._engine_warnings = (untested,) if "Docker Desktop" in info.get("OperatingSystem", "") else ()
 
-    async def _read_engine(self, *, is_full: bool) -> EngineState:
-        async def inspect(identifier: str) -> None:
+    async def _read_engine(self) -> EngineState:
+        async def inspect(identifier: str, version: object) -> None:
             async with limiter:
                 with trio.move_on_after(INSPECT_TIMEOUT), suppress(MeshdError):
                     details[identifier] = await engine.inspect(identifier)
+                    self._inspected[identifier] = version
 
         engine, limiter = self.context.engine, trio.CapacityLimiter(MAX_PARALLEL_INSPECTIONS)
         changed, self._changed_ids = self._changed_ids, set()
+        unchanged = (self._inspected.keys() & self._state.details.keys()) - changed - self._failures.keys()
+        self._inspected = {each: self._inspected[each] for each in unchanged}
         state = EngineState(project=self.project, summaries=await engine.list_containers())
         details: dict[str, Container | None] = {}
         async with trio.open_nursery() as nursery:
@@ -299,12 +328,13 @@ class EngineWatcher:
                 if not state.is_candidate(summary["Labels"]):
                     self._lookups.release(identifier)
                     continue
-                if (known := self._state.details.get(identifier)) is not None and kernel.is_running(known):
+                if (known := self._state.details.get(identifier)) is not None and self._kernel.is_running(known):
                     details[identifier] = known
                 else:
                     self._lookups.hold(identifier, is_new=summary["State"] == "created")
-                if is_full or identifier not in details or identifier in changed or identifier in self._failures:
-                    nursery.start_soon(inspect, identifier)
+                version = _version_of(summary)
+                if identifier not in details or self._inspected.get(identifier) != version:
+                    nursery.start_soon(inspect, identifier, version)
         return attrs.evolve(state, details=details, networks=await engine.request("GET", "/networks"))
 
     async def _capture_members(self, nursery: trio.Nursery, *, is_full: bool) -> None:
@@ -318,7 +348,7 @@ class EngineWatcher:
                 failures[container.id] = failure
                 if container.run not in reported:
                     problem = problems.describe_failure(failure, self._plan)
-                    await trio.to_thread.run_sync(kernel.write_stderr, container, problem)
+                    await trio.to_thread.run_sync(self._kernel.write_stderr, container, problem)
 
         running = {each.run: each for each in self._plan.members.values() if each.pid}
         for identifier in [key for key, each in self._captured.items() if each.container.run not in running]:
@@ -361,10 +391,10 @@ class EngineWatcher:
         """Find the interfaces that must stay closed. Returns None if the container needs no capture after all."""
 
         def find_interfaces() -> frozenset[int]:
-            with kernel.inside(container):
-                return frozenset(kernel.outer_interfaces().values())
+            with self._kernel.inside(container):
+                return frozenset(self._kernel.outer_interfaces().values())
 
-        if kernel.is_running(container):
+        if self._kernel.is_running(container):
             self._lookups.release(container.id)
         if not container.has_own_network:
             return None if problems.shares_sidecar(container, self._plan) else Failure(container, reason)
@@ -382,11 +412,11 @@ class EngineWatcher:
         """The next full pass finds a difference again if its repair fails."""
         engine = self.context.engine
         self._gateway.refresh()
-        with suppress(MeshdError, OSError):
+        with _log_failure("remove the rules of ended agents"):
             async with self._firewall_lock:
                 await trio.to_thread.run_sync(self._firewall.remove_others, self._plan.agents)
         for repair in repairs:
-            with suppress(MeshdError):
+            with _log_failure(repr(repair)):
                 match repair:
                     case plan.RemoveProxy():
                         await engine.remove(repair.id)
@@ -401,11 +431,13 @@ class EngineWatcher:
         """Send the present state to all proxies, and update the report."""
         captured = list(self._captured.values())
         for each in captured:
-            if each.is_ready and self._lookups.holds(each.container.id) and kernel.is_running(each.container):
+            if each.is_ready and self._lookups.holds(each.container.id) and self._kernel.is_running(each.container):
                 self._lookups.release(each.container.id)
         # A running proxy would end its connections to the containers that a new agent has not found yet.
         if self._has_read_engine:
-            for each in captured:
+            before, self._published = self._published, ([(each, each.version) for each in captured], self._plan.bridges)
+            # Each sidecar gets all containers, so this work grows with the square of their number.
+            for each in captured if self._published != before else ():
                 each.publish(captured, self._plan.bridges)
             self._gateway.update(captured, is_needed=self._plan.needs_gateway)
         self._update_report()
@@ -429,7 +461,7 @@ class EngineWatcher:
         yield from filter(None, (self._refusal, self._engine_problem, self._rules_problem))
         yield from problems.find_machine_errors(self._plan, self._machine)
         if self.settings.local_control is not None:
-            yield from find_control_errors(self._state, lambda path: os.path.isdir(kernel.machine_path(path)))  # noqa: PTH112
+            yield from find_control_errors(self._state, lambda path: os.path.isdir(self._kernel.machine_path(path)))  # noqa: PTH112
         for each in self._failures.values():
             if problems.is_open(each, self._plan) or each.interfaces is None:
                 yield problems.describe_failure(each, self._plan)
@@ -450,12 +482,26 @@ class EngineWatcher:
             yield "the first lookup of a container may miss names of the mesh: let the agent use fanotify"
 
 
-def _write_health(problem: str, until: float) -> None:
+@contextmanager
+def _log_failure(repair: str) -> Iterator[None]:
+    try:
+        yield
+    except (MeshdError, OSError) as error:
+        logger.warning("a repair has failed", extra={"repair": repair, "error": str(error)})
+
+
+def _version_of(summary: Summary) -> object:
+    """The parts of a summary that can change. Its status has the age of the container, and then its health."""
+    health = summary.get("Status", "").partition("(")[2]
+    return name_of(summary), summary["State"], health, summary.get("NetworkSettings")
+
+
+def _write_health(file: Path, problem: str, until: float) -> None:
     # Without the file, the health check fails.
     with suppress(OSError):
-        draft = HEALTH_FILE.with_suffix(".new")
+        draft = file.with_suffix(".new")
         draft.write_text(f"0 {problem}\n" if problem else f"{until:.0f}\n", encoding="utf-8", errors="replace")
-        draft.replace(HEALTH_FILE)
+        draft.replace(file)
 
 
 def _limited(found: Iterator[str]) -> tuple[str, ...]:

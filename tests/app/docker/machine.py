@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import json
-import socket
 from collections import defaultdict
 from contextlib import contextmanager, nullcontext
-from types import SimpleNamespace
 from unittest.mock import Mock
 
-from meshd.app.docker import kernel
+from meshd.app.docker.kernel import Kernel
+from meshd.app.docker.nftables import Nftables
+from meshd.app.docker.versions import RuleVersion
+from meshd.errors import StartError
 
 
-class FakeMachine:
-    """While it exists, no command reaches the real kernel."""
+class FakeMachine(Kernel):
+    """``directory`` replaces ``/proc``."""
 
-    def __init__(self, monkeypatch, directory):
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.bridge_settings.mkdir(parents=True)
         self.links = []
         """The output of ``ip link``. The index of a container's interface is the ID of its process."""
         self.iptables = defaultdict(lambda: defaultdict(lambda: defaultdict(list)))
@@ -27,21 +30,11 @@ class FakeMachine:
         self.commands = []
         self.has_ipv6 = True
         self.netlink = Mock(recv=lambda _: bytes(20))
-        self._container, self._output, self._is_dry_run = None, "", False
-        library = Mock(nft_run_cmd_from_buffer=self._run_nft, nft_ctx_get_error_buffer=lambda _: None)
-        library.nft_ctx_new = lambda _: 0
-        library.nft_ctx_get_output_buffer = lambda _: self._output.encode() or None
-        library.nft_ctx_set_dry_run = lambda _, value: setattr(self, "_is_dry_run", value)
-        library.nft_ctx_buffer_output = library.nft_ctx_unbuffer_output = id
-        sockets = {"socket": lambda *_: nullcontext(self.netlink), "if_nameindex": self._list_names}
-        monkeypatch.setattr("ctypes.CDLL", lambda *_, **__: library)
-        monkeypatch.setattr("shutil.which", lambda name, path: name)
-        monkeypatch.setattr("subprocess.run", self._run)
-        monkeypatch.setattr(kernel, "socket", SimpleNamespace(**vars(socket) | sockets))
-        monkeypatch.setattr(kernel, "ipv6_scopes", lambda: self.has_ipv6)
-        monkeypatch.setattr(kernel, "inside", self._inside)
-        monkeypatch.setattr(kernel, "PROCESSES", directory)
-        monkeypatch.setattr(kernel, "BRIDGE_SETTINGS", directory)
+        self.containers = {}
+        """By their ID."""
+        self.lost_packets = 0
+        self.transactions = 0
+        self._container = None
 
     def add_link(self, name, bridge="br-b0"):
         """Returns its index."""
@@ -56,11 +49,33 @@ class FakeMachine:
             for chain, rules in chains.items()
         )
 
-    def _list_names(self):
-        return [(each["ifindex"], each["ifname"]) for each in self.links]
+    def interface_names(self):
+        return [each["ifname"] for each in self.links]
+
+    def ipv6_scopes(self):
+        return {"link"} if self.has_ipv6 else set()
+
+    def open_netlink(self, _protocol):
+        return nullcontext(self.netlink)
+
+    def open_nftables(self):
+        return FakeNftables(self)
+
+    def control_groups(self, process):
+        return " ".join(each.id for each in self.containers.values() if each.pid == process)
+
+    def count_lost_packets(self, _container):
+        return self.lost_packets
+
+    def rule_version(self):
+        """The hash also covers the tables that a test removes without a transaction."""
+        if self._container:
+            return RuleVersion(0, hash(self.saved(f"{self._container.name} iptables")))
+        programs = (f"{variant}ip{family}tables" for variant in ("", "xtables-legacy-multi ") for family in ("", "6"))
+        return RuleVersion(self.transactions, hash((*self.nftables, *map(self.saved, programs))))
 
     @contextmanager
-    def _inside(self, container):
+    def inside(self, container):
         if f"inside {container.name}" in self.failing:
             raise OSError("no access")
         self._container = container
@@ -69,11 +84,11 @@ class FakeMachine:
         finally:
             self._container = None
 
-    def _run(self, words, **options):
+    def run(self, words, stdin=""):
         command, output = " ".join([self._container.name, *words] if self._container else words), ""
         self.commands.append(command)
         if any(each in command for each in self.failing):
-            return SimpleNamespace(returncode=1, stderr="")
+            raise StartError(command)
         if "-json" in words:
             inner = self._container and [{"ifname": "lo"}, {"ifname": "eth0", "link_index": self._container.pid}]
             output = json.dumps(inner or self.links)
@@ -81,26 +96,32 @@ class FakeMachine:
             output = self.saved(command.partition("-save")[0], "[0:0] " * ("--counters" in words))
         elif "-restore" in command:
             assert "--noflush" in words
-            _restore(self.iptables[command.partition("-restore")[0]], options["input"])
-        return SimpleNamespace(returncode=0, stdout=output)
+            _restore(self.iptables[command.partition("-restore")[0]], stdin)
+        return output
 
-    def _run_nft(self, _context, data):
-        text = data.decode()
-        table = " ".join(text.split()[2:4])
-        if any(each in text for each in self.failing):
-            return 1
-        if text == "list tables":
-            self._output = "\n".join(f"table {each}" for each in self.nftables)
-        elif not text.startswith("add") and table not in self.nftables:
-            return 1
-        elif text.startswith("list"):
-            lines = self.nftables[table].splitlines()
-            self._output = "\n".join(f"{each} # handle 1" for each in lines if f" {text.split()[-1]} " in each)
-        elif text.startswith("delete table"):
-            del self.nftables[table]
-        elif not self._is_dry_run:
-            self.nftables[table] = text
-        return 0
+
+class FakeNftables(Nftables):
+    def __init__(self, machine):
+        self.machine = machine
+
+    def accepts(self, commands):
+        return not any(each in commands for each in self.machine.failing)
+
+    def run(self, commands):
+        tables, table = self.machine.nftables, " ".join(commands.split()[2:4])
+        if commands == "list tables":
+            return "\n".join(f"table {each}" for each in tables)
+        if not self.accepts(commands) or (not commands.startswith("add") and table not in tables):
+            raise StartError("nft")
+        if commands.startswith("list"):
+            lines = tables[table].splitlines()
+            return "\n".join(f"{each} # handle 1" for each in lines if f" {commands.split()[-1]} " in each)
+        self.machine.transactions += 1
+        if commands.startswith("delete table"):
+            del tables[table]
+        elif not commands.startswith("flush set"):
+            tables[table] = commands
+        return ""
 
 
 def _restore(tables, text):

@@ -67,8 +67,8 @@ spec: {{selector: {{matchLabels: {{a: b}}}}, mtls: {{mode: {mode}}}, portLevelMt
 
 
 SCRIPT = """
-import contextlib, socket, subprocess, sys, trio
-from meshd.app.docker import kernel
+import contextlib, os, socket, subprocess, sys, trio
+from meshd.app.docker.kernel import Iptables, Kernel
 from meshd.app.docker.closed_ports import ClosedPorts
 from meshd.app.docker.containers import Container, ContainerWorkload
 from meshd.app.docker.syn_queue import Verdict
@@ -78,13 +78,13 @@ subprocess.run('''ip link set lo up; ip link add eth0 type veth peer name other;
     ip addr add fd00::2/64 dev eth0 nodad; ip link set eth0 up; ip link set other up''', shell=True, check=True)
 sidecar = socket.create_server(("::", 15001), family=socket.AF_INET6, dualstack_ipv6=True, backlog=1000)
 servers = [socket.create_server(("", 80)), socket.create_server(("127.0.0.1", 81))]
-container, ports = Container(id="id", name="name", networks={"a": ("10.9.0.2",)}), ClosedPorts()
-iptables, questions = kernel.Iptables(sys.argv[1] == "legacy"), []
+kernel = type("OwnKernel", (Kernel,), {"inside": contextlib.nullcontext})()
+container, ports = Container(id="id", pid=os.getpid(), name="name", networks={"a": ("10.9.0.2",)}), ClosedPorts(kernel)
+iptables, questions = Iptables(kernel, sys.argv[1] == "legacy"), []
 for _ in range(2):
     kernel.capture(container, ContainerWorkload(namespace="a", service="b", service_account="b"), iptables)
     ports.install(iptables)
     assert not ports.problem, ports.problem
-kernel.inside = contextlib.nullcontext
 
 def check(port):
     questions.append(port)
@@ -112,6 +112,7 @@ async def main():
         while await trio.to_thread.run_sync(connects, "fd00::3", 1):
             assert not ports.problem, ports.problem
             await trio.sleep(0.1)
+        assert ports.listening_ports() == kernel.listening_ports(container) == {80, 15001}
         await trio.to_thread.run_sync(calls)
         for host in ("10.9.0.3", "fd00::3"):
             for port in (82, 0):

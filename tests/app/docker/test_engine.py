@@ -6,14 +6,14 @@ from contextlib import closing
 
 import trio
 
-from meshd.app.docker import kernel
 from meshd.app.docker.engine import DockerEngine
+from meshd.app.docker.kernel import Kernel
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.unix import listen_unix
 
 
-async def test_the_socket_of_the_machine_replaces_a_mounted_one_that_is_dead(tmp_path, monkeypatch):
+async def test_the_socket_of_the_machine_replaces_a_mounted_one_that_is_dead(tmp_path):
     async def respond():
         await trio.lowlevel.wait_readable(listener)
         with listener.accept()[0] as connection:
@@ -21,7 +21,6 @@ async def test_the_socket_of_the_machine_replaces_a_mounted_one_that_is_dead(tmp
             connection.recv(4096)
             connection.sendall(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n[]")
 
-    monkeypatch.setattr(kernel, "PROCESSES", tmp_path)
     root = tmp_path / "1/root"
     (root / "run").mkdir(parents=True)
     (root / "link").symlink_to("/run")
@@ -30,5 +29,5 @@ async def test_the_socket_of_the_machine_replaces_a_mounted_one_that_is_dead(tmp
         async with open_socket_network() as network, trio.open_nursery() as nursery:
             nursery.start_soon(respond)
             with closing(DockerEngine(tmp_path / "mounted", network, Timers())) as engine:
-                engine.second_path = kernel.machine_path("/link/s")
+                engine.second_path = Kernel(tmp_path).machine_path("/link/s")
                 assert await engine.list_containers() == []

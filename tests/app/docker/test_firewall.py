@@ -14,14 +14,16 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.app.docker import kernel, plan, rules
+from meshd.app.docker import plan, rules
 from meshd.app.docker.containers import Bridge
 from meshd.app.docker.firewall import Firewall
+from meshd.app.docker.kernel import Kernel
 from meshd.errors import StartError
 from tests.support.system.namespaces import PATH, alone_with
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("nft", path=PATH), reason="needs nftables")]
 
+KERNEL = Kernel()
 CHAIN = rules.chain_of("shop")
 SUBNETS = {"br-mesh": "10.8.0", "br-other": "10.9.0"}
 PLAN = plan.Plan(
@@ -64,7 +66,7 @@ class Machine:
 @pytest.fixture
 def machine():
     with alone_with(), ExitStack() as resources:
-        if not kernel.BRIDGE_SETTINGS.exists():
+        if not KERNEL.bridge_settings.exists():
             pytest.skip("needs br_netfilter")
         for number, (bridge, subnet) in enumerate(SUBNETS.items()):
             shell(
@@ -87,13 +89,13 @@ def are_apart(one, other):
 
 
 def release_all(firewall):
-    hold = plan.wanted_hold(PLAN, kernel.list_interfaces(), (), rules.Hold())
+    hold = plan.wanted_hold(PLAN, KERNEL.list_interfaces(), (), rules.Hold())
     firewall.apply(hold)
     return hold
 
 
-def start_agent(**arguments):
-    firewall = Firewall(CHAIN, time.time, **arguments)
+def start_agent(kernel=KERNEL):
+    firewall = Firewall(CHAIN, time.time, kernel)
     firewall.start()
     release_all(firewall)
     return firewall
@@ -144,10 +146,11 @@ def test_an_agent_that_hangs_holds_only_the_mesh(machine, monkeypatch):
 
 
 def test_iptables_holds_all_bridges_on_a_machine_without_nftables(machine):
-    def missing():
-        raise StartError("missing")
+    class OldKernel(Kernel):
+        def open_nftables(self):
+            raise StartError("missing")
 
-    firewall = start_agent(open_nftables=missing)
+    firewall = start_agent(OldKernel())
     pair = machine.start("br-other"), machine.start("br-other")
     assert are_apart(*pair)
     release_all(firewall)
@@ -182,9 +185,40 @@ def test_a_closed_network_opens_with_the_backend_nftables(machine):
     assert "meshd" not in shell("nft list ruleset").lower()
 
 
+@pytest.mark.parametrize("variant", ["nft", "legacy"])
+def test_only_a_change_of_the_rules_starts_a_program(machine, variant):
+    class CountingKernel(Kernel):
+        def run(self, command, stdin=""):
+            commands.append(command)
+            return super().run(command, stdin)
+
+    commands, pair = [], (machine.start("br-mesh"), machine.start("br-mesh"))
+    shell(f"iptables -N DOCKER; ip6tables -N DOCKER; {DOCKER_DROP}".replace("tables", f"tables-{variant}"))
+    firewall = start_agent(CountingKernel())
+    hold = release_all(firewall)
+    for change in (f"iptables-{variant} -R {CHAIN} 2 -i br-typo -o br-mesh -j ACCEPT", f"ip6tables-{variant} -F"):
+        commands.clear()
+        for _ in range(3):
+            assert are_connected(*pair)
+            firewall.apply(hold)
+        assert not commands
+        shell(change)
+        firewall.apply(hold)
+        assert any("restore" in " ".join(each) for each in commands)
+        firewall.apply(hold)
+
+
+def test_each_call_renews_the_lease(machine, monkeypatch):
+    firewall = start_agent()
+    hold = release_all(firewall)
+    monkeypatch.setattr(rules, "LEASE_TTL", 7200)
+    firewall.apply(hold)
+    assert "timeout 2h" in shell("nft list ruleset bridge")
+
+
 def test_a_new_agent_continues_the_hold_of_its_predecessor(machine):
     old = machine.start("br-mesh")
     start_agent().leave(None)
     new = machine.start("br-mesh")
-    assert Firewall(CHAIN, time.time).start().released == {"veth0000002"}
+    assert Firewall(CHAIN, time.time, KERNEL).start().released == {"veth0000002"}
     assert are_apart(old, new)

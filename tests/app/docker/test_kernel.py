@@ -18,7 +18,7 @@ pytestmark = [
 
 SCRIPT = """
 import socket, subprocess
-from meshd.app.docker import kernel
+from meshd.app.docker.kernel import Iptables, Kernel
 from meshd.app.docker.containers import Container, ContainerWorkload
 
 subprocess.run('''ip link set lo up; ip link add eth0 type veth peer name other; ip addr add 10.9.0.2/24 dev eth0
@@ -31,16 +31,17 @@ def call(port):
     clients[port].setblocking(False)
     clients[port].connect_ex(("10.9.0.3", port))
 
-def call_and_forget(forget=kernel._forget_connections):
-    call(2)
-    forget()
+class SlowKernel(Kernel):
+    def _forget_connections(self):
+        call(2)
+        super()._forget_connections()
 
 # The neighbour does not respond, as while the agent holds the container.
 subprocess.run("ip neigh add 10.9.0.3 lladdr 02:00:00:00:00:03 dev eth0", shell=True, check=True)
 call(1)
-kernel._forget_connections = call_and_forget
+kernel = SlowKernel()
 workload = ContainerWorkload(namespace="a", service="b", service_account="b")
-kernel.capture(Container(id="id", name="name", networks={"a": ("10.9.0.2",)}), workload, kernel.Iptables())
+kernel.capture(Container(id="id", name="name", networks={"a": ("10.9.0.2",)}), workload, Iptables(kernel))
 SO_ORIGINAL_DST = 80
 print(sorted(sidecar.accept()[0].getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16)[3] for _ in clients))
 """

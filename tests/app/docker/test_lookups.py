@@ -9,7 +9,7 @@ import subprocess
 import pytest
 import trio
 
-from meshd.app.docker import kernel
+from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.lookups import LookupGate
 
 
@@ -18,10 +18,10 @@ async def gate(tmp_path, nursery):
     """This process is the container ``:/``, because each list of control groups contains these characters."""
     (tmp_path / ":").mkdir()
     (tmp_path / ":/hosts").write_text("hosts")
-    running = LookupGate(tmp_path)
+    running = LookupGate(Kernel(), tmp_path)
     await nursery.start(running.run)
     running.hold(":/", is_new=True)
-    if not running.holds(":/") or ":/" not in kernel.control_groups(os.getpid()):
+    if not running.holds(":/") or ":/" not in running.kernel.control_groups(os.getpid()):
         pytest.skip("needs root and fanotify")
     await trio.Path(tmp_path / ":/resolv.conf").write_text("resolv.conf")
     return running

@@ -13,10 +13,10 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.docker import kernel
 from meshd.app.docker.containers import OWNER, SERVICE_ACCOUNT, workload_of
 from meshd.app.docker.engine import EngineError
 from meshd.app.docker.gateway import remove_gateway
+from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.messages import ProxyPlan
 from meshd.app.docker.proxies import ProxyContext, ProxyLink, create_proxy
 from meshd.app.docker.sidecar import SIDECAR_TIMEOUT, CapturedContainer
@@ -37,7 +37,7 @@ async def authorize(plan):
     return plan
 
 
-CONTEXT = ProxyContext(EngineWithOneImage(), None, "sha256:gone", 1, None, authorize, image_name="meshd:own")
+CONTEXT = ProxyContext(EngineWithOneImage(), Kernel(), None, "sha256:gone", 1, None, authorize, image_name="meshd:own")
 
 
 async def test_a_proxy_uses_the_tag_when_the_image_of_the_agent_is_gone():
@@ -78,7 +78,7 @@ def running_container(stderr):
 def test_the_agent_writes_to_no_file_that_a_container_chooses(tmp_path):
     (tmp_path / "file").touch()
     with (tmp_path / "file").open() as file, running_container(file) as db:
-        kernel.write_stderr(db, "text")
+        Kernel().write_stderr(db, "text")
     assert not (tmp_path / "file").read_text()
 
 
@@ -132,24 +132,26 @@ async def test_only_the_user_of_the_proxy_gets_its_sockets(nursery, monkeypatch,
 
 
 @pytest.mark.parametrize(("group", "network", "moves"), [("db", "other", 2), ("web", "other", 0), ("db", "same", 0)])
-def test_the_agent_enters_only_the_network_of_the_container_and_returns(tmp_path, monkeypatch, group, network, moves):
+def test_the_agent_enters_only_the_network_of_the_container_and_returns(tmp_path, group, network, moves):
     for process, name in (("thread-self", "same"), ("1", network)):
         (tmp_path / process / "ns").mkdir(parents=True)
         (tmp_path / process / "ns/net").symlink_to(tmp_path / name)
         (tmp_path / name).write_text(name)
     (tmp_path / "1/cgroup").write_text(group)
     entered = []
-    monkeypatch.setattr(kernel, "PROCESSES", tmp_path)
-    monkeypatch.setattr(kernel, "enter_network", lambda descriptor: entered.append(os.read(descriptor, 9)))
-    with pytest.raises(KeyError if moves else OSError), kernel.inside(container("db")):
+
+    class RecordingKernel(Kernel):
+        def enter_network(self, descriptor):
+            entered.append(os.read(descriptor, 9))
+
+    with pytest.raises(KeyError if moves else OSError), RecordingKernel(tmp_path).inside(container("db")):
         raise KeyError
     assert entered == [b"other", b"same"][:moves]
 
 
-def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path, monkeypatch):
-    monkeypatch.setattr(kernel, "PROCESSES", tmp_path)
+def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path):
     (tmp_path / "1/net").mkdir(parents=True)
     hosts = ("0" * 8, "0" * 32, "0100007F", "0" * 24 + "01000000", "0" * 16 + "FFFF00000600007F")
     rows = [f"0: {host}:{port} 0 0A" for port, host in enumerate(hosts)]
     (tmp_path / "1/net/tcp6").write_text("\n".join(("title", *rows, "0: 0:9 0 01")))
-    assert kernel.listening_ports(container("db")) == {0, 1}
+    assert Kernel(tmp_path).listening_ports(container("db")) == {0, 1}

@@ -10,9 +10,10 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.docker import kernel, watcher
-from meshd.app.docker.containers import COMPOSE_PROJECT, INTERCEPTION_MODE, PORTS, ROLE, workload_of
+from meshd.app.docker import watcher
+from meshd.app.docker.containers import COMPOSE_PROJECT, INTERCEPTION_MODE, OWNER, PORTS, ROLE, workload_of
 from meshd.app.docker.firewall import Firewall
+from meshd.app.docker.kernel import Iptables
 from meshd.app.docker.proxies import ProxyContext
 from meshd.app.docker.rules import Hold, NftFeatures, chain_of, table_of
 from meshd.app.docker.settings import DockerSettings
@@ -33,8 +34,8 @@ HOLD = Hold(released=frozenset({"veth-old"}), bridges=frozenset({"br-b0"}), open
 
 
 @pytest.fixture
-def machine(monkeypatch, tmp_path):
-    return FakeMachine(monkeypatch, tmp_path)
+def machine(tmp_path):
+    return FakeMachine(tmp_path)
 
 
 def elements(machine, name="released", table=LIVE):
@@ -43,8 +44,8 @@ def elements(machine, name="released", table=LIVE):
     )
 
 
-def start_firewall(chain=CHAIN):
-    firewall = Firewall(chain, lambda: 0.0)
+def start_firewall(machine, chain=CHAIN):
+    firewall = Firewall(chain, lambda: 0.0, machine)
     firewall.start()
     firewall.apply(HOLD)
     return firewall
@@ -54,7 +55,7 @@ def start_firewall(chain=CHAIN):
 def test_a_new_agent_releases_only_what_its_predecessor_has_released(machine, lost):
     for name in ("eth0", 'veth"', "veth-old"):
         machine.add_link(name)
-    firewall = Firewall(CHAIN, lambda: 0.0)
+    firewall = Firewall(CHAIN, lambda: 0.0, machine)
     assert firewall.start().released == elements(machine, table=LASTING) == {"veth-old"}
     assert not machine.saved(), "such rules would load br_netfilter"
     firewall.leave(HOLD)
@@ -62,7 +63,7 @@ def test_a_new_agent_releases_only_what_its_predecessor_has_released(machine, lo
     getattr(machine, lost).clear()
     machine.add_link("veth-new")
     before = machine.nftables.get(LASTING), machine.saved()
-    firewall = Firewall(CHAIN, lambda: 0.0)
+    firewall = Firewall(CHAIN, lambda: 0.0, machine)
     assert firewall.start().released == elements(machine) == {"veth-old"}
     assert (machine.nftables.get(LASTING), machine.saved()) == before
     firewall.apply(attrs.evolve(HOLD, released=frozenset()))
@@ -80,7 +81,7 @@ def test_a_new_agent_releases_only_what_its_predecessor_has_released(machine, lo
 )
 def test_the_hold_uses_what_the_kernel_has(machine, missing, features):
     machine.failing = {missing}
-    firewall = start_firewall()
+    firewall = start_firewall(machine)
     assert (firewall.features, set(machine.nftables)) == (features, {LIVE, LASTING} if features else set())
     for program in ("iptables", "ip6tables"):
         assert "-i br-b0 -j DROP" in machine.saved(program)
@@ -96,16 +97,16 @@ def test_the_hold_uses_what_the_kernel_has(machine, missing, features):
 def test_only_a_machine_without_ipv6_may_lack_its_rules(machine):
     machine.failing = {"ip6tables"}
     with pytest.raises(StartError):
-        start_firewall()
+        start_firewall(machine)
     machine.has_ipv6 = False
-    start_firewall()
+    start_firewall(machine)
 
 
 def test_the_opening_follows_the_rules_of_the_user_in_the_variant_of_docker(machine, tmp_path):
-    firewall, jump = start_firewall(), f"-j {CHAIN}"
+    firewall, jump = start_firewall(machine), f"-j {CHAIN}"
     (tmp_path / "net").mkdir()
     (tmp_path / "net/ip_tables_names").write_text("filter")
-    assert not kernel.Iptables.of_engine().is_legacy
+    assert not Iptables.of_engine(machine).is_legacy
     chains = machine.iptables["xtables-legacy-multi iptables"]["filter"]
     chains |= {
         "DOCKER": [],
@@ -119,7 +120,7 @@ def test_the_opening_follows_the_rules_of_the_user_in_the_variant_of_docker(mach
     )
     assert CHAIN not in machine.saved()
     machine.nftables.clear()
-    assert Firewall(CHAIN, lambda: 0.0).start().released == HOLD.released
+    assert Firewall(CHAIN, lambda: 0.0, machine).start().released == HOLD.released
     del chains["DOCKER"]
     machine.failing = {"-restore"}
     firewall.apply(HOLD)
@@ -127,10 +128,10 @@ def test_the_opening_follows_the_rules_of_the_user_in_the_variant_of_docker(mach
 
 def test_the_rules_of_another_agent_and_its_opening_end_only_with_it(machine):
     machine.nftables["ip docker-bridges"] = ""
-    other, machine.failing = start_firewall("MESHD_HOST"), {"insert rule"}
+    other, machine.failing = start_firewall(machine, "MESHD_HOST"), {"insert rule"}
     other.apply(HOLD)
     assert machine.nftables["ip docker-bridges"].endswith('iifname "br-b0" oifname "br-b0" accept comment "MESHD_HOST"')
-    firewall = Firewall(CHAIN, lambda: 0.0)
+    firewall = Firewall(CHAIN, lambda: 0.0, machine)
     firewall.start()
     machine.failing = {"delete table bridge meshd_host_live"}
     firewall.remove_others({CHAIN})
@@ -147,13 +148,16 @@ class FakeEngine:
 
     def __init__(self, machine, nursery):
         self.machine, self.nursery = machine, nursery
-        self.containers, self.hanging, self.error, self.info = {}, set(), None, {}
+        self.containers, self.hanging, self.error, self.info = machine.containers, set(), None, {}
         self.calls, self.on_event, self.attempt = [], lambda _: None, AsyncMock()
+        self.inspections = 0
+
+    def create_agent(self, project="shop"):
+        context = ProxyContext(self, self.machine, None, "", 1, None, None)
+        return watcher.EngineWatcher(context, DockerSettings(), project, lambda: 0.0, self.machine.processes / "health")
 
     async def start_agent(self, project="shop"):
-        agent = watcher.EngineWatcher(
-            ProxyContext(self, None, "", 1, None, None), DockerSettings(), project, lambda: 0.0
-        )
+        agent = self.create_agent(project)
         await agent.hold()
         self.nursery.start_soon(agent.run)
         await trio.sleep(0.1)
@@ -176,12 +180,13 @@ class FakeEngine:
         if self.error:
             raise self.error
         return [
-            each
+            each | {"NetworkSettings": each["NetworkSettings"] | {"Endpoints": self.containers[each["Id"]].endpoints}}
             for each in state_of(*self.containers.values()).summaries
             if label.split("=")[0] in ("", *each["Labels"])
         ]
 
     async def inspect(self, name):
+        self.inspections += 1
         await trio.sleep(1000 * (name in self.hanging))
         return self.containers.get(name)
 
@@ -189,7 +194,7 @@ class FakeEngine:
 
 
 @pytest.fixture
-async def engine(machine, nursery, monkeypatch, tmp_path):
+async def engine(machine, nursery, monkeypatch):
     """The agent starts no proxies and no threads."""
 
     async def record(name, *_, task_status=trio.TASK_STATUS_IGNORED):
@@ -201,15 +206,11 @@ async def engine(machine, nursery, monkeypatch, tmp_path):
 
     for name in TASKS:
         monkeypatch.setattr(f"meshd.app.docker.watcher.{name}", staticmethod(partial(record, name)))
-    monkeypatch.setattr(watcher, "HEALTH_FILE", tmp_path / "health")
     monkeypatch.setattr("meshd.app.docker.closed_ports.ClosedPorts.install", lambda *_: None)
     # Each of these rules costs time, and they open nothing.
     monkeypatch.setattr("meshd.app.docker.capture.has_original_source", lambda _: False)
     monkeypatch.setattr(trio.to_thread, "run_sync", run_now)
     engine = FakeEngine(machine, nursery)
-    monkeypatch.setattr(
-        kernel, "control_groups", lambda pid: [each.id for each in engine.containers.values() if each.pid == pid]
-    )
     return engine
 
 
@@ -217,8 +218,8 @@ def is_captured(machine):
     return all("-j ISTIO_INBOUND" in machine.saved(f"db {each}") for each in ("iptables", "ip6tables"))
 
 
-def is_healthy():
-    return not watcher.HEALTH_FILE.read_text().startswith("0 ")
+def is_healthy(machine):
+    return not (machine.processes / "health").read_text().startswith("0 ")
 
 
 @pytest.mark.parametrize(
@@ -229,7 +230,7 @@ async def test_a_container_waits_until_its_capture_succeeds(engine, machine, aut
     await engine.start("db")
     assert not elements(machine)
     await engine.start("web", {})
-    assert (elements(machine), is_healthy(), agent.report.captured) == (others, bool(others), 0)
+    assert (elements(machine), is_healthy(machine), agent.report.captured) == (others, bool(others), 0)
     machine.failing.clear()
     await engine.start("invalid", LABELLED | {PORTS: "x"})
     assert (elements(machine), is_captured(machine), agent.report.captured) == ({"veth-db", "veth-web"}, True, 1)
@@ -280,13 +281,13 @@ async def test_a_container_without_details_waits(engine, machine, autojump_clock
     ("error", "exempt"), [(DeadlineExceeded("boot"), set()), (ConnectionLost("gone"), {"veth0123456"})]
 )
 async def test_without_the_engine_the_networks_of_the_mesh_stay_held(engine, machine, autojump_clock, error, exempt):
-    start_firewall().leave(None)
+    start_firewall(machine).leave(None)
     before, engine.error = dict(machine.nftables), error
     agent = await engine.start_agent()
     for name in ("veth0123456", "veth-lxc", "veth-any*", "lan-veth-a"):
         machine.add_link(name)
     await trio.sleep(watcher.REPAIR_INTERVAL)
-    assert (elements(machine), elements(machine, "exempt"), is_healthy()) == (
+    assert (elements(machine), elements(machine, "exempt"), is_healthy(machine)) == (
         {"veth-old"},
         {"veth-lxc", *exempt},
         False,
@@ -299,20 +300,20 @@ async def test_lost_rules_return_and_an_open_container_is_reported(engine, machi
     machine.nftables.clear()
     for machine.failing in ({"add table"}, set()):
         await trio.sleep(watcher.REPAIR_INTERVAL)
-        assert is_healthy() == (LASTING in machine.nftables) == (not machine.failing)
+        assert is_healthy(machine) == (LASTING in machine.nftables) == (not machine.failing)
     await engine.start("web", id="12")
     await engine.start("web-part", network_mode="container:web")
     await engine.start("other-part", network_mode="container:12")
-    assert (is_healthy(), agent.report.errors) == (True, ())
+    assert (is_healthy(machine), agent.report.errors) == (True, ())
     await engine.start("db", network_mode="host")
-    assert not is_healthy()
+    assert not is_healthy(machine)
 
 
 async def test_an_unsupported_engine_is_reported_and_gets_no_rules(engine, machine, autojump_clock):
     engine.info["SecurityOptions"] = ["name=rootless"]
     await engine.start("db")
     agent = await engine.start_agent("")
-    assert (is_healthy(), is_captured(machine), await agent.stop(), machine.nftables) == (False, False, True, {})
+    assert (is_healthy(machine), is_captured(machine), await agent.stop(), machine.nftables) == (False, False, True, {})
 
 
 @pytest.mark.parametrize(
@@ -331,11 +332,11 @@ async def test_the_rules_end_only_with_the_mesh(engine, machine, autojump_clock,
     agent = await engine.start_agent(project)
     machine.nftables.pop(lasting := table_of(chain_of(project), is_live=False))
     assert (await agent.stop(), set(machine.nftables)) == (is_removed, set() if is_removed else {lasting})
-    assert (engine.attempt.called, watcher.HEALTH_FILE.exists()) == (is_removed, project is not None)
+    assert (engine.attempt.called, (machine.processes / "health").exists()) == (is_removed, project is not None)
 
 
 async def test_a_captured_container_is_left_alone(engine, machine, autojump_clock):
-    start_firewall("MESHD_12345678").leave(None)
+    start_firewall(machine, "MESHD_12345678").leave(None)
     await engine.start("db")
     agent = await engine.start_agent()
     for text in ("route replace 240.0.0.0/4 dev eth0", "::6/128", "254.0.0.0/8"):
@@ -345,6 +346,34 @@ async def test_a_captured_container_is_left_alone(engine, machine, autojump_cloc
     await trio.sleep(watcher.PASS_INTERVAL)
     assert (elements(machine), sorted(engine.calls), agent.report.errors) == ({"veth-db"}, TASKS, ())
     assert set(machine.nftables) == {LIVE, LASTING}
+
+
+async def test_an_idle_agent_starts_no_program_and_inspects_no_container(engine, machine, autojump_clock):
+    await engine.start("db")
+    await engine.start_agent()
+    await trio.sleep(2 * watcher.PASS_INTERVAL)
+    machine.commands, engine.inspections, before = [], 0, machine.transactions
+    await trio.sleep(10 * watcher.REPAIR_INTERVAL)
+    assert (machine.commands, engine.inspections, machine.transactions - before) == ([], 0, 10)
+    machine.lost_packets += 1
+    await trio.sleep(watcher.PASS_INTERVAL)
+    assert machine.commands == ["db iptables-save --counters"]
+    machine.iptables["ip6tables"].clear()
+    await trio.sleep(watcher.REPAIR_INTERVAL)
+    assert CHAIN in machine.saved("ip6tables")
+
+
+async def test_each_failed_repair_is_logged(engine, machine, autojump_clock, caplog):
+    start_firewall(machine, "MESHD_12345678").leave(None)
+    machine.failing = {"delete table"}
+    engine.remove = AsyncMock(side_effect=ConnectionLost("it is busy"))
+    await engine.start("db-sidecar", {OWNER: "db"})
+    await engine.start_agent()
+    await trio.sleep(watcher.PASS_INTERVAL)
+    assert {(each.repair, each.error) for each in caplog.records if each.msg == "a repair has failed"} == {
+        ("RemoveProxy(id='db-sidecar')", "it is busy"),
+        ("remove the rules of ended agents", "nft"),
+    }
 
 
 @pytest.mark.parametrize("is_restart", [False, True])
@@ -363,25 +392,25 @@ async def test_the_agent_is_healthy_only_while_it_reads_the_engine(engine, machi
     await engine.start("db")
     await engine.start_agent()
     await trio.sleep(watcher.REPAIR_INTERVAL)
-    assert not watcher.HEALTH_FILE.exists()
+    assert not (machine.processes / "health").exists()
     engine.hanging.clear()
     await trio.sleep(watcher.REPAIR_INTERVAL)
     for engine.error in (DeadlineExceeded("hangs"), None):
         await engine.start("0123456", {})
-        assert is_healthy() == (not elements(machine, "exempt")) == (engine.error is None)
+        assert is_healthy(machine) == (not elements(machine, "exempt")) == (engine.error is None)
 
 
-def test_the_rules_fit_the_networks_of_a_container_and_of_the_machine(machine, monkeypatch, tmp_path):
+def test_the_rules_fit_the_networks_of_a_container_and_of_the_machine(machine, tmp_path):
     machine.has_ipv6, machine.failing = False, {"::6/128", "254.0.0.0/8"}
     db = container("db", {INTERCEPTION_MODE: "REDIRECT"}, "bridge")
-    with kernel.inside(db):
+    with machine.inside(db):
         for _ in range(2):
-            kernel.capture(db, workload_of(db), kernel.Iptables())
+            machine.capture(db, workload_of(db), Iptables(machine))
     assert ("127.0.0.11" in machine.saved("db iptables"), machine.netlink.send.call_count) == (False, 1)
-    monkeypatch.setattr(kernel, "BRIDGE_SETTINGS", tmp_path / "missing")
+    machine.bridge_settings.rmdir()
     (tmp_path / "net").mkdir()
     (tmp_path / "net/ip_tables_names").write_text("nat")
-    start_firewall()
+    start_firewall(machine)
     assert (machine.saved(), "legacy" in str(machine.commands)) == ("", False)
 
 
@@ -409,9 +438,9 @@ async def test_a_container_that_ends_during_its_capture_is_no_error(engine, mach
 
 async def test_an_agent_without_a_hold_changes_no_rule(engine, machine, autojump_clock, nursery):
     engine.request = AsyncMock(side_effect=ConnectionLost("gone"))
-    nursery.start_soon(watcher.EngineWatcher(Mock(engine=engine), DockerSettings(), "shop", float).run)
+    nursery.start_soon(engine.create_agent().run)
     await trio.sleep(1)
-    assert (machine.saved(), is_healthy()) == ("", False)
+    assert (machine.saved(), is_healthy(machine)) == ("", False)
 
 
 async def test_the_resolver_file_of_a_container_that_has_run_is_not_created(autojump_clock, engine, monkeypatch):
