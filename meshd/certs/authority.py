@@ -45,7 +45,7 @@ from meshd.certs.x509.ca_keys import (
     usage,
 )
 from meshd.certs.x509.crl import Revocations, list_blocks, read_lists
-from meshd.certs.x509.crypto import load_certificates, spki, start_certificate, summarize
+from meshd.certs.x509.crypto import is_valid, load_certificates, spki, start_certificate, summarize
 from meshd.certs.x509.parser import CertificateSummary
 from meshd.certs.x509.roots import TrustBundle
 from meshd.errors import IdentityError
@@ -109,9 +109,9 @@ class CertificateAuthority:
         """
         self._wall_clock = wall_clock
         self._lifetimes = lifetimes or Lifetimes()
-        self._key = load_key(material.key_pem)
-        self._certificate, chain = load_certificate(material, spki(self._key))
-        roots, intermediates = path_above(self._certificate, chain)
+        self._key, now = load_key(material.key_pem), wall_clock()
+        self._certificate, chain = load_certificate(material, spki(self._key), now)
+        roots, intermediates = path_above(self._certificate, self._key, chain, now)
         self._path = [self._certificate, *intermediates, *roots[:1]]
         self._former_roots = load_certificates(earlier) if earlier else []
         self.bundle = TrustBundle.of(trust_domain, *[to_pem(root) for root in roots])
@@ -119,7 +119,9 @@ class CertificateAuthority:
         self.summary = summarize(self._certificate)
         self.not_after = self._check_times(self._path)
         """When the first CA certificate that the issued ones depend on expires."""
-        sent = [] if self.summary.self_signed else [self._certificate, *intermediates]
+        # Other programs may trust only the authority that has cross-signed the root.
+        copies = [each for each in chain if each.subject == roots[0].subject != each.issuer and is_valid(each, now)]
+        sent = [] if self.summary.self_signed else dict.fromkeys([self._certificate, *intermediates, *copies])
         self._chain_pem = "".join(to_pem(each) for each in sent)
         self._issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(self._certificate))
 

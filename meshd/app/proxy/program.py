@@ -309,7 +309,7 @@ class Proxy:
 
             assert self.engine is not None
             deps = self.engine.deps
-            self._certificate_metrics = ServedCertificateMetrics(self.registry(), deps.tls.chain)
+            self._certificate_metrics = ServedCertificateMetrics(self.registry(), deps.tls.chain, deps.wall_clock)
             find_problems = None if self._data_plane is None else self._data_plane.certificate_problems
             self.certificate_reporter = CertificateReporter(deps.tls, deps.wall_clock, find_problems)
             self._has_certificates.set()

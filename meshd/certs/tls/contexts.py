@@ -39,7 +39,6 @@ from meshd.certs.tls.peers import verify_times
 from meshd.certs.x509.parser import (
     PEM_CERTIFICATE,
     certificates_of,
-    fault_of_leaf,
     fault_of_roots,
     leaf_first,
     read_certificate,
@@ -47,6 +46,7 @@ from meshd.certs.x509.parser import (
 from meshd.errors import ConfigError, IdentityError
 from meshd.internals.tls_chain import has_chains
 from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext
+from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
 
 CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """TLS 1.2: only forward secrecy and AEAD, which are Istio's suites without RSA key exchange. TLS 1.3 has no others."""
@@ -124,6 +124,9 @@ class TlsContexts:
 
     def fault_of(self, credential: Credential) -> str:
         """Return why all peers would reject this certificate, "" if no reason is visible in it."""
+        # Most sidecars have no such certificates.
+        from meshd.certs.x509.paths import fault_of_leaf
+
         digest = hashlib.sha256(f"{credential.chain_pem}\0{credential.key_pem}".encode(errors="replace")).digest()
         try:
             if digest not in self._loadable:
@@ -249,6 +252,9 @@ def mesh_context(
     forbid_resumption(context, server=server)
     try:
         load_roots(context, identity.bundle_pem + identity.foreign_pem, wall_clock)
+        if wall_clock is not None and has_chains():
+            # The chains of a mesh have no copies, and ``verify_times`` has better messages.
+            context.verify_flags |= NO_CHECK_TIME
         if identity.crl_pem and wall_clock is not None:
             # Only few meshes have revocation lists.
             from meshd.certs.x509.crl import Revocations, read_lists
@@ -335,7 +341,9 @@ def forbid_resumption(context: ssl.SSLContext, *, server: bool) -> None:
 def load_roots(context: VerifyingSslContext, pem: str, wall_clock: Callable[[], float] | None) -> None:
     """Trust these roots. ``wall_clock`` determines their validity; without it, the machine's clock."""
     if "-----BEGIN CERTIFICATE-----" not in pem:
-        raise ConfigError("there is no certificate among the trusted roots")
+        raise ConfigError(
+            f"there is no certificate among the trusted roots, whose text {pem_problem(pem, CERTIFICATE)}"
+        )
     try:
         pem = pem if wall_clock is None else _drop_expired_roots(pem, wall_clock())
         context.load_verify_locations(cadata=pem)
@@ -346,8 +354,8 @@ def load_roots(context: VerifyingSslContext, pem: str, wall_clock: Callable[[], 
     if not has_chains():
         context.roots_pem = pem
     if wall_clock is not None:
-        # If Python does not report the peer's intermediates, only OpenSSL can check their times.
-        if has_chains() or wall_clock is not time.time:  # noqa: TID251 - the clock is only compared
+        # OpenSSL prefers a valid intermediate to an expired copy only if it checks the times itself.
+        if wall_clock is not time.time:  # noqa: TID251 - the clock is only compared
             context.verify_flags |= NO_CHECK_TIME
         context.check_peer = verify_times(wall_clock)
 
@@ -371,10 +379,10 @@ def load_credential(context: ssl.SSLContext, credential: Credential) -> None:
     Raises:
         ConfigError: the chain or key cannot be used.
     """
-    if "-----BEGIN CERTIFICATE-----" not in credential.chain_pem:
-        raise ConfigError("the certificate chain contains no PEM certificate")
-    if "PRIVATE KEY-----" not in credential.key_pem:
-        raise ConfigError("the private key is not a PEM key")
+    if problem := pem_problem(credential.chain_pem, CERTIFICATE):
+        raise ConfigError(f"the certificate chain contains no PEM certificate, because it {problem}")
+    if problem := pem_problem(credential.key_pem, PRIVATE_KEY):
+        raise ConfigError(f"the private key is not a PEM key, because it {problem}")
     if "BEGIN ENCRYPTED" in credential.key_pem or "Proc-Type: 4,ENCRYPTED" in credential.key_pem:
         raise ConfigError(
             "the private key is encrypted: provide it without a passphrase, in a file that only you can read"

@@ -1,7 +1,7 @@
 """Explains why a TLS handshake failed or why a certificate is not trusted, and how to fix it. Pure.
 
-The real check happens at every handshake (``certs/tls/peers.py``, OpenSSL). This module has the same
-rules, with a message for each. ``tests/certs/tls/test_diagnosis.py`` ensures that both reject the same
+The real check happens at every handshake (``certs/tls/peers.py``, OpenSSL). This module asks OpenSSL
+for the path of a chain, and has a message for each rule. ``tests/certs/tls/test_diagnosis.py`` ensures that both reject the same
 certificates.
 """
 
@@ -25,12 +25,15 @@ from meshd.certs.x509.crypto import (
     alt_names,
     extension,
     is_ca,
+    is_valid,
     issued_by,
     load_certificates,
     load_der,
     summarize,
+    to_der,
 )
 from meshd.certs.x509.inspection import PURPOSES, key_text
+from meshd.certs.x509.verifier import Refusal, find_path
 from meshd.durations import truncated_duration
 from meshd.errors import IdentityError
 from meshd.net.address import is_ip_literal
@@ -87,11 +90,16 @@ class ExpectedCertificate:
 def faults_of(chain: Sequence[x509.Certificate], expected: ExpectedCertificate) -> tuple[Fault, ...]:
     """Return all faults of a chain (leaf first), the most important first; empty if it is accepted."""
     expected = _restrict_roots(chain[0], expected)
-    path, root = path_of(chain, expected.roots)
-    faults = [*_validity_faults(path, expected.now), *_strength_faults(path)]
+    path, root, refusal = _verified_path(chain, expected)
+    with_root = path if root is None or root in path else [*path, root]
+    faults = [*_validity_faults(with_root, expected.now), *_strength_faults(path)]
     if root is None:
         faults.append(_signer_fault(path[-1], expected))
     faults += _authority_faults(path)
+    if refusal and not faults:
+        faults.append(
+            Fault("invalid-chain", f"its chain violates a rule: {refusal}", "get a correct chain from the CA")
+        )
     faults += _host_faults(chain[0], expected.host) if expected.host else _identity_faults(chain[0], expected)
     faults += _usage_faults(chain[0], expected.purpose)
     if root is not None and expected.revocations:
@@ -108,6 +116,22 @@ def _restrict_roots(leaf: x509.Certificate, expected: ExpectedCertificate) -> Ex
         return expected
     domains = (*expected.trust_domains, domain) if expected.trust_domains else ()
     return attrs.evolve(expected, roots=tuple(load_certificates(others[domain])), trust_domains=domains)
+
+
+def _verified_path(
+    chain: Sequence[x509.Certificate], expected: ExpectedCertificate
+) -> tuple[list[x509.Certificate], x509.Certificate | None, str]:
+    """The result of ``path_of`` for the path that OpenSSL accepts. Otherwise the most likely one, with the reason."""
+    leaf, now = chain[0], expected.now
+    issuers, roots = ([each for each in listed if is_valid(each, now)] for listed in (chain[1:], expected.roots))
+    found = find_path([to_der(each) for each in (leaf, *issuers)], [to_der(each) for each in roots])
+    if not isinstance(found, Refusal):
+        by_der = {to_der(each): each for each in (*chain, *roots)}
+        *path, root = (by_der[each] for each in found)
+        return path, root, ""
+    if found.is_only_for_clients:
+        return *path_of([leaf, *issuers], roots), ""
+    return *path_of([leaf, *issuers, *chain[1:]], [*roots, *expected.roots]), found.message
 
 
 def path_of(
@@ -292,7 +316,7 @@ def _usage_faults(leaf: x509.Certificate, purpose: str) -> Iterator[Fault]:
 
 
 def _revocation_faults(path: Sequence[x509.Certificate], expected: ExpectedCertificate) -> Iterator[Fault]:
-    encoded = [each.public_bytes(serialization.Encoding.DER) for each in path]
+    encoded = [to_der(each) for each in path]
     try:
         Revocations(read_lists(expected.revocations), strict=False).check(encoded, expected.now)
     except IdentityError as error:

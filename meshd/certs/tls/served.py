@@ -3,6 +3,9 @@
 ``meshd analyze``, the status of the control plane and its console use the same functions. The time is an argument, and
 messages contain only absolute times, so an unchanged certificate always has the same message.
 
+The roots of the clients are unknown, unless other Secrets have them. So a problem above the issuer of the leaf is never
+fatal (``certs/x509/paths.py``). OpenSSL decides about each chain that is not one plain path.
+
 This module loads ``cryptography``, so a sidecar must not import it.
 """
 
@@ -10,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import StrEnum
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -22,10 +25,13 @@ from cryptography.x509.oid import NameOID
 
 from meshd.caches import put_or_reset
 from meshd.certs.spiffe.svid import utc_text
-from meshd.certs.tls.diagnosis import path_of
 from meshd.certs.tls.pinning import covers
-from meshd.certs.x509.crypto import extension, is_ca, load_certificates, load_private_key, spki
+from meshd.certs.x509.crypto import extension, is_ca, issued_by, load_certificates, load_private_key, spki, to_der
+from meshd.certs.x509.parser import decode_certificates, leaf_first, read_certificate
+from meshd.certs.x509.paths import first_expiry, is_necessary, leads_to, may_be_root, used_path
+from meshd.certs.x509.verifier import verify_chain
 from meshd.errors import IdentityError
+from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
 from meshd.text import first_names
 from meshd.units import DAYS
 
@@ -55,6 +61,7 @@ class CertificateFault(StrEnum):
     OTHER_KEY = "other-key"
     OTHER_HOST = "other-host"
     INCOMPLETE_CHAIN = "incomplete-chain"
+    UNUSABLE_ISSUER = "unusable-issuer"
     EXPIRES_SOON = "expires-soon"
 
 
@@ -101,7 +108,7 @@ class ServedCertificate:
     others: tuple[str, ...] = ()
     """Other chains of the same server (PEM). Clients get them for the hosts for which they are valid."""
     known: tuple[str, ...] = ()
-    """Authorities from elsewhere (PEM), for example from other Secrets. They show that an intermediate is missing."""
+    """Authorities from elsewhere (PEM), for example from other Secrets. They show which intermediates clients need."""
     renewed: bool = False
     """Whether a program renews the certificate, so that a short remaining time is normal."""
 
@@ -114,11 +121,16 @@ def problems_of_certificate(served: ServedCertificate, now: float | None) -> tup
         now: Seconds since the epoch. With None, the times are not checked.
     """
     try:
-        lifetimes, permanent = _examine(served)
+        chain = _chain_at(served.chain, now or 0.0)
     except IdentityError as error:
         return (CertificateProblem(CertificateFault.UNREADABLE, str(error), "replace it with a PEM certificate"),)
-    problems = [problem for each in lifetimes if now is not None for problem in each.problems(now)]
-    return tuple(sorted((*problems, *permanent), key=lambda each: list(CertificateFault).index(each.fault)))
+    problems = (
+        *(() if now is None else _time_problems(chain, served, now)),
+        *_key_problems(chain, served.key),
+        *_host_problems(chain.names, served),
+        *_chain_problems(chain, served),
+    )
+    return tuple(sorted(problems, key=lambda each: list(CertificateFault).index(each.fault)))
 
 
 @lru_cache(maxsize=256)
@@ -139,32 +151,43 @@ def problems_of_authorities(bundle: str, now: float | None) -> tuple[Certificate
     return tuple(_Lifetime.of(last, "it" if len(roots) == 1 else "its last CA certificate").problems(now))
 
 
-def expiry_of(chain: str) -> float:
+def expiry_of(chain: str, now: float) -> float:
     """Return when the first certificate of a served chain expires, in seconds since the epoch.
 
     Raises:
         IdentityError: the chain cannot be read.
     """
-    return _cached(_CHAINS, _read_chain, chain).expiry
+    read = _chain_at(chain, now)
+    return read.expiry if read.expiry >= now else first_expiry(chain, now)
 
 
 def _load(pem: str) -> list[x509.Certificate]:
+    if problem := pem_problem(pem, CERTIFICATE):
+        raise IdentityError(f"it {problem}")
     with warnings.catch_warnings():
         # The library warns of certificates that its later releases will reject.
         warnings.simplefilter("ignore")
         return load_certificates(pem)
 
 
-def _chain(pem: str) -> list[x509.Certificate]:
-    """Return the certificates that a client uses: the leaf first, then each issuer.
+def _path(pem: str, now: float) -> list[x509.Certificate]:
+    """Return the certificates that a client uses: the leaf first, then each issuer."""
+    loaded = {to_der(each): each for each in _load(pem)}
+    path = [loaded[each] for each in used_path(pem, now)] if len(loaded) > 1 else [*loaded.values()]
+    return path[: next((depth for depth in range(1, len(path)) if not _has_signed(path[depth], path[:depth])), None)]
 
-    A server may have them in another order.
-    """
-    loaded = _load(pem)
-    signers = {id(each) for each in loaded if any(each is not one and each.subject == one.issuer for one in loaded)}
-    leaf = next((each for each in loaded if id(each) not in signers), loaded[0])
-    rest = [each for each in loaded if each is not leaf]
-    return path_of([leaf, *rest], ())[0]
+
+def _has_signed(issuer: x509.Certificate, below: Sequence[x509.Certificate]) -> bool:
+    # The library is faster than OpenSSL, but lacks some algorithms.
+    return issued_by(below[-1], issuer) or leads_to([to_der(each) for each in below], [to_der(issuer)])
+
+
+def _issuer_problem(message: str) -> CertificateProblem:
+    return CertificateProblem(
+        CertificateFault.UNUSABLE_ISSUER,
+        f"{message}, so clients may refuse it",
+        "remove an old cross-signed copy of the root, or get the present chain from your CA",
+    )
 
 
 @attrs.frozen
@@ -175,6 +198,7 @@ class _Lifetime:
     begin: float
     end: float
     warning_period: float
+    is_necessary: bool = True
 
     @classmethod
     def of(cls, certificate: x509.Certificate, subject: str, *, renewed: bool = False) -> _Lifetime:
@@ -183,7 +207,10 @@ class _Lifetime:
         return cls(subject, begin, end, min(period, EXPIRY_WARNING_PERIOD))
 
     def problems(self, now: float) -> Iterator[CertificateProblem]:
-        if now > self.end:
+        if not self.is_necessary and not self.begin <= now <= self.end:
+            state = f"has expired (at {utc_text(self.end)})" if now > self.end else "is not valid yet"
+            yield _issuer_problem(f"{self.subject} {state}")
+        elif now > self.end:
             yield CertificateProblem(
                 CertificateFault.EXPIRED, f"{self.subject} has expired (at {utc_text(self.end)})", "renew it"
             )
@@ -215,6 +242,12 @@ class _Chain:
     issuer: x509.Name | None
     """The issuer of its last certificate; None if that is a root."""
     is_below_intermediate: bool
+    length: int
+    """The certificates of its path."""
+    has_others: bool
+    """Whether it has further certificates, so that the path may depend on the time."""
+    refusal: str
+    """Why OpenSSL refuses the path for clients that trust its last certificate."""
 
 
 # Signatures and keys are slow to read, and the analysis and each status check the same ones again. The keys of these
@@ -228,11 +261,22 @@ def _cached(cache: dict[bytes, T], read: Callable[[str], T], pem: str) -> T:
     return cache.get(digest) or put_or_reset(cache, digest, read(pem), MAX_CACHED_RESULTS)
 
 
-def _read_chain(pem: str) -> _Chain:
-    chain = _chain(pem)
+def _chain_at(pem: str, now: float) -> _Chain:
+    chain = _cached(_CHAINS, _read_chain, pem)
+    return _read_chain(pem, now) if chain.has_others else chain
+
+
+def _read_chain(pem: str, now: float = 0.0) -> _Chain:
+    chain = _path(pem, now)
     leaf, top = chain[0], chain[-1]
-    intermediates = (each for each in chain[1:] if each.subject != each.issuer)
-    above = (_Lifetime.of(each, f"the intermediate CA {_quoted(each.subject)} above it") for each in intermediates)
+    above = [
+        attrs.evolve(
+            _Lifetime.of(each, f"the intermediate CA {_quoted(each.subject)} above it"),
+            is_necessary=is_necessary(read_certificate(to_der(each)), depth),
+        )
+        for depth, each in enumerate(chain)
+        if depth and each.subject != each.issuer
+    ]
     try:
         public_key = spki(leaf)
     except (ValueError, UnsupportedAlgorithm):
@@ -240,28 +284,50 @@ def _read_chain(pem: str) -> _Chain:
     return _Chain(
         lifetimes=(_Lifetime.of(leaf, "it"), *above),
         renewed=_Lifetime.of(leaf, "it", renewed=True),
-        expiry=min(each.not_valid_after_utc.timestamp() for each in chain),
+        expiry=min([leaf.not_valid_after_utc.timestamp(), *(each.end for each in above)]),
         names=_names(leaf),
         public_key=public_key,
         issuer=None if top.issuer == top.subject else top.issuer,
         is_below_intermediate=_names_another_issuer(top) or (len(chain) == 1 and _is_below_intermediate(top)),
+        length=len(chain),
+        has_others=pem.count(f"BEGIN {CERTIFICATE}") > len(chain),
+        refusal=_refusal(chain),
     )
 
 
+def _refusal(path: Sequence[x509.Certificate]) -> str:
+    """OpenSSL needs 2 ms, so it only gets the paths with a constraint that could apply."""
+
+    def is_constrained(issuer: x509.Certificate, authorities_below: int) -> bool:
+        basic = extension(issuer, x509.BasicConstraints)
+        is_too_deep = basic is not None and basic.path_length is not None and basic.path_length < authorities_below
+        return is_too_deep or not is_ca(issuer) or extension(issuer, x509.NameConstraints) is not None
+
+    if not any(is_constrained(each, depth) for depth, each in enumerate(path[1:])):
+        return ""
+    refusal = verify_chain(tuple(map(to_der, path[:-1])), (to_der(path[-1]),))
+    return "" if refusal is None or refusal.is_only_for_clients else refusal.message
+
+
 def _read_public_key(pem: str) -> bytes:
+    if problem := pem_problem(pem, PRIVATE_KEY):
+        raise IdentityError(f"its private key {problem}")
     encrypted = "its private key is encrypted, and gateways have no passphrase"
     return spki(load_private_key(pem, encrypted=encrypted, unreadable="its private key cannot be read", signs=False))
 
 
-def _examine(served: ServedCertificate) -> tuple[tuple[_Lifetime, ...], tuple[CertificateProblem, ...]]:
-    """Return the validity of each certificate, and the problems that do not depend on the time."""
-    chain = _cached(_CHAINS, _read_chain, served.chain)
-    permanent = (
-        *_key_problems(chain, served.key),
-        *_host_problems(chain.names, served),
-        *_chain_problems(chain, served.known),
-    )
-    return (chain.renewed, *chain.lifetimes[1:]) if served.renewed else chain.lifetimes, permanent
+def _time_problems(chain: _Chain, served: ServedCertificate, now: float) -> Iterator[CertificateProblem]:
+    leaf, *above = chain.lifetimes
+    yield from (chain.renewed if served.renewed else leaf).problems(now)
+    for depth, lifetime in enumerate(above, 1):
+        problems = [*lifetime.problems(now)]
+        if problems and leads_to([to_der(each) for each in _path(served.chain, now)[:depth]], _known_roots(served)):
+            return
+        yield from problems
+
+
+def _known_roots(served: ServedCertificate) -> list[bytes]:
+    return [to_der(each) for text in served.known for each in _load_or_empty(text) if each.subject == each.issuer]
 
 
 def _key_problems(chain: _Chain, pem: str) -> Iterator[CertificateProblem]:
@@ -302,23 +368,33 @@ def _host_problems(names: Sequence[str], served: ServedCertificate) -> Iterator[
 
 def _names_of_other(chain: str) -> tuple[str, ...]:
     try:
-        return _cached(_CHAINS, _read_chain, chain).names
+        return _chain_at(chain, 0.0).names
     except IdentityError:
         return ()
 
 
-def _chain_problems(chain: _Chain, known: Iterable[str]) -> Iterator[CertificateProblem]:
-    """Find a chain that ends below an intermediate authority.
+def _lacks_intermediate(chain: _Chain, served: ServedCertificate) -> bool:
+    """Whether a chain ends below an intermediate authority.
 
     A chain without its root is normal, and a root may sign servers itself. So there must be a sign that the issuer is
     not a root.
     """
-    if chain.issuer is None:
-        return
-    issuers = [each for text in known for each in _load_or_empty(text) if each.subject == chain.issuer and is_ca(each)]
-    if any(each.subject == each.issuer for each in issuers):
-        return
-    if issuers or chain.is_below_intermediate:
+    known = (each for text in served.known for each in _load_or_empty(text) if each.subject == chain.issuer)
+    issuers = [each for each in known if is_ca(each) and not may_be_root(read_certificate(to_der(each)))]
+    if not (issuers or chain.is_below_intermediate):
+        return False
+    certificates, roots = decode_certificates(leaf_first(served.chain)), _known_roots(served)
+    if leads_to(certificates, roots):
+        return False
+    if chain.length == 1:
+        return chain.is_below_intermediate or leads_to(certificates, [to_der(each) for each in issuers])
+    return chain.is_below_intermediate or leads_to([*certificates, *map(to_der, issuers)], roots)
+
+
+def _chain_problems(chain: _Chain, served: ServedCertificate) -> Iterator[CertificateProblem]:
+    if chain.refusal:
+        yield _issuer_problem(f"its chain violates a rule ({chain.refusal})")
+    if chain.issuer is not None and _lacks_intermediate(chain, served):
         yield CertificateProblem(
             CertificateFault.INCOMPLETE_CHAIN,
             f"the certificate of the intermediate CA {_quoted(chain.issuer)}, which signed it, is missing in the chain",

@@ -21,6 +21,8 @@ from cryptography.x509.oid import NameOID
 from meshd.certs.x509.crypto import (
     extension,
     is_ca,
+    is_valid,
+    issued_by,
     key_to_pem,
     load_certificates,
     load_private_key,
@@ -28,8 +30,9 @@ from meshd.certs.x509.crypto import (
     spki,
     start_certificate,
     summarize,
-    verify_path,
+    to_der,
 )
+from meshd.certs.x509.verifier import Refusal, find_path
 from meshd.errors import IdentityError
 from meshd.units import DAYS, KIB, MINUTES
 
@@ -179,7 +182,7 @@ def make_root(trust_domain: str, now: float, *, lifetime: float = ROOT_LIFETIME)
 def backdate_root(material: CaMaterial, now: float) -> str:
     """Issue a root again, so that it is valid now. Its key, name and end stay the same."""
     key = load_key(material.key_pem)
-    root, _ = load_certificate(material, spki(key))
+    root, _ = load_certificate(material, spki(key), now)
     end = root.not_valid_after_utc.timestamp()
     builder = start_certificate(root.subject, root.subject, root.public_key(), now - MAX_BACKDATE, end)
     for each in root.extensions:
@@ -225,15 +228,18 @@ def load_key(pem: str) -> CertificateIssuerPrivateKeyTypes:
     return key
 
 
-def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certificate, list[x509.Certificate]]:
-    """Find the certificate of the key among the given ones. Return it and the others.
+def load_certificate(
+    material: CaMaterial, public: bytes, now: float
+) -> tuple[x509.Certificate, list[x509.Certificate]]:
+    """Find the certificate of the key among the given ones, if possible a valid one. Return it and the others.
 
     Raises:
         IdentityError: there is none that may sign.
     """
     certificates = load_certificates(material.certificate_pem)
     others = certificates + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
-    certificate = next((item for item in certificates if spki(item) == public), None)
+    own = (item for item in certificates if spki(item) == public)
+    certificate = max(own, key=lambda item: is_valid(item, now), default=None)
     if certificate is None:
         raise IdentityError(
             "the CA's key does not match its certificate: provide the key and the certificate of the same pair"
@@ -246,34 +252,53 @@ def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certific
 
 
 def path_above(
-    certificate: x509.Certificate, issuers: list[x509.Certificate]
+    certificate: x509.Certificate, key: CertificateIssuerPrivateKeyTypes, issuers: list[x509.Certificate], now: float
 ) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
     """Sort the certificates above a CA into roots (its own first) and intermediates (from the CA upwards).
 
+    OpenSSL selects the path for a certificate that the CA signs. A path of valid certificates has priority.
+
     Raises:
-        IdentityError: a certificate between the CA and its root is missing.
+        IdentityError: a certificate between the CA and its root is missing, or the chain forbids such certificates.
     """
     if summarize(certificate).self_signed:
         return [certificate], []
     roots = [item for item in issuers if summarize(item).self_signed]
-    others = [item for item in issuers if item not in roots]
-    chain: list[x509.Certificate] = []
-    current = certificate
-    while following := next((item for item in others if item.subject == current.issuer and item not in chain), None):
-        chain.append(following)
-        current = following
     if not roots:
         raise IdentityError(
             "the CA's certificate is not a root, and no root was provided: add its chain, including the root"
         )
-    try:
-        root = verify_path([certificate, *chain], roots)
-    except IdentityError as error:
-        raise IdentityError(
-            f"the CA's chain is incomplete: {current.subject.rfc4514_string()!r} was signed by "
-            f"{current.issuer.rfc4514_string()!r}, whose certificate is missing or does not belong to a CA"
-        ) from error
-    return [root, *[item for item in roots if item != root]], chain
+    sample = start_certificate(x509.Name([]), certificate.subject, key.public_key(), now, now)
+    name = x509.SubjectAlternativeName([x509.RegisteredID(NameOID.COMMON_NAME)])
+    below = [to_der(sample.add_extension(name, critical=True).sign(key, hash_for(key))), to_der(certificate)]
+    by_der = {to_der(item): item for item in issuers}
+    for usable in ([item for item in issuers if is_valid(item, now)], issuers):
+        trusted = [item for item in usable if item in roots]
+        found = find_path([*below, *map(to_der, _below_roots(usable, trusted))], [to_der(item) for item in trusted])
+        if not isinstance(found, Refusal):
+            *chain, root = (by_der[each] for each in found if each not in below)
+            return [root, *[item for item in roots if item != root]], chain
+    raise IdentityError(_chain_problem(certificate, issuers, found.message))
+
+
+def _below_roots(issuers: list[x509.Certificate], roots: list[x509.Certificate]) -> list[x509.Certificate]:
+    """The intermediates whose names lead to a root. OpenSSL would not try a second path after one without a root."""
+    names = {item.subject for item in roots}
+    while added := {item.subject for item in issuers if item.issuer in names} - names:
+        names |= added
+    return [item for item in issuers if item.issuer in names and item not in roots]
+
+
+def _chain_problem(certificate: x509.Certificate, issuers: list[x509.Certificate], reason: str) -> str:
+    path = [certificate]
+    while issuer := next((item for item in issuers if item not in path and issued_by(path[-1], item)), None):
+        path.append(issuer)
+    if summarize(path[-1]).self_signed:
+        return f"proxies would refuse the certificates of this CA, because its chain violates a rule: {reason}"
+    return (
+        f"the CA's chain is incomplete: {path[-1].subject.rfc4514_string()!r} was signed by "
+        f"{path[-1].issuer.rfc4514_string()!r}, whose certificate is missing"
+    )
 
 
 def key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:

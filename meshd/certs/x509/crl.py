@@ -30,6 +30,7 @@ from meshd.certs.x509.parser import (
     signed_items,
 )
 from meshd.errors import IdentityError, TlsFault
+from meshd.pem import REVOCATION_LIST, pem_problem
 
 MAX_PEM_SIZE = 4 * 1024 * 1024
 """Characters of all lists together: about 80,000 certificates."""
@@ -117,7 +118,8 @@ def read_lists(pem: str) -> tuple[RevocationList, ...]:
         raise IdentityError(f"the revocation lists have {len(pem)} characters; the limit is {MAX_PEM_SIZE}")
     blocks = _BLOCK.findall(pem)
     if not blocks or len(blocks) != pem.count(_BEGIN):
-        raise IdentityError("there is no revocation list in PEM format: expected BEGIN X509 CRL and END X509 CRL lines")
+        problem = pem_problem(pem, REVOCATION_LIST) or "is damaged"
+        raise IdentityError(f"there is no revocation list in PEM format, because the text {problem}")
     try:
         return tuple(_read(base64.b64decode("".join(block.split()), validate=True)) for block in blocks)
     except (IndexError, ValueError) as error:

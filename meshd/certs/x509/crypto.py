@@ -207,6 +207,16 @@ def is_ca(certificate: x509.Certificate) -> bool:
     return usage.key_cert_sign
 
 
+def is_valid(certificate: x509.Certificate, now: float) -> bool:
+    """Whether a time, in seconds since the epoch, is within its lifetime."""
+    return certificate.not_valid_before_utc.timestamp() <= now <= certificate.not_valid_after_utc.timestamp()
+
+
+def to_der(certificate: x509.Certificate) -> bytes:
+    """Return a certificate in DER."""
+    return certificate.public_bytes(serialization.Encoding.DER)
+
+
 def describe(pem: str) -> tuple[CertificateSummary, ...]:
     """Return a summary of every certificate in a PEM text."""
     try:

@@ -18,6 +18,7 @@ import attrs
 
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.errors import IdentityError
+from meshd.pem import CERTIFICATE, pem_problem
 
 SEQUENCE, INTEGER = 0x30, 0x02
 BOOLEAN, BIT_STRING, OID, OCTETS = 0x01, 0x03, 0x06, 0x04
@@ -51,6 +52,23 @@ class CertificateFields:
     def may_sign(self) -> bool:
         """Whether it belongs to an authority (RFC 5280, section 6.1.4 (k) and (n)). The key usage may be missing."""
         return self.is_ca and (self.key_usage is None or bool(self.key_usage & CERT_SIGN))
+
+    @property
+    def is_self_issued(self) -> bool:
+        """Whether its issuer has the same name, as for a root."""
+        return self.subject == self.issuer
+
+    def is_valid(self, now: float) -> bool:
+        """Whether a time is within its lifetime."""
+        return self.not_before <= now <= self.not_after
+
+    def validity_fault(self, now: float) -> str:
+        """Return why it is not valid at this time, "" if it is."""
+        if now > self.not_after:
+            return f"expired at {utc_text(self.not_after)}: renew it"
+        if now < self.not_before:
+            return f"is not valid before {utc_text(self.not_before)}: check the clocks of the machines"
+        return ""
 
 
 @lru_cache(maxsize=256)
@@ -153,10 +171,16 @@ def certificates_of(pem: str) -> list[tuple[str, CertificateFields]]:
         IdentityError: one cannot be read.
         ValueError: its base64 text cannot be decoded.
     """
-    return [
-        (each[0], read_certificate(base64.b64decode("".join(each[1].split()))))
-        for each in PEM_CERTIFICATE.finditer(pem)
-    ]
+    return [(each[0], read_certificate(_decode(each[1]))) for each in PEM_CERTIFICATE.finditer(pem)]
+
+
+def decode_certificates(pem: str) -> list[bytes]:
+    """Return every certificate of a text in DER. Raises ValueError for invalid base64."""
+    return [_decode(each) for each in PEM_CERTIFICATE.findall(pem)]
+
+
+def _decode(block: str) -> bytes:
+    return base64.b64decode("".join(block.split()))
 
 
 def leaf_first(pem: str) -> str:
@@ -169,7 +193,9 @@ def leaf_first(pem: str) -> str:
     """
     certificates = certificates_of(pem)
     ordered: list[tuple[str, CertificateFields]] = []
-    current = next((each for each in certificates if not _signs_another(each[1], certificates)), None)
+    leaves = (each for each in certificates if not _signs_another(each[1], certificates))
+    # A file may also have authorities that have signed none of its certificates.
+    current = min(leaves, key=lambda each: each[1].is_ca or each[1].is_self_issued, default=None)
     while current is not None:
         ordered.append(current)
         issuer = current[1].issuer
@@ -183,54 +209,24 @@ def _signs_another(fields: CertificateFields, certificates: Iterable[tuple[str, 
     return any(other is not fields and other.issuer == fields.subject != other.subject for _, other in certificates)
 
 
-def fault_of_leaf(pem: str, now: float) -> str:
-    """Return why all peers would reject this chain, "" if no reason is visible in it."""
-    for depth, (_, fields) in enumerate(certificates_of(leaf_first(pem))):
-        subject = "the certificate" if depth == 0 else "a certificate of the chain"
-        if reason := _validity_fault(fields, now):
-            return f"{subject} {reason}"
-    return ""
-
-
-def first_expiry(chain: str) -> float:
-    """When the first certificate of a chain expires, in seconds since the epoch; 0 if there is none.
-
-    A root does not count, because clients use their own copy.
-    """
-    try:
-        certificates = [fields for _, fields in certificates_of(chain)]
-    except (IdentityError, ValueError):
-        return 0.0
-    below_root = [each for each in certificates if each.subject != each.issuer] or certificates
-    return min((each.not_after for each in below_root), default=0.0)
-
-
 def fault_of_roots(pem: str, now: float, *, pinned: bool = False) -> str:
     """Return why none of these roots can be used, "" if one can.
 
     A root that is not valid yet can be used, because the clock of a machine is often set only after its start. With
     ``pinned``, a self-signed server certificate can be used, too; it proves only this one server.
     """
-    reason = "there is no certificate in it: expected PEM text with BEGIN CERTIFICATE and END CERTIFICATE lines"
+    reason = f"there is no certificate in it, because it {pem_problem(pem, CERTIFICATE) or 'is damaged'}"
     for _, fields in certificates_of(pem):
-        if not fields.may_sign and not (pinned and fields.subject == fields.issuer):
+        if not fields.may_sign and not (pinned and fields.is_self_issued):
             reason = (
                 "it is the certificate of a server or workload, not of an authority: use the certificate of the "
                 "authority that signed it"
             )
         elif now > fields.not_after:
-            reason = f"the authority's certificate {_validity_fault(fields, now)}"
+            reason = f"the authority's certificate {fields.validity_fault(now)}"
         else:
             return ""
     return reason
-
-
-def _validity_fault(fields: CertificateFields, now: float) -> str:
-    if now > fields.not_after:
-        return f"expired at {utc_text(fields.not_after)}: renew it"
-    if now < fields.not_before:
-        return f"is not valid before {utc_text(fields.not_before)}: check the clocks of the machines"
-    return ""
 
 
 @attrs.frozen

@@ -32,6 +32,9 @@ PASSWORD_MAP: Final = "htpasswd-map://"  # noqa: S105 - a scheme
 """The same for a Secret with one key for each user."""
 PASSWORD_PREFIXES: Final = (PASSWORD_FILE, PASSWORD_MAP)
 VERSION_LENGTH: Final = 16
+_PEM_KEYS: Final = frozenset({"tls.crt", "cert", "tls.key", "key", "ca.crt", "cacert", "ca.crl", "crl"})
+_SIGNATURE_SIZE: Final = 16
+"""The first bytes of a binary value, from which ``pem_problem`` recognizes its format."""
 
 
 def find_secret(
@@ -113,15 +116,24 @@ def ca_config_maps(config_maps: Iterable[Document]) -> dict[tuple[str, str], Sec
 
 
 def value_of(secret: Secret, *names: str) -> str:
-    """The text of the first of these keys that has one; "" if none has, or if none can be decoded."""
+    """The text of the first of these keys that has one; "" if none has, or if none can be decoded.
+
+    A binary value in place of PEM is not "", because a proxy would then use the system's roots, or no revocation list.
+    """
     for name in names:
         if text := secret.stringData.get(name, ""):
             return text
         if data := secret.data.get(name, ""):
             try:
-                return read_text(base64.b64decode(data, validate=True))
-            except (binascii.Error, NotText):
+                source = base64.b64decode(data, validate=True)
+            except binascii.Error:
                 return ""
+            try:
+                return read_text(source)
+            except NotText:
+                # Blocks are ASCII. The text around them may have another encoding.
+                kept = source if b"-----BEGIN " in source else source[:_SIGNATURE_SIZE]
+                return kept.decode("ascii", "replace") if name in _PEM_KEYS else ""
     return ""
 
 

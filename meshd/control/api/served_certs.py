@@ -42,6 +42,7 @@ AUTOMATIC = "the automatic certificate of "
 """The beginning of a name for operators."""
 PROXY_HINT = "correct the cause; if it is not in the configuration, read the log of the proxy, and restart it"
 FILES_HINT = "correct the files before the next start of the proxy"
+_EMPTY = "there is no certificate in it, because tls.crt is empty or absent, so TLS handshakes fail"
 _NO_REPORT = ReportedCertificate("")
 _DATES = ("expires", "renewal")
 
@@ -184,7 +185,7 @@ def _find(name: str, proxy: ServingProxy, report: ReportedCertificate) -> _Found
         return None
     secret, place = proxy.secret(name), f"Secret {proxy.place(name)}"
     if secret is None or not secret.certificate:
-        return _Found(place, "", "", _NO_REPORT)
+        return _Found(place, "", "", _NO_REPORT if secret is None else ReportedCertificate(name, problem=_EMPTY))
     return _Found(place, secret.certificate, secret.key, report)
 
 
@@ -199,10 +200,11 @@ def status_of_certificate(served: NamedCertificate, proxies: tuple[str, ...], no
     if not certificate.chain:
         problem = served.problem or "there is no certificate in it, so TLS handshakes fail"
         fix = PROXY_HINT if served.problem else "create it with tls.crt and tls.key, in the namespace of the gateway"
+        fix = "put the PEM text of the certificate into tls.crt" if problem == _EMPTY else fix
         return CertificateStatus(served.name, ERROR, proxies, certificate.hosts, 0.0, problem, fix)
     state, problem, fix = next(_problems(served, problems_of_certificate(certificate, now)), (OK, "", ""))
     try:
-        expiry = expiry_of(certificate.chain)
+        expiry = expiry_of(certificate.chain, now)
     except IdentityError:
         expiry = 0.0
     return CertificateStatus(served.name, state, proxies, certificate.hosts, expiry, problem, fix)

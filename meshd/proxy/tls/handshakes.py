@@ -20,7 +20,13 @@ from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
-from meshd.protocol.snapshot.root import ACME_CERTIFICATE, certificate_files, revocation_list_file, root_file
+from meshd.protocol.snapshot.root import (
+    ACME_CERTIFICATE,
+    FILE_CERTIFICATE,
+    certificate_files,
+    revocation_list_file,
+    root_file,
+)
 
 
 @attrs.frozen(eq=False)
@@ -74,8 +80,13 @@ class TlsKeys:
         if secret is None and name.startswith(ACME_CERTIFICATE):
             host = name.removeprefix(ACME_CERTIFICATE)
             raise IdentityError(f"there is no certificate for {host} yet; `meshd cert list` shows the reason")
-        if secret is None or not secret.certificate_pem:
+        if secret is None:
             raise IdentityError(f"the secret {name} is missing: create it, or allow this gateway to read it")
+        if not secret.certificate_pem:
+            place = (
+                "its file is empty" if name.startswith(FILE_CERTIFICATE) else "tls.crt is empty, absent or too large"
+            )
+            raise IdentityError(f"the secret {name} has no certificate: {place}")
         return Credential(secret.certificate_pem, secret.key_pem)
 
     def roots(self, name: str) -> str:
@@ -86,7 +97,9 @@ class TlsKeys:
         """
         found = "\n".join(secret.ca_pem for secret in self._find_secrets(name) if secret.ca_pem)
         if not found:
-            raise IdentityError(f"the secret {name} is missing or has no certificates of authorities (ca.crt)")
+            exists = any(self._find_secrets(name))
+            problem = "has no certificates of authorities: ca.crt is empty or absent" if exists else "is missing"
+            raise IdentityError(f"the secret {name} {problem}")
         return found
 
     def lists(self, name: str) -> str:

@@ -264,9 +264,9 @@ class CertificateCheck:
         if not chains:
             return math.inf
         # Most sidecars have no such certificates.
-        from meshd.certs.x509.parser import first_expiry
+        from meshd.certs.x509.paths import first_expiry
 
-        return min(first_expiry(each) or math.inf for each in chains)
+        return min(first_expiry(each, self._wall_clock()) or math.inf for each in chains)
 
 
 def _settings(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | UpstreamTls]]:

@@ -186,10 +186,10 @@ def test_bundles_of_authorities() -> None:
 
 
 def test_the_first_end_of_a_chain() -> None:
-    assert expiry_of(GOOD.chain) == NOW + 60 * DAYS
-    assert datetime.datetime.fromtimestamp(expiry_of(GOOD.chain), datetime.UTC).year == 2027
+    assert expiry_of(GOOD.chain, NOW) == NOW + 60 * DAYS
+    assert datetime.datetime.fromtimestamp(expiry_of(GOOD.chain, NOW), datetime.UTC).year == 2027
     with pytest.raises(IdentityError):
-        expiry_of("")
+        expiry_of("", NOW)
 
 
 def test_an_rsa_key_is_checked_without_a_test_of_its_primes(monkeypatch: pytest.MonkeyPatch) -> None:

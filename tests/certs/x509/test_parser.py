@@ -18,11 +18,11 @@ from meshd.certs.x509.parser import (
     CERT_SIGN,
     DIGITAL_SIGNATURE,
     CertificateFields,
-    fault_of_leaf,
     fault_of_roots,
     leaf_first,
     read_certificate,
 )
+from meshd.certs.x509.paths import fault_of_leaf
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import ConfigError, IdentityError
 from tests.support.builders.pki import DAY, REVIEWS, key_to_pem, make_ca

@@ -146,6 +146,7 @@ def make_ca(
     not_after: float | None = None,
     key: Key | None = None,
     parent: TestCa | None = None,
+    path_length: int | None = None,
 ) -> TestCa:
     """A new authority: self-signed, or signed by ``parent``."""
     ca_key = key or ec.generate_private_key(ec.SECP256R1())
@@ -155,7 +156,7 @@ def make_ca(
     issuer = parent.certificate.subject if parent else subject
     signer = parent.key if parent else ca_key
     builder = _builder(subject, issuer, ca_key, start, end)
-    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
     builder = builder.add_extension(_key_usage(ca=True), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(ca_key.public_key()), critical=False)
     builder = builder.add_extension(

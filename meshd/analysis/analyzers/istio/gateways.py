@@ -23,6 +23,7 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document, Path
+from meshd.pem import CERTIFICATE, pem_problem
 
 SAME_CERTIFICATE: Final = Code(
     "IST0138",
@@ -70,6 +71,8 @@ def secret_problem(secret: Secret, now: datetime | None) -> str:
         return "it has no certificate (tls.crt, or cert)"
     if not key:
         return "it has no private key (tls.key, or key)"
+    if problem := pem_problem(certificate, CERTIFICATE):
+        return f"its certificate cannot be read, because it {problem}"
     # The library is large, so it is loaded only if there are Secrets.
     from meshd.certs.tls.served import CertificateFault, ServedCertificate, problems_of_certificate
 

@@ -92,9 +92,22 @@ INCOMPLETE_CHAIN: Final = Code(
     "such as curl, then refuse it, although some browsers accept it.",
     "Append the certificate of the intermediate CA to tls.crt, after the certificate of the server.",
 )
+UNUSABLE_ISSUER: Final = Code(
+    "MD0149",
+    "CertificateIssuerUnusable",
+    Level.WARNING,
+    "A CA certificate in a chain has expired, or must not sign the certificate below it. Clients refuse the chain, "
+    "unless they trust that CA or one below it directly. This is usual for the old cross-signed copy of a root.",
+    "Remove a cross-signed copy that your clients do not need. Otherwise get the present chain from your CA.",
+)
 
 
-FAULT_CODES: Final = {"expires-soon": EXPIRES_SOON, "other-host": OTHER_HOST, "incomplete-chain": INCOMPLETE_CHAIN}
+FAULT_CODES: Final = {
+    "expires-soon": EXPIRES_SOON,
+    "other-host": OTHER_HOST,
+    "incomplete-chain": INCOMPLETE_CHAIN,
+    "unusable-issuer": UNUSABLE_ISSUER,
+}
 """The codes of faults. All others make a certificate unusable."""
 SERVER_CODES: Final = (UNUSABLE, *FAULT_CODES.values())
 
@@ -117,10 +130,15 @@ def _by_name(document: Document) -> Iterable[Hashable]:
 
 
 def _authorities_of(document: Document) -> Mapping[bytes, Sequence[str]]:
-    """The CA certificates of a Secret by their names: the intermediates of its chain, and trusted ones."""
+    """The CA certificates of a Secret by their names: trusted ones, roots, and the issuer of its certificate.
+
+    The other certificates of its chain may be cross-signed copies of a root, which other chains do not need.
+    """
     chain = _parse_certificates(value_of(document.resource, "tls.crt", "cert"))
+    issuers = {fields.issuer for _, fields in chain if not fields.is_ca}
+    chain = [each for each in chain[1:] if each[1].is_self_issued or each[1].subject in issuers]
     trusted = _parse_certificates(value_of(document.resource, "ca.crt", "cacert"))
-    return grouped((fields.subject, text) for text, fields in (*chain[1:], *trusted))
+    return grouped((fields.subject, text) for text, fields in (*chain, *trusted))
 
 
 def _authorities(context: AnalyzerContext, subject: bytes) -> tuple[str, ...]:
@@ -148,12 +166,13 @@ class CertificateLookup:
     context: AnalyzerContext
 
     def issuers_of(self, chain: str) -> tuple[str, ...]:
-        """The known CA certificates that may have signed a certificate of a chain."""
-        return tuple(
-            text
-            for _, fields in _parse_certificates(chain)
-            for text in self.context.derived(_authorities, fields.issuer)
-        )
+        """The known CA certificates that may have signed a certificate of a chain, and their own issuers."""
+        direct = self._direct_issuers(chain)
+        return tuple(dict.fromkeys((*direct, *(each for text in direct for each in self._direct_issuers(text)))))
+
+    def _direct_issuers(self, pem: str) -> list[str]:
+        names = dict.fromkeys(fields.issuer for _, fields in _parse_certificates(pem))
+        return [text for name in names for text in self.context.derived(_authorities, name)]
 
     def secret(self, name: str, *namespaces: str) -> Document | None:
         """A Secret by its name in a resource.
@@ -370,6 +389,7 @@ def check_listener_certificates(context: AnalyzerContext, document: Document) ->
     UNUSABLE,
     EXPIRES_SOON,
     INCOMPLETE_CHAIN,
+    UNUSABLE_ISSUER,
 )
 @for_each(DestinationRule, ConfigMap)
 def check_client_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from meshd.certs.x509.parser import first_expiry
+from meshd.certs.x509.paths import first_expiry
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, FILE_CERTIFICATE
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -16,9 +16,10 @@ from meshd.telemetry.metrics.prometheus import Registry
 class ServedCertificateMetrics:
     """One series for each served certificate. Its value is read again for each page, so it follows renewed files."""
 
-    def __init__(self, registry: Registry, chain_of: Callable[[str], str]) -> None:
+    def __init__(self, registry: Registry, chain_of: Callable[[str], str], wall_clock: Callable[[], float]) -> None:
         """``chain_of`` returns the PEM text for the name of a certificate, or ""."""
         self._chain_of = chain_of
+        self._wall_clock = wall_clock
         self._names: Sequence[str] = ()
         self._expiry = registry.gauge(
             "meshd_served_certificate_expiry_timestamp_seconds",
@@ -38,7 +39,7 @@ class ServedCertificateMetrics:
             self._expiry.labels(shown).follow(partial(self._read, name))
 
     def _read(self, name: str) -> float:
-        return first_expiry(self._chain_of(name))
+        return first_expiry(self._chain_of(name), self._wall_clock())
 
 
 def display_name(name: str) -> str:

@@ -14,7 +14,8 @@ import attrs
 import trio
 
 from meshd.certs.tls.pinning import covers, leaf_of
-from meshd.certs.x509.parser import certificates_of, fault_of_leaf, first_expiry, leaf_first
+from meshd.certs.x509.parser import certificates_of, leaf_first
+from meshd.certs.x509.paths import fault_of_leaf, first_expiry
 from meshd.errors import IdentityError
 from meshd.protocol.messages.certs import (
     CERTIFICATES_HEADER,
@@ -166,8 +167,9 @@ class CertificateReporter:
 
     def _examine_certificate(self, name: str, chain: str, version: str, now: float) -> _Examined:
         is_file = name.startswith(FILE_CERTIFICATE)
+        tls = DownstreamTls(name, validation="")
         # An automatic certificate has no version until its order has succeeded.
-        problem = NOT_RECEIVED if version and not chain else self._tls.examine(DownstreamTls(name, validation=""))
+        problem = NOT_RECEIVED if version and self._tls.missing(tls) else self._tls.examine(tls)
         try:
             certificates = certificates_of(chain)
             names = leaf_of(chain).hosts
@@ -181,7 +183,7 @@ class CertificateReporter:
         public = "\n".join([*(text for text, _ in certificates), ""])
         times = (each for _, fields in certificates for each in (fields.not_before, fields.not_after))
         until = now if problem and is_file else min((each for each in times if each >= now), default=math.inf)
-        return _Examined(chain, version, problem, names, first_expiry(chain), now, until, public)
+        return _Examined(chain, version, problem, names, first_expiry(chain, now), now, until, public)
 
     def _rows(self, names: Iterable[str]) -> list[_Row]:
         """The rows of these certificates, the worst first."""

@@ -28,6 +28,7 @@ from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL, O
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.secrets import CA_SUFFIX, secret_at, value_of
 from meshd.config.yaml.document import Document, Key
+from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
 
 TERMINATE_MODE: Final = "gateway.istio.io/tls-terminate-mode"
 CIPHER_SUITES: Final = "gateway.istio.io/tls-cipher-suites"
@@ -217,9 +218,12 @@ def _certificate_problem(reference: SecretObjectReference, target: Key, secrets:
     secret = secrets.get((target.namespace, target.name))
     if secret is None:
         return f"there is no Secret {name}"
-    if "BEGIN CERTIFICATE" in value_of(secret, "tls.crt", "cert") and "BEGIN" in value_of(secret, "tls.key", "key"):
-        return ""
-    return f"the Secret {name} has no certificate with its key"
+    certificate, key = value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")
+    if "BEGIN CERTIFICATE" not in certificate:
+        return f"the Secret {name} has no certificate with its key: tls.crt {pem_problem(certificate, CERTIFICATE)}"
+    if "BEGIN" not in key:
+        return f"the Secret {name} has no certificate with its key: tls.key {pem_problem(key, PRIVATE_KEY)}"
+    return ""
 
 
 def _authority_fault(port: int, gateway: Document, grants: Grants, secrets: Secrets) -> Fault | None:

@@ -72,7 +72,8 @@ def test_conformance() -> None:
     assert {name.removeprefix("gateway-certificate-"): message for name, message in found.items()} == {
         "nonexistent-secret": "the gateway cannot send this certificate to clients: there is no Secret "
         "gateway-conformance-infra/nonexistent-certificate",
-        "malformed-secret": "the gateway cannot send this certificate to clients: its certificate cannot be read",
+        "malformed-secret": "the gateway cannot send this certificate to clients: its certificate cannot be read, "
+        "because it has no line BEGIN CERTIFICATE",
         **dict.fromkeys(
             ("unsupported-group", "unsupported-kind"),
             "no gateway listens here: it may not use any of its certificates or CA certificates",

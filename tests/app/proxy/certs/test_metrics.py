@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.app.proxy.certs.metrics import ServedCertificateMetrics, display_name
-from meshd.certs.x509.parser import first_expiry
+from meshd.certs.x509.paths import first_expiry
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
@@ -30,7 +30,7 @@ def test_the_metric_follows_renewed_and_removed_certificates() -> None:
     shop, api = "file-cert:/certs/shop.crt~/certs/shop.key", "kubernetes-gateway://istio-system/api"
     held = {shop: chain(10), api: chain(20)}
     registry = Registry()
-    metrics = ServedCertificateMetrics(registry, lambda name: held.get(name, ""))
+    metrics = ServedCertificateMetrics(registry, lambda name: held.get(name, ""), lambda: NOW)
     metrics.adopt([shop, api, "acme:challenge:new.example.com", "acme:new.example.com"])
     name = "meshd_served_certificate_expiry_timestamp_seconds"
     assert lines(registry) == [
@@ -45,9 +45,9 @@ def test_the_metric_follows_renewed_and_removed_certificates() -> None:
 
 def test_an_intermediate_can_expire_first_but_a_root_does_not_count() -> None:
     root_pem = CA.pem
-    assert first_expiry(chain(10) + root_pem) == NOW + 10 * DAY
-    assert first_expiry(root_pem) == NOW + 3 * DAY, "a self-signed certificate of a server"
-    assert first_expiry("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n") == 0
+    assert first_expiry(chain(10) + root_pem, NOW) == NOW + 10 * DAY
+    assert first_expiry(root_pem, NOW) == NOW + 3 * DAY, "a self-signed certificate of a server"
+    assert first_expiry("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", NOW) == 0
 
 
 @pytest.mark.parametrize(
