@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ import subprocess
 import attrs
 
 from meshd.errors import StartError
+from meshd.internals.switch import without_settings
 
 MIN_ENVOY_VERSION = (1, 40)
 """The oldest supported release. meshd is tested with it, and older ones do not know some settings."""
@@ -51,7 +53,12 @@ def find(named: str) -> EnvoyProgram:
         raise StartError(f"--envoy {named}: it {where}; install Envoy (https://www.envoyproxy.io), or give its path")
     try:
         result = subprocess.run(  # noqa: S603 - what the user has named
-            [path, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=False
+            [path, "--version"],
+            capture_output=True,
+            text=True,
+            timeout=VERSION_TIMEOUT,
+            check=False,
+            env=without_settings(os.environ),
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise StartError(f"--envoy {path}: it does not print its version: {error}") from error

@@ -25,7 +25,6 @@ from meshd.app.workers.sockets import SharedListener
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import ConfigError, ConnectionLost
-from meshd.internals.switch import without_settings
 from meshd.net.batches import split_by_size
 from meshd.net.handover import Channel
 from meshd.units import MIB, SECONDS
@@ -183,7 +182,7 @@ class WorkerHandle:
                     stdin=subprocess.DEVNULL,
                     pass_fds=(descriptor,),
                     # Workers do not need the supervisor's flags, which may contain a token.
-                    env=without_settings(child_environment()),
+                    env=child_environment(),
                 )
         except BaseException:
             supervisor_end.close()

@@ -24,6 +24,7 @@ import trio
 
 from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
 from meshd.errors import IdentityError
+from meshd.internals.switch import without_settings
 from meshd.text import json_object
 from meshd.units import SECONDS
 
@@ -202,8 +203,8 @@ def _summaries(reply: dict[str, Any]) -> tuple[CertificateSummary, ...]:
 
 
 def child_environment() -> dict[str, str]:
-    """Return the environment for a child that runs a module of meshd."""
+    """Return the environment for a child that runs a module of meshd. It lacks the flags, which may be secrets."""
     # A single-file program unpacks itself into a directory that only sys.path contains, and the child must find the
     # same modules. PYTHONSAFEPATH excludes the working directory.
     directories = [path for path in sys.path if path]
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(directories), "PYTHONSAFEPATH": "1"}
+    return {**without_settings(os.environ), "PYTHONPATH": os.pathsep.join(directories), "PYTHONSAFEPATH": "1"}

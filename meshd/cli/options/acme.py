@@ -176,7 +176,7 @@ def _dns_provider(text: str) -> Address | Path | Literal["cloudflare"]:
     kind, _, rest = text.strip().partition(":")
     if kind.lower() == "cloudflare" and not rest:
         return "cloudflare"
-    if kind.lower() == "rfc2136" and rest.strip("/"):
+    if kind.lower() == "rfc2136" and rest.strip("/") and "@" not in rest:
         return parsers.remote_address(rest.strip("/"))
     if kind.lower() == "command" and rest:
         program = Path(rest).absolute()
@@ -185,7 +185,9 @@ def _dns_provider(text: str) -> Address | Path | Literal["cloudflare"]:
             raise typer.BadParameter(problem, param_hint=DNS_FLAG)
         return program
     expected = "expected cloudflare, rfc2136://HOST[:PORT], or command:PROGRAM for all others"
-    raise typer.BadParameter(f"{text!r} is not a DNS provider: {expected}", param_hint=DNS_FLAG)
+    # People may write their credentials after the colon, and this message goes to a log.
+    shown = f"{kind}:..." if rest else text
+    raise typer.BadParameter(f"{shown!r} is not a DNS provider: {expected}", param_hint=DNS_FLAG)
 
 
 def _secret_name(text: str) -> tuple[str, str]:

@@ -76,6 +76,11 @@ def test_the_asking_side_loads_no_crypto_library() -> None:
 
 
 @pytest.mark.slow
+def test_a_child_gets_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MESHD_GATEWAY_ACME_DNS_CREDENTIALS", "a-token")
+    assert "a-token" not in keygen.child_environment().values()
+
+
 def test_the_child_loads_no_trio() -> None:
     code = "import sys, meshd.certs.x509.crypto; sys.exit('trio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import re
 import subprocess
+from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import attrs
 import trio
@@ -20,15 +24,22 @@ COMMAND_TIMEOUT: Final = 5 * MINUTES
 KILL_TIMEOUT: Final = 1 * SECONDS
 MAX_OUTPUT_SIZE: Final = 64 * KIB
 """Bytes at the end of the program's output that are searched for its last line."""
-MIN_SECRET_LENGTH: Final = 8
+MIN_SECRET_LENGTH: Final = 4
 """Words of the credentials from this length on are hidden in the output of the program."""
 
+_SECRET_VARIABLE: Final = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL", re.IGNORECASE)
+_AUTHORIZATION: Final = re.compile(r"\b(Basic|Bearer) +[\w.~+/=-]{8,}")
 
-def last_line(output: str, credentials: str) -> str:
-    """The last line of a program's output, without any part of the credentials."""
-    words = credentials.translate(str.maketrans("\"':;,=", "      ")).split()
-    for secret in (credentials, *sorted((each for each in words if len(each) >= MIN_SECRET_LENGTH), key=len)[::-1]):
-        output = output.replace(secret, "CREDENTIALS") if secret else output
+
+def last_line(output: str, environment: Mapping[str, str]) -> str:
+    """The last line of a program's output, without any part of the secrets in its variables, also if they are encoded."""
+    values = [value for name, value in environment.items() if value and _SECRET_VARIABLE.search(name)]
+    words = [word for each in values for word in re.split(r"""[\s"':;,=]""", each) if len(word) >= MIN_SECRET_LENGTH]
+    encoded = map(os.fsencode, (*values, *words))
+    forms = (form for each in encoded for form in (quote(each, safe=""), quote(each), b64encode(each).decode()))
+    secrets = sorted({*values, *words, *forms}, key=len, reverse=True)
+    output = re.sub("|".join(map(re.escape, secrets)), "CREDENTIALS", output) if secrets else output
+    output = _AUTHORIZATION.sub(r"\1 CREDENTIALS", output)
     return mask_unprintable(output.strip().rpartition("\n")[2], " ")[:MAX_DETAIL_LENGTH]
 
 
@@ -62,7 +73,7 @@ class Command:
         except ValueError:
             raise AcmeError(DNS_PROVIDER, "the credentials contain a null character") from None
         if code:
-            detail = f"{name} ended with the code {code}: {last_line(output, credentials)}"
+            detail = f"{name} ended with the code {code}: {last_line(output, environment)}"
             raise AcmeError(DNS_PROVIDER, detail.rstrip(": "))
 
 

@@ -47,6 +47,12 @@ async def test_an_error_has_the_last_line_without_credentials(tmp_path, script, 
     assert str(raised.value).isprintable()
 
 
+@pytest.mark.parametrize("shown", ["pw12", "a+b/c=", "a%2Bb%2Fc%3D", "YStiL2M9", "of-lego", "Basic bWU6cHcxMg=="])
+def test_no_form_of_a_secret_is_shown(shown):
+    environment = {"ACME_DNS_CREDENTIALS": "me:pw12", "API_KEY": "a+b/c=", "CF_DNS_API_TOKEN": "of-lego", "A": "failed"}
+    assert command.last_line(f"failed: {shown}", environment).replace("Basic ", "") == "failed: CREDENTIALS"
+
+
 async def test_a_program_that_hangs_or_is_missing(tmp_path, monkeypatch):
     monkeypatch.setattr(command, "COMMAND_TIMEOUT", 0.05)
     hook = provider(tmp_path, "exec sleep 600")
