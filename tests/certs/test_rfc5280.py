@@ -155,6 +155,7 @@ def test_no_other_code_writes_one():
     assert {str(path.relative_to(package)): count for path, count in counts.items() if count} == {
         "certs/acme/csr.py": 2,
         "certs/authority.py": 1,
-        "certs/x509/ca_keys.py": 3,
+        # One of them never leaves the process: OpenSSL verifies the chain of a CA with it.
+        "certs/x509/ca_keys.py": 4,
         "certs/x509/crypto.py": 2,
     }, "add a test for the new kind to this module"

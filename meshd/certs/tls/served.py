@@ -163,7 +163,7 @@ def expiry_of(chain: str, now: float) -> float:
 
 def _load(pem: str) -> list[x509.Certificate]:
     if problem := pem_problem(pem, CERTIFICATE):
-        raise IdentityError(f"it {problem}")
+        raise IdentityError(f"it is not a PEM certificate, because it {problem}")
     with warnings.catch_warnings():
         # The library warns of certificates that its later releases will reject.
         warnings.simplefilter("ignore")

@@ -278,7 +278,8 @@ def path_above(
         if not isinstance(found, Refusal):
             *chain, root = (by_der[each] for each in found if each not in below)
             return [root, *[item for item in roots if item != root]], chain
-    raise IdentityError(_chain_problem(certificate, issuers, found.message))
+        reason = found.message
+    raise IdentityError(_chain_problem(certificate, issuers, reason))
 
 
 def _below_roots(issuers: list[x509.Certificate], roots: list[x509.Certificate]) -> list[x509.Certificate]:

@@ -439,7 +439,7 @@ def test_keys_leave_no_file_behind(ca, clock, monkeypatch, tmp_path):
     before = len(list(Path("/proc/self/fd").iterdir()))
     mesh_context(ca.issue(REVIEWS), server=True)
     with pytest.raises(MeshdError):
-        mesh_context(attrs.evolve(ca.issue(REVIEWS), chain_pem="-----BEGIN CERTIFICATE-----"), server=True)
+        mesh_context(attrs.evolve(ca.issue(REVIEWS), key_pem=ca.key_pem), server=True)
     assert seen == [0o600, 0o600]
     assert list(tmp_path.iterdir()) == []
     assert len(list(Path("/proc/self/fd").iterdir())) == before

@@ -35,6 +35,8 @@ def test_the_providers():
     ("provider", "flags", "message"),
     [
         ("route53", {}, "command:PROGRAM for all others"),
+        ("cloudflare:a-token", {}, "'cloudflare:...' is not"),
+        ("rfc2136://key:secret@ns.example.com", {}, "'rfc2136:...' is not"),
         ("cloudflare", {}, "give one of"),
         ("cloudflare", {"credentials": "a", "secret": "a/b"}, "give one of"),
         ("cloudflare", {"secret": "dns"}, "NAMESPACE/NAME"),

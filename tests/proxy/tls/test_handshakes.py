@@ -306,7 +306,7 @@ def test_a_missing_certificate_has_a_reason() -> None:
     assert [bool(keys.missing(each)) for each in ("web", "gone", WORKLOAD)] == [False, True, True]
     for name, reason in (
         ("gone", "is missing"),
-        ("roots", "is missing"),
+        ("roots", "has no certificate"),
         (f"{ACME_CERTIFICATE}a.test", "for a.test yet"),
     ):
         with pytest.raises(MeshdError, match=reason):
