@@ -76,7 +76,8 @@ class Chain:
             and script.expects
             and script.is_refused,
             "Java 17 can miss the reset of its stream": (*entry, quitter) == ("java", "2", SERVER),
-            "Chromium repeats a request if a used connection closes": (self.client, self.hops) == ("chromium", "1")
+            "Chromium repeats a request if a used connection closes": entry == ("chromium", "1")
+            and (self.hops == "1" or self.front == "haproxy")
             and quitter == SERVER,
             "nginx uses one direction at a time": self.front == "nginx" and kind == "duplex",
             "nginx sends no 100 with HTTP/2": (self.front, self.hops[0]) == ("nginx", "2")
@@ -87,8 +88,17 @@ class Chain:
             "HAProxy 2.6 fails at WebSockets to HTTP/2": (self.front, self.hops[:2], kind)
             == ("haproxy", "12", "websocket"),
             "Envoy adds no key to a WebSocket": (self.front, self.hops[:2], kind) == ("envoy", "21", "websocket"),
-            "Node.js loses an early response of Envoy": (*entry, kind) == ("node", "2", "early")
-            and self.front == "envoy",
+            # A response is also early if it passes the empty frame that ends an upload with a length.
+            "Node.js loses an early response of Envoy": (*entry, self.front) == ("node", "2", "envoy")
+            and (kind == "early" or (script.has_request_length and bool(script.upload))),
+            "Java 17 hangs at an early response of nginx": (*entry, self.front, kind)
+            == ("java", "2", "nginx", "early"),
+            "Java 17 misreads frames that Envoy sends with the 101": (self.client, kind) == ("java", "websocket")
+            and self.has_envoy
+            and not script.reads_first,
+            "Envoy ends a WebSocket that HAProxy has half closed": (self.front, self.hops[:2], kind)
+            == ("haproxy", "21", "websocket")
+            and self.has_envoy,
         }
 
     def adapt(self, script: Script) -> Script:
