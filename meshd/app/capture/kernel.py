@@ -151,15 +151,16 @@ def source_routes(action: str, *, ipv6: bool) -> list[tuple[str, ...]]:
     return [("ip", "route", action, "local", each.cidr, "dev", "lo") for each in ranges]
 
 
-def add_container_routes(interface: str, scopes: Collection[str], run: ProgramRunner) -> None:
+def add_container_routes(interfaces: Mapping[str, str], scopes: Collection[str], run: ProgramRunner) -> None:
     """Add the routes for ``CaptureConfig.original_source`` to a container that has its rules.
 
     The kernel needs a route to the caller before it translates a response. An internal network has none to other
-    machines, so sockets that already have a local address get one at ``interface``. ``scopes``: see ``ipv6_scopes``.
+    machines, so sockets that already have a local address get one. ``interfaces`` has its interface for ``-4`` and for
+    ``-6``, or "". ``scopes``: see ``ipv6_scopes``.
     """
     table = str(CaptureConfig().route_table)
-    for family, unbound in (("-4", "0.0.0.0/32"), *([("-6", "::/128")] if "global" in scopes else [])):
-        if interface and not run(("ip", family, "route", "show", "default")):
+    for family, unbound in (("-4", "0.0.0.0/32"), ("-6", "::/128")):
+        if (interface := interfaces[family]) and not run(("ip", family, "route", "show", "default")):
             run(("ip", family, "route", "replace", "default", "dev", interface, "table", table))
             if not run(("ip", family, "rule", "show", "pref", _LAST_RULE)):
                 run(("ip", family, "rule", "add", "not", "from", unbound, "lookup", table, "pref", _LAST_RULE))

@@ -14,6 +14,7 @@ import trio
 
 from meshd import __version__
 from meshd.app.agent.program import AgentProgram
+from meshd.app.docker.cleaner import CleanerContainer
 from meshd.app.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.app.docker.control import ComposeResolver, LocalControl
 from meshd.app.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
@@ -59,6 +60,7 @@ class DockerAgent:
     kernel: Kernel
     _program: AgentProgram | None = attrs.field(default=None, init=False)
     _watcher: EngineWatcher | None = attrs.field(default=None, init=False)
+    _cleaner: CleanerContainer | None = attrs.field(default=None, init=False)
     _stop_timeout: float = attrs.field(default=0.0, init=False)
     """That of the agent's container."""
     _watching: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
@@ -85,6 +87,9 @@ class DockerAgent:
                 self._authorize,
                 image_name="" if container is None or self.docker.image else container.image_name,
             )
+            if container is not None and project:
+                socket = str(self.docker.socket)
+                self._cleaner = CleanerContainer(context, project, container.mounts.get(socket, socket))
             watcher = self._watcher = EngineWatcher(context, self.docker, project, deps.wall_clock)
             # The watcher reports a refusal. The agent continues, so that `meshd check` shows it, too.
             if not await _is_refused(engine, ENGINE_TIMEOUT if container is None else REQUEST_TIMEOUT):
@@ -98,8 +103,17 @@ class DockerAgent:
 
     async def _watch(self, watcher: EngineWatcher) -> None:
         with self._watching:
-            await watcher.run()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._prepare_cleaner, watcher)
+                await watcher.run()
         self._stopped.set()
+
+    async def _prepare_cleaner(self, watcher: EngineWatcher) -> None:
+        """A killed agent cannot start it, and its rules would then stay in the networks of others."""
+        if self._cleaner is not None:
+            await self._cleaner.remove()
+            await watcher.holds_others.wait()
+            await self._cleaner.start()
 
     async def _run_node_agent(self, network: SocketNetwork, deps: ProcessDependencies) -> None:
         settings, state = self.settings, self.docker.local_control
@@ -121,7 +135,10 @@ class DockerAgent:
         with trio.move_on_after(STOP_TIMEOUT):
             if self._watcher is not None:
                 await self._stopped.wait()
-                if not await self._watcher.stop():
+                is_removed = await self._watcher.stop()
+                if self._cleaner is not None:
+                    await (self._cleaner.remove if is_removed else self._cleaner.start)()
+                if not is_removed:
                     # The agent stays registered, so that `meshd check` reports it as missing.
                     return
             if self._program is not None:
@@ -167,6 +184,7 @@ class DockerAgent:
             changed, pause = watcher.reported, REPORT_INTERVAL
             try:
                 await (await self._joined_agent()).request(b"PUT", "/v1/node/containers", write(watcher.report))
+                watcher.joined.set()
             except MeshdError:
                 # The node agent logs the problems of its link.
                 pause = REPORT_RETRY_DELAY

@@ -92,7 +92,7 @@ class ClosedPorts:
         modules = "xt_NFQUEUE, nfnetlink_queue, xt_set, ip_set_hash_ip and ip_set_hash_ipport"
         return reason and f"its closed ports seem open: load the kernel modules {modules} ({reason})"
 
-    def install(self, iptables: Iptables) -> None:
+    def install(self, iptables: Iptables, sidecar_user: int) -> None:
         """Add the rules to those of ``Kernel.capture``. This blocks, and the thread must be in the container's network."""
         self._rule_problem = ""
         try:
@@ -102,7 +102,7 @@ class ClosedPorts:
             addresses = [each for link in links for each in link.get("addr_info", ()) if each["scope"] == "global"]
             for family in sorted({each["family"] for each in addresses}):
                 subnets = [f"{each['local']}/{each['prefixlen']}" for each in addresses if each["family"] == family]
-                iptables.change(render(queue_rules(subnets).tables()), ipv6=family == "inet6")
+                iptables.change(render(queue_rules(subnets, sidecar_user).tables()), ipv6=family == "inet6")
         except (OSError, StartError) as error:
             self._rule_problem = str(error)
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.app.docker.messages import PROXY_PORTS, PROXY_USER, is_findable
+from meshd.app.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
@@ -30,7 +30,7 @@ PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLU
 KNOWN_LABELS: Final = PORT_LABELS | {INTERCEPTION_MODE, INJECT, HOST, SERVICE, NAMESPACE, SERVICE_ACCOUNT}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
-"""On the containers of meshd: ``agent``, ``control``, ``sidecar`` or ``gateway``."""
+"""On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""
 OWNER: Final = "meshd.dev/owner"
 """The label of a proxy's container that tells for what it was created."""
 AGENT_LABEL: Final = "meshd.dev/agent"
@@ -205,6 +205,8 @@ class Bridge:
     subnets: tuple[str, ...]
     outsiders: tuple[str, ...]
     """The addresses of the machine, and of the containers that get no sidecar from this agent."""
+    outsider_names: frozenset[str] = frozenset()
+    """The names of these containers, and of their services in Compose."""
     id: str = ""
     is_closed: bool = False
     """Whether Docker keeps its containers apart."""
@@ -217,7 +219,9 @@ class Bridge:
         gateways = (
             each.get("Gateway") or str(next(iter(ip_network(each["Subnet"], strict=False).hosts()))) for each in ranges
         )
-        others = (address for each in outsiders for address in networks_of(each).get(network["Name"], ()))
+        inside = [(each, addresses) for each in outsiders if (addresses := networks_of(each).get(network["Name"]))]
+        others = (address for _, addresses in inside for address in addresses)
+        names = (name for each, _ in inside for name in (name_of(each), each["Labels"].get(COMPOSE_SERVICE)))
         options = network.get("Options") or {}
         return cls(
             id=network["Id"],
@@ -226,6 +230,7 @@ class Bridge:
             labels=network.get("Labels") or {},
             subnets=tuple(each["Subnet"] for each in ranges),
             outsiders=(*(each.partition("/")[0] for each in gateways), *sorted(others)),
+            outsider_names=frozenset(each.lower() for each in names if each),
         )
 
 
@@ -258,6 +263,7 @@ class ContainerWorkload:
     udp_inbound: tuple[range, ...] = ()
     """The ports that are excluded only for UDP."""
     udp_outbound: tuple[range, ...] = ()
+    sidecar_user: int = SIDECAR_USER
 
     @property
     def host(self) -> str:
@@ -334,8 +340,8 @@ def workload_of(container: Container) -> ContainerWorkload:
     labels, mode = container.labels, container.network_mode.partition(":")[0]
     if not container.has_own_network:
         raise ConfigError(f"it has no network of its own: remove network_mode {mode}, or the label {INJECT}")
-    if container.user.partition(":")[0] == str(PROXY_USER):
-        raise ConfigError(f"it runs as user {PROXY_USER}, like its sidecar: use another user")
+    if container.user.partition(":")[0] == str(SIDECAR_USER):
+        raise ConfigError(f"it runs as user {SIDECAR_USER}, like its sidecar: use another user")
     if any(each in container.runtime for each in SANDBOX_RUNTIMES):
         raise ConfigError(f"its runtime {container.runtime} bypasses a sidecar: remove it, or the label {INJECT}")
     service = _name(labels, SERVICE, labels.get(COMPOSE_SERVICE) or container.name)
@@ -378,6 +384,25 @@ def is_closed_network(options: Mapping[str, str]) -> bool:
 def default_name(name: str) -> str:
     """The name in the mesh of a service, container or project."""
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
+
+
+def docker_names(
+    caller: Container, neighbours: Iterable[tuple[Container, ContainerWorkload]], bridges: Iterable[Bridge]
+) -> tuple[str, ...]:
+    """The names of services that mean other containers for a caller, because of links, aliases or separate networks.
+
+    ``neighbours``: the containers of the caller's namespace. ``bridges``: its networks.
+    """
+    services, reachable, names = set(), set(), set(caller.links)
+    for container, workload in neighbours:
+        services.add(workload.service)
+        for network in container.networks.keys() & caller.networks.keys():
+            reachable.add(workload.service)
+            # The label for the service replaces the name that Compose gives.
+            own_names = {workload.service, container.labels.get(COMPOSE_SERVICE)}
+            names.update(set(container.aliases.get(network, ())) - own_names)
+    names.update(name for each in bridges for name in each.outsider_names - reachable)
+    return tuple(sorted(names & services))
 
 
 def _name(labels: Mapping[str, str], label: str, default: str) -> str:

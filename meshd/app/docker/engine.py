@@ -76,10 +76,10 @@ class DockerEngine:
             raise EngineError(response.status, str(parsed.get("message", response.status)))
         return parsed
 
-    async def attempt(self, method: str, path: str, body: object = None) -> Any:
+    async def attempt(self, method: str, path: str, body: object = None, *, wait: float = REQUEST_TIMEOUT) -> Any:
         """As ``request``. Returns None if the object does not exist, or another change of it is in progress."""
         try:
-            return await self.request(method, path, body)
+            return await self.request(method, path, body, wait=wait)
         except EngineError as error:
             if error.status not in {404, 409}:
                 raise

@@ -46,12 +46,16 @@ class Firewall:
     def __attrs_post_init__(self) -> None:
         self.iptables = Iptables(self.kernel)
 
-    def start(self) -> Hold:
-        """Hold the interfaces that appear from now on, and return this hold."""
+    def open(self) -> None:
+        """Find the firewall of the machine, and change nothing."""
         self.iptables = Iptables.of_engine(self.kernel)
-        saved, listed_set = self.iptables.read(), ""
         with suppress(StartError):
             self._find_features(self.kernel.open_nftables())
+
+    def start(self) -> Hold:
+        """Hold the interfaces that appear from now on, and return this hold."""
+        self.open()
+        saved, listed_set = self.iptables.read(), ""
         table = rules.table_of(self.chain, is_live=False)
         if self._nftables is not None:
             with suppress(StartError):

@@ -30,6 +30,11 @@ BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
 """With this default for networks, an engine publishes ports at one address only."""
 
 
+def gateway_name(project: str | None) -> str:
+    """The container of the gateway of an agent in this Compose project."""
+    return f"{project}-mesh-gateway" if project else "meshd-gateway"
+
+
 def _public_network(name: str) -> str:
     """Docker publishes ports in the network with the first name. It must be the same while others come and go."""
     return f"0-{name}"

@@ -22,7 +22,7 @@ import attrs
 
 from meshd.app.capture.kernel import LOCK_TIMEOUT, add_container_routes, ipv6_scopes, run_program
 from meshd.app.capture.namespaces import enter_network
-from meshd.app.docker.capture import CAPTURED_MARK, CaptureStatus, container_rules, has_original_source
+from meshd.app.docker.capture import CAPTURED_MARK, VIRTUAL_RANGE, CaptureStatus, container_rules, has_original_source
 from meshd.app.docker.containers import Container, ContainerWorkload
 from meshd.app.docker.nftables import Nftables
 from meshd.app.docker.plan import Interface
@@ -34,8 +34,6 @@ from meshd.text import printable
 
 MAX_LINKS: Final = 40
 """In one path. Source: path_resolution(7)."""
-VIRTUAL_RANGE: Final = "240.0.0.0/4"
-"""It has the virtual addresses of all services."""
 # Source: linux/netlink.h, linux/rtnetlink.h and linux/netfilter/nfnetlink_conntrack.h.
 RTMGRP_LINK: Final = 1
 _CT_DELETE, _REQUEST_WITH_ACK = 0x0102, 0x5
@@ -266,10 +264,17 @@ class Kernel:
             self.run(("ip", "-6", "addr", "replace", "::6/128", "dev", "lo"))
         iptables.change_both(render)
         if has_original_source(workload):
-            add_container_routes(interface, self.ipv6_scopes(), self.run)
+            add_container_routes({"-4": interface, "-6": self._find_ipv6_interface()}, self.ipv6_scopes(), self.run)
         # A flush leaves the empty chains, so only a rule shows an earlier capture.
         if is_retry or not any(" -j ISTIO_MARK" in each for each in before[0].rules.get("nat", ())):
             self._forget_connections()
+
+    def _find_ipv6_interface(self) -> str:
+        """Docker turns IPv6 off at the interfaces to networks without it."""
+        if "global" not in self.ipv6_scopes():
+            return ""
+        lines = self.run(("ip", "-6", "-oneline", "address", "show", "scope", "global")).splitlines()
+        return next((name for each in lines if (name := each.split()[1]) != "lo"), "")
 
     def read_capture(self, container: Container, iptables: Iptables) -> CaptureStatus:
         """The present state of a container's rules. This thread must be in its network."""

@@ -2,7 +2,7 @@
 
 The proxy gets its ``ProxyPlan`` in a variable. It then connects to the agent at an abstract Unix socket in the network
 namespace of the container. It receives its listening sockets, and then a ``ContainerState`` after each change. It
-sends its ``InboundPorts`` when it is ready, and after each change.
+sends its ``InboundPorts`` and ``Policies`` in one message when it is ready, and after each change.
 A proxy may be older than its agent, so it ignores unknown members.
 """
 
@@ -16,10 +16,13 @@ from meshd.protocol.messages.proxy import ContainerPort
 
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
-MAX_INBOUND_PORTS_SIZE: Final = 6 * 65536
-"""Enough for all ports."""
-PROXY_USER: Final = 1337
-"""The connections of this user are not captured. Source: Istio."""
+MAX_INBOUND_PORTS_SIZE: Final = 2 * 7 * 65536
+"""Enough for all ports, in both parts of the message."""
+SIDECAR_USER: Final = 65523
+"""The connections of this user are not captured, so no application may have it by accident. Debian reserves this number,
+systemd leaves it unused, and it exists also in a user namespace with 65536 users, as in LXC."""
+ISTIO_USER: Final = 1337
+"""The user of the gateway, and of the sidecars of earlier releases."""
 OUTBOUND_PORT: Final = 15001
 INBOUND_PORT: Final = 15006
 TUNNEL_PORT: Final = 15008
@@ -86,6 +89,46 @@ class InboundPorts:
 
 
 @attrs.frozen(kw_only=True)
+class Policies:
+    """What the configuration of a sidecar forbids. The defaults are for one that has not told it."""
+
+    allows_egress: bool | None = None
+    """Whether it connects to hosts outside of the mesh, and does so directly."""
+    checks_callers: bool = False
+    """Whether it has access policies."""
+    is_strict: bool = False
+    exceptions: tuple[int, ...] = ()
+    """The ports for which the opposite of ``is_strict`` holds."""
+
+    def requires_mtls(self, port: int) -> bool:
+        """Whether a port refuses callers without a sidecar."""
+        return self.is_strict != (port in self.exceptions)
+
+    def encode(self) -> bytes:
+        """Further words for the message of ``InboundPorts``."""
+        flags = {
+            b"e": self.allows_egress,
+            b"r": self.allows_egress is False,
+            b"c": self.checks_callers,
+            b"s": self.is_strict,
+        }
+        return b" ".join(
+            (*(word for word, is_set in flags.items() if is_set), *(b"x%d" % each for each in self.exceptions))
+        )
+
+    @classmethod
+    def decode(cls, data: bytes) -> Policies:
+        """Read a message."""
+        words = data.split()
+        return cls(
+            allows_egress=True if b"e" in words else False if b"r" in words else None,
+            checks_callers=b"c" in words,
+            is_strict=b"s" in words,
+            exceptions=tuple(int(each[1:]) for each in words if each.startswith(b"x") and each[1:].isdigit()),
+        )
+
+
+@attrs.frozen(kw_only=True)
 class Peer:
     """A labelled container of the same engine, as one proxy sees it."""
 
@@ -140,3 +183,5 @@ class ContainerState:
     """The address ranges of its bridge networks."""
     outsiders: tuple[str, ...] = ()
     """The addresses in these ranges that are not in the mesh. All unknown ones may belong to a new peer."""
+    docker_names: tuple[str, ...] = ()
+    """The short names of services with which this container means other containers. Docker answers for them."""

@@ -211,6 +211,8 @@ class ContainerNetwork:
             is_running = self._peers.find_endpoint(endpoint) is not None or endpoint.host in self._state.outsiders
             return not is_running and self._is_local(endpoint)
 
+        if name in self._state.docker_names:
+            return True
         config = self.current_config()
         if config is not None and virtual_address not in self._peers.by_service:
             with suppress(Denied, ConfigError):

@@ -106,6 +106,11 @@ class Plan:
     agents: frozenset[str] = frozenset()
     """The main chains of the agents whose rules and gateways stay."""
 
+    def holds_others(self, project: str | None) -> bool:
+        """Whether a member uses a network that outlasts this Compose project."""
+        used = {name for each in self.members.values() for name in each.networks}
+        return any(each.labels.get(COMPOSE_PROJECT) != project for name, each in self.bridges.items() if name in used)
+
 
 @attrs.frozen
 class Failure:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -23,8 +23,10 @@ from meshd.app.docker.containers import (
     ContainerWorkload,
     name_of,
 )
+from meshd.app.docker.messages import STATS_PORT, Policies
 from meshd.app.docker.plan import EngineState, Failure, Plan
 from meshd.app.docker.rules import NftFeatures
+from meshd.protocol.messages.docker import PERMISSIVE_PORTS, permissive_ports
 from meshd.text import first_names, similar_names
 
 MESH_PREFIXES: Final = ("meshd.dev/", "sidecar.istio.io/", "traffic.sidecar.istio.io/", "proxy.istio.io/")
@@ -32,6 +34,7 @@ KUBERNETES_LABELS: Final = frozenset({"istio-injection", "istio.io/dataplane-mod
 """They add a workload to the mesh only in Kubernetes."""
 READY_SERVICE: Final = "mesh-ready"
 """The service of ``deploy/compose.yaml`` that waits for the agent."""
+UNTIL_AGENT: Final = "until the agent runs, as after a reboot"
 
 
 @attrs.frozen(kw_only=True)
@@ -117,7 +120,6 @@ def _may_start_first(container: Container, state: EngineState) -> bool:
 
 
 def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) -> Iterator[str]:
-    when = "until the agent runs, as after a reboot"
     for name, bridge in sorted(plan.bridges.items()):
         inside = [each for each in early if name in each.networks]
         if not inside:
@@ -134,25 +136,62 @@ def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) 
         else:
             hint = _bridge_hint(plan, machine)
         if hint:
-            yield f"{_list_names(inside)}: the network {name} is open {when}: {hint}"
-    if restarting := [each for each in early if each.starts_at_boot]:
-        hint = "use the agent of the Debian package, which starts before Docker"
-        yield f"{_list_names(restarting)}: calls to the outside and from the machine bypass the mesh {when}: {hint}"
-    for container in early:
-        if ports := sorted(set(container.published) - set(plan.sidecars[container.id].excluded_inbound)):
+            yield f"{_list_names(inside)}: the network {name} is open {UNTIL_AGENT}: {hint}"
+
+
+class Note(NamedTuple):
+    """A limit of the mesh that most stacks have."""
+
+    text: str
+    is_warning: bool
+    """Whether a policy depends on it."""
+
+
+def find_notes(
+    state: EngineState, plan: Plan, machine: MachineState, policies: Mapping[str, Policies]
+) -> Iterator[Note]:
+    """The ways past a policy, also if there is none yet, and the limit of ping. ``policies``: those of the captured containers, by ID."""
+    members = [(plan.members[key], each) for key, each in policies.items() if key in plan.sidecars]
+    early = [each for each in members if state.project is not None and _may_start_first(each[0], state)]
+    for is_restricted in (True, False):
+        group = (container for container, each in early if (each.allows_egress is False) == is_restricted)
+        if names := _list_names(each for each in group if each.starts_at_boot):
+            hint = "use the agent of the Debian package, which starts before Docker"
+            text = f"{names}: calls to the outside and from the machine bypass the mesh {UNTIL_AGENT}: {hint}"
+            yield Note(text, is_restricted)
+    for container, each in early:
+        captured = _captured_ports(container, plan.sidecars[container.id])
+        if ports := [port for port in container.published if port in captured]:
             hint = f"use {HOST} instead, or the agent of the Debian package"
-            yield f"{container.name}: its published port {ports[0]} is open {when}: {hint}"
-
-
-def find_hidden_visitors(plan: Plan, machine: MachineState) -> Iterator[str]:
-    """The published ports at which docker-proxy connects in the place of IPv6 visitors."""
-    for container in (plan.members[each] for each in plan.sidecars if machine.has_ipv6):
+            yield Note(
+                f"{container.name}: its published port {ports[0]} is open {UNTIL_AGENT}: {hint}", each.checks_callers
+            )
+    for container, each in members if machine.has_ipv6 else ():
+        # docker-proxy connects in the place of these visitors.
         if container.published_ipv6 and not (container.has_ipv6 and machine.docker_filters_ipv6):
             port = container.published_ipv6[0]
-            yield (
+            text = (
                 f"{container.name}: IPv6 visitors of its port {port} get a private address of Docker, and pass rules "
                 f'for private ranges: publish it only by IPv4, as in "0.0.0.0:{port}:{port}"'
             )
+            yield Note(text, each.checks_callers)
+    if names := _list_names(container for container, each in members if each.allows_egress is False):
+        yield Note(f"{names}: ping reaches only labelled containers, because egress is restricted", is_warning=False)
+
+
+def _captured_ports(container: Container, workload: ContainerWorkload) -> list[int]:
+    """The published ports whose visitors reach the sidecar."""
+    ports = {int(each.removesuffix("/tcp")) for each in container.bound if each.endswith("/tcp")}
+    return sorted(ports.difference(workload.excluded_inbound, (STATS_PORT,)))
+
+
+def find_refused_visitors(container: Container, workload: ContainerWorkload, policies: Policies) -> Iterator[str]:
+    """The error for published ports that require mutual TLS."""
+    if ports := [str(each) for each in _captured_ports(container, workload) if policies.requires_mtls(each)]:
+        hint = f"add it to the label {PERMISSIVE_PORTS}, or use {HOST} instead"
+        if not permissive_ports(workload.labels).isdisjoint(map(int, ports)):
+            hint = "remove it from portLevelMtls, or upgrade the control plane"
+        yield f"STRICT refuses all visitors of its published port {first_names(ports)}: {hint}"
 
 
 def _list_names(members: Iterable[Container]) -> str:

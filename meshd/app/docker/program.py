@@ -32,7 +32,9 @@ from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
 from meshd.protocol.messages.proxy import read
-from meshd.protocol.snapshot.names import BLACK_HOLE, VIRTUAL_INBOUND
+from meshd.protocol.snapshot import filters
+from meshd.protocol.snapshot.listener import FilterChain
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS
@@ -42,6 +44,14 @@ RECONNECT_INTERVAL: Final = 0.2 * SECONDS
 EXPIRY_CHECK_INTERVAL: Final = 5 * SECONDS
 REPORT_INTERVAL: Final = 5 * SECONDS
 MAX_STATE_SIZE: Final = 16 * MIB
+ACCESS_FILTERS: Final = (
+    filters.Authorization,
+    filters.ExternalAuthorization,
+    filters.AccessLists,
+    filters.Adapter,
+    filters.TokenRules,
+    filters.InsertedFilter,
+)
 
 
 @attrs.define(eq=False)
@@ -131,7 +141,11 @@ class ContainerProxy:
         with suppress(ConnectionLost, trio.ClosedResourceError):
             while self._channel is channel:
                 config = self._current_config()
-                message = inbound_ports(config.snapshot).encode() if config else b""
+                message = (
+                    b"%b %b" % (inbound_ports(config.snapshot).encode(), policies_of(config.snapshot).encode())
+                    if config
+                    else b""
+                )
                 if message != sent:
                     await channel.send(sent := message)
                 await trio.sleep(REPORT_INTERVAL)
@@ -140,16 +154,35 @@ class ContainerProxy:
 def inbound_ports(snapshot: Snapshot) -> messages.InboundPorts:
     """What the agent and other sidecars must know. Their configuration has only the ports of services."""
     clusters = (each for each in snapshot.clusters if each.name.startswith("inbound|"))
-    chains = [chain for each in snapshot.listeners if each.name == VIRTUAL_INBOUND for chain in each.chains]
+    chains = _inbound_chains(snapshot)
     # The port 0 stands for all others.
     with_tls = {each.match.destination_port for each in chains if each.tls is not None}
-    serving = (each for each in chains if each.tcp is None or BLACK_HOLE not in dict(each.tcp.clusters))
-    plaintext = {each.match.destination_port for each in serving} - with_tls
+    plaintext = {each.match.destination_port for each in chains} - with_tls
     return messages.InboundPorts(
         are_forwarded=not all(each.captured_port and each.name == f"inbound|{each.port}||" for each in clusters),
         are_plaintext=0 in plaintext,
         exceptions=tuple(sorted(with_tls if 0 in plaintext else plaintext)),
     )
+
+
+def policies_of(snapshot: Snapshot) -> messages.Policies:
+    """What the agent must know for ``ping`` and for ``meshd check``."""
+    chains = _inbound_chains(snapshot)
+    strict = {each.match.destination_port for each in chains if each.strict}
+    others = {each.match.destination_port for each in chains} - strict
+    used = (spec for each in chains for spec in (*each.filters, *(each.http.filters if each.http else ())))
+    fallbacks = (each.default_chain for each in snapshot.listeners if each.name == VIRTUAL_OUTBOUND)
+    return messages.Policies(
+        allows_egress=any(each and each.tcp and PASSTHROUGH in dict(each.tcp.clusters) for each in fallbacks),
+        checks_callers=any(isinstance(each, ACCESS_FILTERS) for each in used),
+        is_strict=0 in strict,
+        exceptions=tuple(sorted(others if 0 in strict else strict)),
+    )
+
+
+def _inbound_chains(snapshot: Snapshot) -> list[FilterChain]:
+    chains = (chain for each in snapshot.listeners if each.name == VIRTUAL_INBOUND for chain in each.chains)
+    return [each for each in chains if each.tcp is None or BLACK_HOLE not in dict(each.tcp.clusters)]
 
 
 def _is_tunnel(address: Address) -> bool:

@@ -35,6 +35,7 @@ from meshd.units import SECONDS
 
 NO_UPDATES: Final = {"com.centurylinklabs.watchtower.enable": "false"}
 """Watchtower would create a proxy again with its used token."""
+LAUNCHER: Final = ("python3", "-m", "meshd.app.process.launcher")
 TUNNEL_LABEL: Final = "meshd.dev/tunnel-port"
 TUNNEL_PORTS: Final = range(15100, 16000)
 """The ports of the machine at which other machines reach its containers."""
@@ -63,7 +64,9 @@ class ProxyContext:
     """It replaces the ID in ``image``. The containerd store before Docker 28.2 drops an image whose tag has moved."""
 
 
-async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settings: dict[str, Any]) -> str:
+async def create_proxy(
+    context: ProxyContext, name: str, plan: ProxyPlan, settings: dict[str, Any], user: int = messages.ISTIO_USER
+) -> str:
     """Create the container of a proxy instead of one with the same name, and return its ID.
 
     ``settings``: additions to the body of ``POST /containers/create``.
@@ -73,22 +76,33 @@ async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settin
     """
     ports = range(messages.FIRST_CONTROL_PORT, messages.FIRST_CONTROL_PORT + context.control_planes)
     plan = attrs.evolve(await context.authorize(plan), control=",".join(f"https://127.0.0.1:{each}" for each in ports))
-    user = messages.PROXY_USER
+    body = {
+        **settings,
+        "Entrypoint": [*LAUNCHER, "meshd.app.docker.program"],
+        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *switch.as_assignments()],
+        "User": f"{user}:{user}",
+        "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
+        "HostConfig": {
+            **settings["HostConfig"],
+            "SecurityOpt": ["no-new-privileges"],
+            "Tmpfs": {"/var/lib/meshd": f"uid={user},gid={user},mode=700"},
+        },
+    }
+    return await create_container(context, name, body)
+
+
+async def create_container(context: ProxyContext, name: str, settings: dict[str, Any]) -> str:
+    """As ``create_proxy``, for any container with the image of meshd. The engine removes it when it ends."""
     body = {
         **settings,
         "Image": context.image,
-        "Entrypoint": ["python3", "-m", "meshd.app.process.launcher", "meshd.app.docker.program"],
-        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *switch.as_assignments()],
-        "User": f"{user}:{user}",
         "Healthcheck": {"Test": ["NONE"]},
-        "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **NO_UPDATES, **settings["Labels"]},
+        "Labels": {**NO_UPDATES, **settings["Labels"]},
         "HostConfig": {
             **settings["HostConfig"],
             "AutoRemove": True,
             "CapDrop": ["ALL"],
-            "SecurityOpt": ["no-new-privileges"],
             "ReadonlyRootfs": True,
-            "Tmpfs": {"/var/lib/meshd": f"uid={user},gid={user},mode=700"},
             "LogConfig": {"Type": "json-file", "Config": {"max-size": "10m", "max-file": "2"}},
         },
     }
@@ -110,7 +124,7 @@ async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settin
 
 async def _free_name(engine: DockerEngine, name: str) -> None:
     if (other := await engine.inspect(name)) is not None:
-        if OWNER not in other.labels:
+        if OWNER not in other.labels and other.labels.get(ROLE) != "cleaner":
             raise MeshdError(f"another container has the name {name}: remove or rename it")
         await engine.remove(other.id)
     await trio.sleep(RETRY_INTERVAL)
@@ -172,6 +186,9 @@ class ProxyLink:
     on_ready: Callable[[], None] = lambda: None
     sockets: Sequence[BoundSocket] = ()
     """The sockets for a new sidecar."""
+    user: int = messages.ISTIO_USER
+    """That of the proxy."""
+    policies: messages.Policies = attrs.field(factory=messages.Policies, init=False)
     inbound: messages.InboundPorts = attrs.field(factory=messages.InboundPorts, init=False)
     _ready_channel: Channel | None = attrs.field(default=None, init=False)
     _state: ContainerState | None = attrs.field(default=None, init=False)
@@ -227,6 +244,7 @@ class ProxyLink:
             with suppress(ConnectionLost):
                 while (message := await channel.receive()) is not None:
                     self.inbound = messages.InboundPorts.decode(message.data)
+                    self.policies = messages.Policies.decode(message.data)
                     self._ready_channel = channel
                     self.on_ready()
             if self._ready_channel is channel:
@@ -234,7 +252,7 @@ class ProxyLink:
             nursery.cancel_scope.cancel()
 
         with closing(Channel(sock, max_size=messages.MAX_INBOUND_PORTS_SIZE)) as channel:
-            if channel.peer_user != messages.PROXY_USER:
+            if channel.peer_user != self.user:
                 return
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait_closed)

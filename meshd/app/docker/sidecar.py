@@ -11,17 +11,19 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.docker import problems, proxies
+from meshd.app.docker import containers, problems, proxies
 from meshd.app.docker.capture import CaptureStatus, has_original_source
 from meshd.app.docker.closed_ports import ClosedPorts
 from meshd.app.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND, OWNER, Bridge, Container, ContainerWorkload
 from meshd.app.docker.kernel import Iptables
-from meshd.app.docker.messages import PROXY_PORTS, ContainerState, Peer, ProxyPlan
+from meshd.app.docker.messages import ISTIO_USER, PROXY_PORTS, SIDECAR_USER, ContainerState, Peer, Policies, ProxyPlan
+from meshd.app.docker.pings import Pings, ping_destinations
 from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
 from meshd.app.docker.syn_queue import Verdict
 from meshd.app.process.children import RestartBackoff
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
+from meshd.protocol.messages.problems import NEVER_LISTENED
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
 
@@ -60,6 +62,7 @@ class CapturedContainer:
     """Why it has no sidecar."""
     _link: ProxyLink = attrs.field(init=False)
     _closed_ports: ClosedPorts = attrs.field(init=False)
+    _pings: Pings = attrs.field(init=False)
     _sidecar: str = attrs.field(default="", init=False)
     """The ID of the sidecar's container."""
     _tunnel_port: int = attrs.field(default=0, init=False)
@@ -79,7 +82,8 @@ class CapturedContainer:
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._link = ProxyLink(self.context, self._note_ready)
+        self._link = ProxyLink(self.context, self._note_ready, user=self.workload.sidecar_user)
+        self._pings = Pings(self.context.kernel)
         self._closed_ports = ClosedPorts(self.context.kernel)
 
     def _note_ready(self) -> None:
@@ -91,6 +95,11 @@ class CapturedContainer:
         """Whether callers should prefer other instances."""
         return trio.current_time() < self._stop_deadline + SCAN_INTERVAL
 
+    @property
+    def policies(self) -> Policies:
+        """What its sidecar forbids."""
+        return self._link.policies
+
     def note_signal(self, number: str) -> None:
         """The engine has no state for a container that stops. One that outlives its time to stop was only signalled."""
         name = self.container.stop_signal.upper()
@@ -99,23 +108,32 @@ class CapturedContainer:
             self._stop_deadline = trio.current_time() + min(self.container.stop_timeout, MAX_STOP_DURATION)
             self.on_change()
 
+    def find_errors(self) -> Iterator[str]:
+        """Why it has no sidecar, and the published ports that refuse all visitors."""
+        yield from filter(None, (self.problem,))
+        yield from problems.find_refused_visitors(self.container, self.workload, self.policies)
+
     def find_warnings(self) -> Iterator[str]:
         """The problems of its sidecar and its ports."""
         if self._is_outdated and has_original_source(self.workload):
             yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
+        elif self.workload.sidecar_user == ISTIO_USER:
+            yield f"its sidecar is of an earlier release, so the user {ISTIO_USER} bypasses it: restart the container"
         if self._status.has_dropped_udp:
             hint = f"add their port to {EXCLUDED_OUTBOUND} of the sender, and to {EXCLUDED_INBOUND} of the receiver"
+            hint += ", as in 8125/udp or 1024-65535/udp"
             yield f"UDP packets were dropped, because a sidecar handles only TCP: {hint}"
-        if self._closed_ports.problem:
-            yield self._closed_ports.problem
+        yield from filter(None, (self._closed_ports.problem, self._pings.problem))
         yield from problems.find_port_problems(self.container, self.workload)
         site_problem = problems.find_site_problem(self.workload, self._known_ports, self._listening)
         if site_problem and not self._is_new and not self.is_stopping:
             yield site_problem
 
-    @property
-    def _owner(self) -> str:
-        return f"{self.container.run} {self.advertise}".strip()
+    def _owner(self, user: int) -> str:
+        """The agent of an earlier release replaces a sidecar with another user, because it does not know this label."""
+        return " ".join(
+            filter(None, (self.container.run, self.advertise, "" if user == ISTIO_USER else f"user={user}"))
+        )
 
     async def capture(self, container: Container, iptables: Iptables, *, is_retry: bool = False) -> None:
         """Redirect all connections of the container to the ports of its sidecar. A second call replaces the rules.
@@ -127,7 +145,8 @@ class CapturedContainer:
         def install() -> CaptureStatus:
             with self.context.kernel.inside(container):
                 self.context.kernel.capture(container, self.workload, iptables, is_retry=is_retry)
-                self._closed_ports.install(iptables)
+                self._closed_ports.install(iptables, self.workload.sidecar_user)
+                self._pings.install(iptables, has_ipv6=container.has_ipv6)
                 return self._read_status(container, iptables)
 
         self._rules_hash = (await trio.to_thread.run_sync(install)).rules_hash
@@ -155,9 +174,12 @@ class CapturedContainer:
 
     async def adopt_or_bind(self) -> None:
         """Find its running sidecar, or bind the ports for a new one."""
+        users = {self._owner(each): each for each in (SIDECAR_USER, ISTIO_USER)}
         for summary in await self.context.engine.list_containers(OWNER):
             labels = summary["Labels"]
-            if labels[OWNER] == self._owner and summary["State"] in {"running", "paused"}:
+            if labels[OWNER] in users and summary["State"] in {"running", "paused"}:
+                self._link.user = users[labels[OWNER]]
+                self.workload = attrs.evolve(self.workload, sidecar_user=self._link.user)
                 self._sidecar, self._tunnel_port = summary["Id"], int(labels[TUNNEL_LABEL])
                 self.is_ready, self._is_outdated = True, ORIGINAL_SOURCE_LABEL not in labels
                 return
@@ -171,6 +193,7 @@ class CapturedContainer:
 
     def close(self) -> None:
         """Close the agent's copies of the sidecar's sockets."""
+        self._pings.close()
         for each in self._link.sockets:
             each.sock.close()
         self._link.sockets = ()
@@ -283,12 +306,13 @@ class CapturedContainer:
         )
         # An engine that stops sends its signal to all containers at once. The sidecar ends after its application.
         stop_timeout = self.container.stop_timeout + STOP_TIMEOUT
+        owner, name = self._owner(workload.sidecar_user), self.container.sidecar_name
         settings = {
             "StopTimeout": -1 if math.isinf(stop_timeout) else int(stop_timeout),
-            "Labels": {OWNER: self._owner, TUNNEL_LABEL: str(self._tunnel_port), ORIGINAL_SOURCE_LABEL: "true"},
+            "Labels": {OWNER: owner, TUNNEL_LABEL: str(self._tunnel_port), ORIGINAL_SOURCE_LABEL: "true"},
             "HostConfig": {"NetworkMode": f"container:{self.container.id}"},
         }
-        self._sidecar = await proxies.create_proxy(self.context, self.container.sidecar_name, plan, settings)
+        self._sidecar = await proxies.create_proxy(self.context, name, plan, settings, workload.sidecar_user)
         await self.context.engine.request("POST", f"/containers/{self._sidecar}/start")
 
     async def _watch_ports(self) -> None:
@@ -320,7 +344,7 @@ class CapturedContainer:
     @property
     def version(self) -> object:
         """It changes with each value of this container that ``publish`` uses, also that of another container."""
-        return self.container, self._listening, self.as_peer(self.container)
+        return self.container, self._listening, self.policies, self.as_peer(self.container)
 
     def publish(self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge]) -> None:
         """Send the present state to the sidecar."""
@@ -329,8 +353,13 @@ class CapturedContainer:
         if self.is_stopping:
             problem = "it is stopping"
         elif ports and self._listening.isdisjoint(self._known_ports):
-            problem = problem or "no program listens at its ports"
+            # Workers and jobs often share the image of a server. Only the labels promise a port.
+            is_expected = self._has_listened or self.workload.sites or not self.workload.finds_ports
+            problem = problem or ("no program listens at its ports" if is_expected else NEVER_LISTENED)
         joined = [bridges[name] for name in self.container.networks if name in bridges]
+        neighbours = (
+            (each.container, each.workload) for each in others if each.workload.namespace == self.workload.namespace
+        )
         state = ContainerState(
             address=self.container.address,
             registered_host=self._registered_host,
@@ -341,10 +370,12 @@ class CapturedContainer:
             peers=tuple(each.as_peer(self.container) for each in others),
             subnets=tuple(subnet for each in joined for subnet in each.subnets),
             outsiders=tuple(address for each in joined for address in each.outsiders),
+            docker_names=containers.docker_names(self.container, neighbours, joined),
         )
         self._link.publish(state)
         peers = {host: each for each, peer in zip(others, state.peers, strict=True) for host in peer.addresses}
         self._closed_ports.neighbours.update({host: each.check_port for host, each in peers.items()}, state.outsiders)
+        self._pings.allow(ping_destinations(self.policies, peers))
         listening = (Address(host, port) for host, each in peers.items() for port in each.open_ports())
         self._closed_ports.set_open(frozenset((*listening, *(Address(each, 0) for each in state.outsiders))))
 

@@ -3,7 +3,7 @@
 The queue protects nothing, so a packet passes if no agent runs, or if the queue is full. Two IP sets have the open ports
 and the addresses outside of the mesh. Their packets skip the queue, so ordinary traffic never waits for the agent.
 
-Source: ``linux/netfilter/nfnetlink_queue.h`` and ``linux/netfilter/ipset/ip_set.h``.
+Source: ``linux/netfilter/nfnetlink_queue.h``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from typing import Final
 
 import trio
 
-from meshd.app.docker.messages import PROXY_PORTS, PROXY_USER
+from meshd.app.docker.ipsets import IpSet, netfilter_message
+from meshd.app.docker.messages import PROXY_PORTS
 from meshd.app.docker.versions import NETLINK_NETFILTER
 from meshd.net.address import Address
 from meshd.net.linux import NETLINK_HEADER, netlink_attributes
@@ -27,13 +28,12 @@ from meshd.proxy.capture.iptables import Rule, Rules
 QUEUE_NUMBER: Final = 15001
 REFUSED_MARK: Final = 0x2001501
 MAX_QUEUED_PACKETS: Final = 64
-_CREATE_SET, _FLUSH_SET, _ADD_TO_SET, _DELETE_FROM_SET = 0x602, 0x604, 0x609, 0x60A
-_NESTED, _NETWORK_ORDER = 0x8000, 0x4000
+OPEN_PORTS: Final = IpSet("meshd-ports", "hash:ip,port")
+OPEN_HOSTS: Final = IpSet("meshd-hosts", "hash:ip")
 _PACKET, _VERDICT, _CONFIG = 0x300, 0x301, 0x302
 _NFQA_PACKET_HDR, _NFQA_VERDICT_HDR, _NFQA_MARK, _NFQA_PAYLOAD = 1, 2, 3, 10
 _NF_DROP, _NF_ACCEPT = 0, 1
-_NLM_F_REQUEST, _NLM_F_ACK = 1, 4
-_ONE_OF_EACH_SET: Final = tuple(Address(host, port) for host in ("127.0.0.1", "::1") for port in (0, 1))
+_NLM_F_ACK: Final = 4
 _SETTINGS: Final = {
     1: struct.pack("!B3x", 1),  # NFQA_CFG_CMD: bind
     2: struct.pack("!IB3x", 64, 2),  # NFQA_CFG_PARAMS: copy the first 64 bytes
@@ -52,19 +52,20 @@ class Verdict(Enum):
     REFUSE = auto()
 
 
-def queue_rules(subnets: Sequence[str]) -> Rules:
+def queue_rules(subnets: Sequence[str], sidecar_user: int) -> Rules:
     """The rules for the connections to a container, and for those of its application to these subnets."""
-    return Rules(tuple(_rules(subnets)))
+    return Rules(tuple(_rules(subnets, sidecar_user)))
 
 
-def _rules(subnets: Sequence[str]) -> Iterator[Rule]:
+def _rules(subnets: Sequence[str], sidecar_user: int) -> Iterator[Rule]:
+    ipv6 = ":" in subnets[0]
     syn = f"-p tcp --syn ! --dport {PROXY_PORTS[0]}:{PROXY_PORTS[-1]}"
     yield Rule("raw", "PREROUTING", f"! -i lo {syn} -m addrtype --dst-type LOCAL -j ISTIO_SYN")
     for subnet in subnets:
-        yield Rule("raw", "OUTPUT", f"! -o lo -d {subnet} {syn} -m owner ! --uid-owner {PROXY_USER} -j ISTIO_SYN")
+        yield Rule("raw", "OUTPUT", f"! -o lo -d {subnet} {syn} -m owner ! --uid-owner {sidecar_user} -j ISTIO_SYN")
     for rule in (
-        f"-m set --match-set {_set_name(Address(subnets[0], 1))} dst,dst -j RETURN",
-        f"-m set --match-set {_set_name(Address(subnets[0], 0))} dst -j RETURN",
+        f"-m set --match-set {OPEN_PORTS.name(ipv6=ipv6)} dst,dst -j RETURN",
+        f"-m set --match-set {OPEN_HOSTS.name(ipv6=ipv6)} dst -j RETURN",
         f"-j NFQUEUE --queue-num {QUEUE_NUMBER} --queue-bypass",
     ):
         yield Rule("raw", "ISTIO_SYN", rule)
@@ -73,36 +74,18 @@ def _rules(subnets: Sequence[str]) -> Iterator[Rule]:
     yield Rule("filter", "ISTIO_REFUSE", "-p tcp --syn -j REJECT --reject-with tcp-reset")
 
 
-def _set_name(member: Address) -> str:
-    return f"meshd-{'ports' if member.port else 'hosts'}{6 if ':' in member.host else 4}"
-
-
-def _set_message(command: int, member: Address, attributes: dict[int, bytes]) -> bytes:
-    # IPSET_ATTR_PROTOCOL and IPSET_ATTR_SETNAME
-    return _message(command, {1: b"\6", 2: f"{_set_name(member)}\0".encode(), **attributes})
-
-
 def create_sets() -> None:
     """Create the missing sets in this thread's network. If that fails, iptables refuses the rules."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:
-        for each in _ONE_OF_EACH_SET:
-            # IPSET_ATTR_TYPENAME, IPSET_ATTR_REVISION and IPSET_ATTR_FAMILY
-            kind = {3: b"hash:ip,port\0" if each.port else b"hash:ip\0", 4: b"\1", 5: bytes([_family(each)])}
-            kernel.send(_set_message(_CREATE_SET, each, kind))
+        for message in (*OPEN_PORTS.create(), *OPEN_HOSTS.create()):
+            kernel.send(message)
 
 
 def change_sets(queue: socket.socket, removed: Iterable[Address], added: Iterable[Address]) -> None:
     """Change the destinations that skip the queue. The port 0 stands for all ports."""
-    for command, members in ((_DELETE_FROM_SET, removed), (_ADD_TO_SET, added)):
+    for is_added, members in ((False, removed), (True, added)):
         for each in members:
-            # IPSET_ATTR_DATA has IPSET_ATTR_IP, IPSET_ATTR_PORT and IPSET_ATTR_PROTO.
-            host = {(2 if ":" in each.host else 1) | _NETWORK_ORDER: socket.inet_pton(_family(each), each.host)}
-            port = {4 | _NETWORK_ORDER: each.port.to_bytes(2), 7: bytes([socket.IPPROTO_TCP])} if each.port else {}
-            queue.send(_set_message(command, each, {7 | _NESTED: _encode({1 | _NESTED: _encode(host), **port})}))
-
-
-def _family(address: Address) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in address.host else socket.AF_INET
+            queue.send((OPEN_PORTS if each.port else OPEN_HOSTS).change(each.host, each.port, is_added=is_added))
 
 
 def open_queue() -> socket.socket:
@@ -119,8 +102,8 @@ def open_queue() -> socket.socket:
             queue.send(_answer(response, lambda _destination: Verdict.ACCEPT))
         if error := -struct.unpack_from("=i", response, NETLINK_HEADER.size)[0]:
             raise OSError(error, os.strerror(error))  # noqa: TRY301
-        for each in _ONE_OF_EACH_SET:
-            queue.send(_set_message(_FLUSH_SET, each, {}))
+        for message in (*OPEN_PORTS.flush(), *OPEN_HOSTS.flush()):
+            queue.send(message)
     except OSError:
         queue.close()
         raise
@@ -157,11 +140,5 @@ def destination_of(packet: bytes) -> Address | None:
     return None
 
 
-def _encode(attributes: dict[int, bytes]) -> bytes:
-    items = attributes.items()
-    return b"".join(struct.pack("=HH", 4 + len(value), key) + value + bytes(-len(value) % 4) for key, value in items)
-
-
 def _message(kind: int, attributes: dict[int, bytes], flags: int = 0) -> bytes:
-    body = struct.pack("!2xH", QUEUE_NUMBER) + _encode(attributes)
-    return NETLINK_HEADER.pack(NETLINK_HEADER.size + len(body), kind, _NLM_F_REQUEST | flags, 0, 0) + body
+    return netfilter_message(kind, attributes, flags, QUEUE_NUMBER)

@@ -34,7 +34,7 @@ from meshd.app.docker import plan, problems, rules
 from meshd.app.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of
 from meshd.app.docker.engine import refusal_of
 from meshd.app.docker.firewall import Firewall
-from meshd.app.docker.gateway import DockerGateway, remove_gateway
+from meshd.app.docker.gateway import DockerGateway, gateway_name, remove_gateway
 from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.lookups import LookupGate
 from meshd.app.docker.plan import EngineState, Failure, Interface, Plan, Repair
@@ -79,6 +79,10 @@ class EngineWatcher:
     report: EngineReport = attrs.field(factory=EngineReport, init=False)
     reported: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set and replaced when ``report`` has changed."""
+    joined: trio.Event = attrs.field(factory=trio.Event, init=False)
+    """The creator sets it when the control plane has responded. Until then, applications would wait for sidecars."""
+    holds_others: trio.Event = attrs.field(factory=trio.Event, init=False)
+    """Set when the rules concern a network outside of the agent's project."""
     _firewall: Firewall = attrs.field(init=False)
     _firewall_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _gateway: DockerGateway = attrs.field(init=False)
@@ -107,11 +111,12 @@ class EngineWatcher:
     _refusal: str = attrs.field(default="", init=False)
     _engine_warnings: tuple[str, ...] = attrs.field(default=(), init=False)
     _plan_warnings: tuple[str, ...] = attrs.field(default=(), init=False)
+    _notes: tuple[problems.Note, ...] = attrs.field(default=(), init=False)
     _next_full_pass: float = attrs.field(default=0.0, init=False)
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
-        name = f"{self.project}-mesh-gateway" if self.project else "meshd-gateway"
+        name = gateway_name(self.project)
         self._state = EngineState(project=self.project)
         self._firewall = Firewall(rules.chain_of(self.project), self.wall_clock, self._kernel)
         self._lookups = LookupGate(self._kernel)
@@ -137,6 +142,7 @@ class EngineWatcher:
             nursery.start_soon(self._watch_events)
             nursery.start_soon(self._watch_interfaces)
             nursery.start_soon(self._keep_rules)
+            nursery.start_soon(self._report_join)
             while True:
                 self._wake, before = trio.Event(), (self._hold, *self._find_health_errors())
                 await self._try_pass(nursery)
@@ -227,6 +233,10 @@ class EngineWatcher:
             self._hold = attrs.evolve(self._hold, exempt=self._hold.exempt | foreign)
             await self._apply_hold()
 
+    async def _report_join(self) -> None:
+        await self.joined.wait()
+        await self._apply_hold()
+
     async def _apply_hold(self) -> None:
         firewall = self._firewall
         async with self._firewall_lock:
@@ -240,10 +250,10 @@ class EngineWatcher:
             except (MeshdError, OSError) as error:
                 self._rules_problem = f"the agent cannot change the rules of the machine: {error}"
             problem = next(self._find_health_errors(), "")
-            if self.project is not None and (problem or self._has_read_engine):
-                await trio.to_thread.run_sync(
-                    _write_health, self.health_file, problem, self.wall_clock() + rules.LEASE_TTL
-                )
+            if self.project is not None:
+                is_ready = self._has_read_engine and self.joined.is_set()
+                until = self.wall_clock() + rules.LEASE_TTL if is_ready else None
+                await trio.to_thread.run_sync(_write_health, self.health_file, problem, until)
         self._update_report()
 
     async def _try_pass(self, nursery: trio.Nursery) -> None:
@@ -277,10 +287,13 @@ class EngineWatcher:
         self._hold = plan.wanted_hold(wanted, interfaces, list(self._failures.values()), self._hold)
         self._plan_warnings = (
             *problems.find_gaps(state, wanted, self._machine),
-            *problems.find_hidden_visitors(wanted, self._machine),
             *problems.find_unused_labels(state, wanted),
             *find_missing_dependencies(state),
         )
+        policies = {key: each.policies for key, each in self._captured.items()}
+        self._notes = tuple(problems.find_notes(state, wanted, self._machine, policies))
+        if wanted.holds_others(self.project):
+            self.holds_others.set()
         if is_full:
             # A difference that lasts for only one pass may be a start or a stop in progress.
             before, self._repairs = self._repairs, frozenset(plan.find_repairs(state, wanted, self.wall_clock()))
@@ -444,7 +457,8 @@ class EngineWatcher:
 
     def _update_report(self) -> None:
         errors, warnings = _limited(self._find_errors()), _limited(self._find_warnings())
-        report = EngineReport(len(self._captured), errors, warnings)
+        notes = _limited(each.text for each in self._notes if not each.is_warning)
+        report = EngineReport(len(self._captured), errors, warnings, notes=notes)
         names = sorted(each.name for each in self._plan.members.values() if each.pid)
         names += [self._gateway.name] if self._plan.needs_gateway else []
         if self._has_read_engine and len(names) <= MAX_REPORTED_CONTAINERS:
@@ -470,10 +484,12 @@ class EngineWatcher:
         yield from self._find_health_errors()
         yield from filter(None, (self._gateway.problem,))
         yield from (problems.describe_failure(each, self._plan) for each in self._failures.values())
-        yield from (f"{each.container.name}: {each.problem}" for each in self._captured.values() if each.problem)
+        for captured in self._captured.values():
+            yield from (f"{captured.container.name}: {each}" for each in captured.find_errors())
 
     def _find_warnings(self) -> Iterator[str]:
         yield from (*self._engine_warnings, *self._plan_warnings)
+        yield from (each.text for each in self._notes if each.is_warning)
         for summary in self._plan.undecided:
             yield f"{name_of(summary)}: new containers in its networks wait until it has started: remove it if it hangs"
         for captured in self._captured.values():
@@ -496,9 +512,12 @@ def _version_of(summary: Summary) -> object:
     return name_of(summary), summary["State"], health, summary.get("NetworkSettings")
 
 
-def _write_health(file: Path, problem: str, until: float) -> None:
-    # Without the file, the health check fails.
+def _write_health(file: Path, problem: str, until: float | None) -> None:
+    # Without the file, the health check waits.
     with suppress(OSError):
+        if not problem and until is None:
+            file.unlink()
+            return
         draft = file.with_suffix(".new")
         draft.write_text(f"0 {problem}\n" if problem else f"{until:.0f}\n", encoding="utf-8", errors="replace")
         draft.replace(file)

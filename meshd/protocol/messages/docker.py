@@ -49,6 +49,8 @@ class EngineReport:
     containers: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_CONTAINERS))
     """The names of the containers that should have a proxy now, if ``is_complete``."""
     is_complete: bool = False
+    notes: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
+    """Limits on which no policy depends."""
 
 
 def service_address(host: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from unittest.mock import Mock
 
 from meshd.app.docker.kernel import Kernel
@@ -29,7 +29,7 @@ class FakeMachine(Kernel):
         """A command fails if it contains one of these texts."""
         self.commands = []
         self.has_ipv6 = True
-        self.netlink = Mock(recv=lambda _: bytes(20))
+        self.netlink = Mock(recv=lambda _: bytes(20), __enter__=lambda each: each, __exit__=lambda *_: None)
         self.containers = {}
         """By their ID."""
         self.lost_packets = 0
@@ -56,7 +56,7 @@ class FakeMachine(Kernel):
         return {"link"} if self.has_ipv6 else set()
 
     def open_netlink(self, _protocol):
-        return nullcontext(self.netlink)
+        return self.netlink
 
     def open_nftables(self):
         return FakeNftables(self)

@@ -83,7 +83,7 @@ container, ports = Container(id="id", pid=os.getpid(), name="name", networks={"a
 iptables, questions = Iptables(kernel, sys.argv[1] == "legacy"), []
 for _ in range(2):
     kernel.capture(container, ContainerWorkload(namespace="a", service="b", service_account="b"), iptables)
-    ports.install(iptables)
+    ports.install(iptables, 65523)
     assert not ports.problem, ports.problem
 
 def check(port):

@@ -12,6 +12,7 @@ from meshd.app.docker.containers import (
     Bridge,
     Container,
     closed_ports,
+    docker_names,
     is_labelled,
     is_owner,
     name_of,
@@ -50,6 +51,7 @@ def test_the_ports_are_the_exposed_and_the_listening_ones_unless_a_label_lists_t
 def test_the_outsiders_of_a_bridge_are_the_machine_and_the_containers_without_a_sidecar():
     ranges = [{"Subnet": "172.18.0.0/16"}, {"Subnet": "fd00::/64", "Gateway": "fd00::9/64"}]
     plain = {"NetworkSettings": {"Networks": {"back": {"IPAddress": "172.18.0.5"}, "web": {"IPAddress": "172.19.0.5"}}}}
+    plain |= {"Names": ["/Cache-1"], "Labels": COMPOSE}
     bridge = Bridge.of({"Name": "back", "Id": "0123456789abcdef", "IPAM": {"Config": ranges}}, [plain])
     assert bridge == Bridge(
         id="0123456789abcdef",
@@ -57,6 +59,7 @@ def test_the_outsiders_of_a_bridge_are_the_machine_and_the_containers_without_a_
         labels={},
         subnets=("172.18.0.0/16", "fd00::/64"),
         outsiders=("172.18.0.1", "fd00::9", "172.18.0.5"),
+        outsider_names=frozenset({"cache-1", "web_app"}),
     )
 
 
@@ -73,8 +76,8 @@ def test_a_container_of_compose_run_gets_no_requests():
         (container(network_mode="container:2"), "no network of its own"),
         (container(network_mode="none"), "no network of its own"),
         (container({"meshd.dev/ports": ",".join(map(str, range(1, 300)))}), "too many"),
-        (container(user="1337"), "like its sidecar"),
-        (container(user="1337:1"), "like its sidecar"),
+        (container(user="65523"), "like its sidecar"),
+        (container(user="65523:1"), "like its sidecar"),
         (container(runtime="runsc"), "bypasses a sidecar"),
         (container({"meshd.dev/permissive-ports": "90-80"}), "not a port"),
         (container({"meshd.dev/permissive-ports": "1-128,443"}), "too many"),
@@ -187,3 +190,21 @@ def test_the_settings_for_names_and_routes():
     found = described(host=host, network={"Networks": {"back": endpoint}})
     assert (found.aliases, found.links) == ({"back": ("api",)}, {"base", "redis"})
     assert (found.link_local_addresses, found.runtime, found.is_router) == (("169.254.8.8",), "runc", True)
+
+
+@pytest.mark.parametrize(
+    ("links", "aliases", "network", "outsiders", "expected"),
+    [
+        ({"base"}, ("cache", "reader"), "front", {"db"}, ()),
+        ({"db"}, (), "front", set(), ("db",)),
+        (set(), ("db",), "front", set(), ("db",)),
+        (set(), (), "back", {"db"}, ("db",)),
+        (set(), (), "back", set(), ()),
+    ],
+)
+def test_docker_answers_if_the_name_of_a_service_means_another_container(links, aliases, network, outsiders, expected):
+    caller = container(networks={"front": ()}, links=links)
+    db = container({"com.docker.compose.service": "db"}, networks={network: ()}, aliases={network: ("db",)})
+    cache = container({"com.docker.compose.service": "cache"}, networks={"front": ()}, aliases={"front": aliases})
+    bridge = Bridge(interface="br-1", labels={}, subnets=(), outsiders=(), outsider_names=outsiders)
+    assert docker_names(caller, [(each, workload_of(each)) for each in (db, cache)], [bridge]) == expected

@@ -22,6 +22,8 @@ from meshd.app.docker.kernel import Iptables, Kernel
 from meshd.app.docker.containers import Container, ContainerWorkload
 
 subprocess.run('''ip link set lo up; ip link add eth0 type veth peer name other; ip addr add 10.9.0.2/24 dev eth0
+    echo 1 >/proc/sys/net/ipv6/conf/eth0/disable_ipv6; echo 1 >/proc/sys/net/ipv6/conf/other/disable_ipv6
+    ip link add eth1 type veth peer name second; ip addr add fd00::2/64 dev eth1 nodad; ip link set eth1 up
     ip link set eth0 up; ip link set other up; iptables -t nat -A OUTPUT -d 127.0.0.11 -p udp -j DNAT --to 127.0.0.1''', shell=True, check=True)
 sidecar = socket.create_server(("127.0.0.1", 15001))
 sidecar.settimeout(60)

@@ -281,6 +281,11 @@ async def test_the_short_name_keeps_a_container_after_a_crash(caller, autojump_c
     assert caller.resolve("web") == addresses
 
 
+async def test_docker_answers_for_a_name_that_means_another_container(caller, autojump_clock):
+    caller.network.adopt(attrs.evolve(KNOWN, peers=(web_peer(FIRST),), docker_names=("web",)))
+    assert (caller.resolve("web"), bool(caller.resolve("web.default"))) == (None, True)
+
+
 async def test_only_the_first_call_waits_for_a_port_that_the_service_does_not_get(caller, autojump_clock):
     for _ in range(2):
         await caller.destination(FIRST, 81)

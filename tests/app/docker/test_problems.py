@@ -15,6 +15,7 @@ from meshd.app.docker.containers import (
     PORTS,
     workload_of,
 )
+from meshd.app.docker.messages import Policies
 from meshd.app.docker.plan import Failure, Plan, make_plan
 from meshd.app.docker.problems import MachineState
 from meshd.app.docker.rules import NftFeatures
@@ -36,8 +37,6 @@ def says(found, expected):
         ({"network": "back"}, {}, "docker compose down"),
         ({"network": "back", "labels": WAITING}, {}, ""),
         ({"network": "back", "labels": WAITING, "starts_at_boot": True}, {}, "the network back is open"),
-        ({"starts_at_boot": True}, {}, "calls to the outside"),
-        ({"published": (80,)}, {}, "published port 80"),
         ({"network": "lan"}, {}, "use a bridge"),
         ({}, {"filters_ipv4": False}, "bridge-nf-call-iptables=1"),
         ({}, {"features": None}, "install nftables"),
@@ -49,17 +48,46 @@ def test_each_gap_has_a_warning(fields, machine, expected):
     assert says(problems.find_gaps(state, make_plan(state), attrs.evolve(MACHINE, **machine)), expected)
 
 
+PUBLISHED = {"published": (25,), "bound": ("25/tcp",)}
+
+
 @pytest.mark.parametrize(
-    ("ports", "has_ipv6", "expected"), [((25,), True, "0.0.0.0:25:25"), ((25,), False, ""), ((), True, "")]
+    ("fields", "has_ipv6", "policy", "expected"),
+    [
+        ({"starts_at_boot": True}, False, {"allows_egress": False}, "calls to the outside"),
+        ({**PUBLISHED, "starts_at_boot": True}, False, {"checks_callers": True}, "published port 25 is open"),
+        ({**PUBLISHED, "labels": WAITING, "published_ipv6": (25,)}, True, {"checks_callers": True}, "0.0.0.0:25:25"),
+        ({**PUBLISHED, "labels": WAITING, "published_ipv6": (25,)}, False, {"checks_callers": True}, ""),
+        ({**PUBLISHED, "labels": WAITING}, True, {"checks_callers": True}, ""),
+    ],
 )
-def test_ipv6_visitors_behind_docker_proxy_have_a_warning(ports, has_ipv6, expected):
-    plan = make_plan(state_of(container("mail", published=(25,), published_ipv6=ports)))
-    assert says(problems.find_hidden_visitors(plan, MachineState(has_ipv6=has_ipv6)), expected)
+def test_a_way_past_the_sidecar_is_a_warning_only_with_a_policy(fields, has_ipv6, policy, expected):
+    state = state_of(container("mail", **fields))
+    for policies in (Policies(), Policies(**policy)):
+        notes = list(problems.find_notes(state, make_plan(state), MachineState(has_ipv6=has_ipv6), {"mail": policies}))
+        assert says((each.text for each in notes), expected)
+        assert says((each.text for each in notes if each.is_warning), expected if policies != Policies() else "")
+
+
+@pytest.mark.parametrize(
+    ("labels", "policies", "expected"),
+    [
+        ({}, Policies(), ""),
+        ({}, Policies(is_strict=True), "port 25: add it to the label meshd.dev/permissive-ports"),
+        ({}, Policies(is_strict=True, exceptions=(25,)), ""),
+        ({"meshd.dev/permissive-ports": "25"}, Policies(exceptions=(25,)), "portLevelMtls"),
+        ({"traffic.sidecar.istio.io/excludeInboundPorts": "25"}, Policies(is_strict=True), ""),
+    ],
+)
+def test_a_published_port_that_refuses_all_visitors_is_an_error(labels, policies, expected):
+    mail = container("mail", labels, bound=("25/tcp", "53/udp", "15090/tcp"))
+    assert says(problems.find_refused_visitors(mail, workload_of(mail), policies), expected)
 
 
 def test_the_agent_of_the_package_has_no_gap_at_boot():
     state = state_of(container("db", network="back", starts_at_boot=True, published=(80,)), project=None)
     assert not list(problems.find_gaps(state, make_plan(state), MACHINE))
+    assert not list(problems.find_notes(state, make_plan(state), MACHINE, {"db": Policies()}))
 
 
 def test_rules_without_effect_are_an_error():

@@ -13,16 +13,18 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.docker.containers import OWNER, SERVICE_ACCOUNT, workload_of
+from meshd.app.docker.capture import container_rules
+from meshd.app.docker.containers import HOST, OWNER, PORTS, SERVICE_ACCOUNT, workload_of
 from meshd.app.docker.engine import EngineError
 from meshd.app.docker.gateway import remove_gateway
 from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.messages import ProxyPlan
-from meshd.app.docker.proxies import ProxyContext, ProxyLink, create_proxy
-from meshd.app.docker.sidecar import SIDECAR_TIMEOUT, CapturedContainer
+from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink, create_proxy
+from meshd.app.docker.sidecar import ORIGINAL_SOURCE_LABEL, SIDECAR_TIMEOUT, CapturedContainer
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
+from meshd.protocol.messages.problems import NEVER_LISTENED
 from tests.app.docker.states import LABELLED, container
 
 
@@ -111,7 +113,7 @@ async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojum
     assert engine.remove.call_count == 2 * len(labels)
     body = engine.request.call_args_list[0].args[2]
     settings = [body["HostConfig"][each] for each in ("CapDrop", "SecurityOpt", "ReadonlyRootfs", "NetworkMode")]
-    assert (body["User"], settings) == ("1337:1337", [["ALL"], ["no-new-privileges"], True, "container:db"])
+    assert (body["User"], settings) == ("65523:65523", [["ALL"], ["no-new-privileges"], True, "container:db"])
     plan = json.loads(body["Env"][0].partition("=")[2])
     assert (plan["namespace"], plan["service_account"], dict(plan["labels"])["version"]) == ("shop", "account", "1")
 
@@ -123,10 +125,9 @@ async def test_a_caller_learns_the_identity_and_only_the_addresses_in_its_networ
 
 
 @pytest.mark.parametrize("is_proxy", [False, True])
-async def test_only_the_user_of_the_proxy_gets_its_sockets(nursery, monkeypatch, is_proxy):
-    monkeypatch.setattr("meshd.app.docker.messages.PROXY_USER", os.geteuid() + (not is_proxy))
+async def test_only_the_user_of_the_proxy_gets_its_sockets(nursery, is_proxy):
     agent, client = socket.socketpair()
-    nursery.start_soon(ProxyLink(CONTEXT)._send_states, agent)
+    nursery.start_soon(ProxyLink(CONTEXT, user=os.geteuid() + (not is_proxy))._send_states, agent)
     with trio.socket.from_stdlib_socket(client) as sock:
         assert bool(await sock.recv(1)) == is_proxy
 
@@ -155,3 +156,27 @@ def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path):
     rows = [f"0: {host}:{port} 0 0A" for port, host in enumerate(hosts)]
     (tmp_path / "1/net/tcp6").write_text("\n".join(("title", *rows, "0: 0:9 0 01")))
     assert Kernel(tmp_path).listening_ports(container("db")) == {0, 1}
+
+
+@pytest.mark.parametrize(("owner", "user"), [("db now user=65523", 65523), ("db now", 1337)])
+async def test_the_rules_exempt_only_the_user_of_the_running_sidecar(owner, user):
+    labels = {OWNER: owner, TUNNEL_LABEL: "0", ORIGINAL_SOURCE_LABEL: "true"}
+    engine = AsyncMock(list_containers=AsyncMock(return_value=[{"Id": "1", "State": "running", "Labels": labels}]))
+    db = container("db", started_at="now", user="1337")
+    captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
+    await captured.adopt_or_bind()
+    rules = container_rules(captured.workload, has_docker_dns=True, ipv6=False).restore()
+    assert {each.split()[0] for each in rules.split("-owner ")[1:]} == {str(user)}
+    assert (captured._link.user, "restart the container" in "".join(captured.find_warnings())) == (user, user == 1337)
+
+
+@pytest.mark.parametrize(
+    ("labels", "has_listened", "is_failure"),
+    [({}, False, False), ({}, True, True), ({PORTS: "3000"}, False, True), ({HOST: "a.test"}, False, True)],
+)
+async def test_only_a_label_promises_a_port(labels, has_listened, is_failure):
+    worker = container("worker", LABELLED | labels, exposed=("3000/tcp",))
+    captured = CapturedContainer(worker, workload_of(worker), CONTEXT, "", lambda: None)
+    captured._has_listened = has_listened
+    captured.publish([captured], {})
+    assert captured._link._state.trouble == ("no program listens at its ports" if is_failure else NEVER_LISTENED)

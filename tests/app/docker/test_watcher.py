@@ -14,6 +14,7 @@ from meshd.app.docker import watcher
 from meshd.app.docker.containers import COMPOSE_PROJECT, INTERCEPTION_MODE, OWNER, PORTS, ROLE, workload_of
 from meshd.app.docker.firewall import Firewall
 from meshd.app.docker.kernel import Iptables
+from meshd.app.docker.messages import Policies
 from meshd.app.docker.proxies import ProxyContext
 from meshd.app.docker.rules import Hold, NftFeatures, chain_of, table_of
 from meshd.app.docker.settings import DockerSettings
@@ -158,6 +159,7 @@ class FakeEngine:
 
     async def start_agent(self, project="shop"):
         agent = self.create_agent(project)
+        agent.joined.set()
         await agent.hold()
         self.nursery.start_soon(agent.run)
         await trio.sleep(0.1)
@@ -207,6 +209,7 @@ async def engine(machine, nursery, monkeypatch):
     for name in TASKS:
         monkeypatch.setattr(f"meshd.app.docker.watcher.{name}", staticmethod(partial(record, name)))
     monkeypatch.setattr("meshd.app.docker.closed_ports.ClosedPorts.install", lambda *_: None)
+    monkeypatch.setattr("meshd.app.docker.pings.Pings.install", lambda *_, **__: None)
     # Each of these rules costs time, and they open nothing.
     monkeypatch.setattr("meshd.app.docker.capture.has_original_source", lambda _: False)
     monkeypatch.setattr(trio.to_thread, "run_sync", run_now)
@@ -454,3 +457,30 @@ async def test_the_resolver_file_of_a_container_that_has_run_is_not_created(auto
     for state in ("created", "removing"):
         await engine.start(state)
     assert held == {"created": True, "removing": False}
+
+
+async def test_the_health_check_waits_until_the_agent_has_joined(engine, machine, autojump_clock, nursery):
+    agent = engine.create_agent()
+    await agent.hold()
+    nursery.start_soon(agent.run)
+    for engine.error in (ConnectionLost("gone"), None):
+        await trio.sleep(watcher.PASS_INTERVAL)
+        assert agent.health_file.exists() == (engine.error is not None)
+    agent.joined.set()
+    await trio.sleep(0.01)
+    assert is_healthy(machine)
+
+
+async def test_the_report_follows_the_policies_of_a_sidecar(engine, machine, autojump_clock):
+    await engine.start("web", bound=("80/tcp",), starts_at_boot=True)
+    agent, text = await engine.start_agent(), "calls to the outside"
+    assert (agent.report.errors, text in str(agent.report.warnings), text in str(agent.report.notes)) == (
+        (),
+        False,
+        True,
+    )
+    agent._captured["web"]._link.policies = Policies(allows_egress=False, is_strict=True)
+    await trio.sleep(watcher.PASS_INTERVAL)
+    assert (text in str(agent.report.warnings), text in str(agent.report.notes)) == (True, False)
+    assert agent.report.errors[0].startswith("web: STRICT refuses")
+    assert (is_healthy(machine), agent.holds_others.is_set()) == (True, True)

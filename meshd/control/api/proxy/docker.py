@@ -111,10 +111,14 @@ class DockerApi:
         for node, (_, each) in sorted(self._reports.items()):
             text = f"Docker on {node}: {format_count(each.captured, 'container')} captured"
             if not each.errors:
-                yield Line(PROXIES, OK, text)
+                yield Line(PROXIES, OK, text, each.notes)
             hint = "correct the cause; the agent tries again by itself"
             yield from report(
-                PROXIES, ERROR, f"Docker on {node}: some containers are not in the mesh", each.errors, hint
+                PROXIES,
+                ERROR,
+                f"Docker on {node}: some containers are not in the mesh, or refuse their visitors",
+                each.errors,
+                hint,
             )
             # Each warning has its own solution, so none is left out. The size of a report is limited.
             if warnings := (*each.warnings, *each.limits):
