@@ -164,9 +164,22 @@ FOREIGN_KINDS: tuple[Kind, ...] = (
 """Kinds that are kept as plain data, in any version."""
 
 UNSUPPORTED_GROUPS: frozenset[str] = frozenset(
-    {GATEWAY_API, "config.istio.io", "rbac.istio.io", "authentication.istio.io", "install.istio.io"}
+    {
+        *(GATEWAY_API, "gateway.networking.x-k8s.io", "inference.networking.k8s.io", "inference.networking.x-k8s.io"),
+        *("agentic.networking.x-k8s.io", "agentic.prototype.x-k8s.io", "multicluster.x-k8s.io"),
+        *("config.istio.io", "rbac.istio.io", "authentication.istio.io", "install.istio.io"),
+    }
 )
-"""Groups of which meshd supports no kind yet."""
+"""Groups that concern a mesh. meshd reports each of their kinds that it does not support."""
+
+ALTERNATIVES: dict[str, str] = {
+    "BackendLBPolicy": "sessionPersistence in an HTTPRoute",
+    "InferencePool": "a Service as the backend of its routes",
+    "XBackend": "a ServiceEntry, and a backendRef of the kind Hostname",
+    "XBackendTrafficPolicy": "retryBudget in a DestinationRule, or sessionPersistence in an HTTPRoute",
+    "XListenerSet": f"a ListenerSet of {GATEWAY_API}/v1",
+}
+"""What to use instead of some kinds of these groups."""
 
 OLD_SECURITY_GROUPS: frozenset[str] = frozenset({"rbac.istio.io", "authentication.istio.io"})
 """Groups of Istio 1.4 that ``meshd convert`` converts to current kinds."""

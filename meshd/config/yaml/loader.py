@@ -38,6 +38,7 @@ from meshd.config.kinds.problems import (
     warning,
 )
 from meshd.config.kinds.registry import (
+    ALTERNATIVES,
     CORE,
     CORE_KINDS,
     FOREIGN_KINDS,
@@ -450,7 +451,10 @@ def _is_attached(value: dict[str, Any]) -> bool:
 
 
 def _no_effect(name: str) -> Problem:
-    return warning(("kind",), f"meshd does not support the kind {name} yet: it has no effect", code=KIND_NOT_SUPPORTED)
+    hint = f"; use {ALTERNATIVES[name]}" if name in ALTERNATIVES else ""
+    return warning(
+        ("kind",), f"meshd does not support the kind {name} yet: it has no effect{hint}", code=KIND_NOT_SUPPORTED
+    )
 
 
 def _untyped_kind_problem(kind: Kind) -> Problem:

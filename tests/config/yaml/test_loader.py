@@ -178,6 +178,21 @@ def test_a_broken_document_still_has_its_name(loader: Loader) -> None:
         ("apiVersion: apps/v1\nkind: ControllerRevision", "info MD0004 ControllerRevision: kind: the kind"),
         ("apiVersion: acme.example/v1\nkind: Gateway", "info MD0004 Gateway: kind: the kind Gateway does not concern"),
         ("apiVersion: gateway.networking.k8s.io/v1\nkind: FooRoute", "warning MD0003 FooRoute: kind: meshd does not"),
+        *(
+            (
+                f"apiVersion: {group}/v1alpha1\nkind: {kind}",
+                f"MD0003 {kind}: kind: meshd does not support the kind {kind}",
+            )
+            for group, kind in (
+                ("gateway.networking.x-k8s.io", "XBackendTrafficPolicy"),
+                ("gateway.networking.x-k8s.io", "XMesh"),
+                ("inference.networking.k8s.io", "InferencePool"),
+                ("inference.networking.x-k8s.io", "InferenceObjective"),
+                ("agentic.networking.x-k8s.io", "XAccessPolicy"),
+                ("multicluster.x-k8s.io", "ServiceImport"),
+            )
+        ),
+        ("apiVersion: gateway.networking.x-k8s.io/v1alpha1\nkind: XListenerSet", "no effect; use a ListenerSet of"),
         (
             "apiVersion: config.istio.io/v1alpha2\nkind: opa",
             "warning MD0003 opa: kind: meshd does not support",
