@@ -11,7 +11,7 @@ import codecs
 import json
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from meshd.errors import ConfigError
@@ -168,3 +168,26 @@ def first_names(names: Iterable[str], limit: int = 3) -> str:
     """The first names, and the number of the others."""
     listed = list(names)
     return ", ".join(listed[:limit]) + (f" and {len(listed) - limit} more" if len(listed) > limit else "")
+
+
+def exclusion_regex(excluded: Collection[str]) -> str:
+    """An expression for every text except these. A text that ends in ``*`` stands for all with this beginning.
+
+    RE2 has no negation. So the expression has a branch for each letter at which a text can differ from the excluded
+    ones.
+    """
+    after: dict[str, set[str]] = {}
+    for text in excluded:
+        for end in range(len(text)):
+            after.setdefault(text[:end], set()).add(text[end])
+    # The allowed texts after each beginning. There are none if everything after it is excluded.
+    rest = dict.fromkeys(excluded, ".+")
+    for prefix in sorted(after, key=len, reverse=True):
+        letters = sorted(after[prefix])
+        if "*" in letters:
+            rest.pop(prefix, None)
+            continue
+        branches = [f"[^{''.join(map(re.escape, letters))}].*"]
+        branches += [re.escape(each) + rest[prefix + each] for each in letters if prefix + each in rest]
+        rest[prefix] = f"(?:{'|'.join(branches)})" + ("" if prefix in excluded else "?")
+    return rest.get("", ".*")

@@ -47,6 +47,7 @@ from meshd.protocol.snapshot.filters import (
     RateLimitService,
     ResponseCompression,
     ResponseDecompression,
+    RouteAuthorization,
     RouteCors,
     TokenRequirements,
     TokenRules,
@@ -118,6 +119,13 @@ _SHARED_LIMITS = _only_if(
 )
 
 
+_ROUTE_AUTHORIZER = Lazy("ext_authz.filter", "make_route_authorizer")
+
+
+def _edits_before_check(specification: RouteAuthorization, _context: FilterContext) -> HeaderEdits:
+    return HeaderEdits(HeaderEdit(specification.request_headers))
+
+
 def _script(side: int) -> Factory:
     return lambda specification, context: Lazy("lua.filter", "make_script")(specification, context, side)
 
@@ -187,6 +195,8 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain_factory(CrossOrigin),)),
     FilterRegistration("headers", HeaderEdit, (_plain_factory(HeaderEdits),)),
+    # It follows CORS, because browsers send preflight requests without credentials.
+    FilterRegistration("route-authorization", RouteAuthorization, (_edits_before_check, _ROUTE_AUTHORIZER)),
     # Only EnvoyFilters have these, and their patches define the positions.
     FilterRegistration(
         "required-tokens",

@@ -11,7 +11,6 @@ def grpc_request(cluster: str, host: str, method: str, message: bytes, timeout: 
     """The request that calls a method with one message."""
     body = frame(message)
     headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
-    # The version makes the proxy use HTTP/2 for a port without a declared protocol.
     head = RequestHead(b"POST", method.encode(), host.encode(), headers, length=len(body), version="HTTP/2")
     return Subrequest(cluster, head, body, timeout, grpc=True)
 

@@ -163,6 +163,8 @@ class Subrequest:
     it was sent."""
     optional: bool = False
     """Whether clients get their responses without this service, as without a collector."""
+    has_client_host: bool = False
+    """Whether the client has chosen the host in ``head``. This host must not decide where the request goes."""
 
 
 @attrs.frozen(eq=False)

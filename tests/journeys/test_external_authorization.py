@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshd.testing import Mesh, Received, authorizer, hang, respond
-from tests.support.builders.resources import ingress_policy, ingress_routes, mesh_config
+from tests.support.builders.resources import ingress_policy, ingress_routes, mesh_config, resource
 from tests.support.system.pages import (
     GATEWAY_FILE,
     example,
@@ -178,3 +178,58 @@ def test_the_page_works(environ: dict[str, str], tmp_path: Path) -> None:
     told = steps(with_gateway(read_strictly(PAGE)), ("8097", "8098", "8099"))
     assert saved_files(told) == ["gateway.yaml", "authorizer.py", "authorizer.yaml"]
     assert "ext_authz_denied" in play(told, environ, tmp_path)
+
+
+def checked_route(parent: str, authorizer_reference: str, protocol: str) -> str:
+    check = f"{{type: ExternalAuth, externalAuth: {{protocol: {protocol}, backendRef: {{{authorizer_reference}}}}}}}"
+    rule = f"{{filters: [{check}], backendRefs: [{{name: httpbin, port: 8000}}]}}"
+    return resource("HTTPRoute", "httpbin", f"{{parentRefs: [{{{parent}}}], rules: [{rule}]}}", api=GATEWAY_API)
+
+
+GATEWAY_API = "gateway.networking.k8s.io/v1"
+KEY = {"authorization": "sesame"}
+
+
+def with_key(request: Received) -> int:
+    return 200 if request.headers.get("authorization") == "sesame" else 401
+
+
+async def test_the_filter_of_a_route_follows_its_authorizer_and_its_grant(mesh: Mesh) -> None:
+    mesh.service("httpbin", port=8000)
+    gateway = mesh.gateway()
+    listeners = "{gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}"
+    source = "{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: default}"
+    grant = resource(
+        "ReferenceGrant",
+        "login",
+        f"{{from: [{source}], to: [{{group: '', kind: Service}}]}}",
+        api=GATEWAY_API,
+        namespace="login",
+    )
+
+    async def statuses() -> list[int]:
+        return [(await gateway.call("GET", "http://shop.example/", headers=each)).status for each in ({}, KEY)]
+
+    route = checked_route("name: public", "name: keys, namespace: login, port: 9000", "GRPC")
+    await mesh.apply(resource("Gateway", "public", listeners, api=GATEWAY_API), route, grant)
+    assert await statuses() == [500, 500]
+    mesh.service("keys", authorizer(with_key), port=9000, protocol="grpc", namespace="login")
+    assert await statuses() == [401, 200]
+    await mesh.apply(grant.replace("namespace: default", "namespace: other"))
+    assert await statuses() == [500, 500]
+    await mesh.apply(grant)
+    assert await statuses() == [401, 200]
+
+
+async def test_the_filter_of_a_route_in_the_sidecar_of_a_caller(mesh: Mesh) -> None:
+    mesh.service("httpbin", port=8000)
+    mesh.service("curl")
+    only_httpbin = resource("Sidecar", "default", "{egress: [{hosts: [./httpbin.default.svc.cluster.local]}]}")
+    await mesh.apply(
+        only_httpbin, checked_route("group: '', kind: Service, name: httpbin", "name: keys, port: 9000", "HTTP")
+    )
+    assert "there is no service keys.default" in (await mesh.call("curl", "GET http://httpbin:8000/")).reason
+    mesh.service("keys", authorizer(with_key), port=9000)
+    denied = await mesh.call("curl", "GET http://httpbin:8000/")
+    assert (denied.status, "because of HTTPRoute default/httpbin" in denied.reason) == (401, True)
+    (await mesh.call("curl", "GET http://httpbin:8000/", headers=KEY)).expect(status=200)

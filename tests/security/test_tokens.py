@@ -10,6 +10,7 @@ import trio.testing
 
 from tests.support.builders.envoy import bearer, typed
 from tests.support.builders.envoy_filters import envoy_filter, inserted, security
+from tests.support.builders.resources import resource
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, hang, reset
 from tests.support.mesh import engine
@@ -239,3 +240,13 @@ async def test_keys_of_a_cluster_expire(
 async def test_a_required_token_needs_no_policy(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, authentication(jwks=OLD.jwks, presence="REQUIRED"))
     assert [await proxy.status("/", each) for each in (bearer(OLD), {})] == [200, 401]
+
+
+async def test_a_policy_with_a_challenge_responds_with_401(nursery: trio.Nursery) -> None:
+    def deny(path: str) -> str:
+        rule = f"{{from: [{{source: {{notRequestPrincipals: ['*']}}}}], to: [{{operation: {{paths: [/{path}]}}}}]}}"
+        return resource("AuthorizationPolicy", path, f"{{action: DENY, rules: [{rule}]}}")
+
+    challenging = deny("mcp").replace("metadata: {", "metadata: {annotations: {meshd.dev/www-authenticate: Bearer}, ")
+    proxy = await start_proxy(nursery, authentication(jwks=OLD.jwks) + challenging + deny("admin"))
+    assert [await proxy.status(each) for each in ("/mcp", "/admin", "/.well-known/a")] == [401, 403, 200]

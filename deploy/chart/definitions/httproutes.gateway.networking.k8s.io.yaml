@@ -301,10 +301,60 @@ spec:
                               name: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [group, kind, name]
                           externalAuth:
+                            description: An external authorizer, which must allow each request of a rule (GEP-1494).
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
-                            additionalProperties: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            description: meshd supports this field only in part.
+                            properties:
+                              protocol:
+                                type: string
+                                enum: [HTTP, GRPC]
+                                x-kubernetes-preserve-unknown-fields: true
+                              backendRef:
+                                description: 'The destination of requests: a Service or a host. The host (kind Hostname of
+                                  `networking.istio.io`) is an extension by Istio.'
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                                properties:
+                                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                                    maximum: 2147483647}
+                                required: [name]
+                              grpc:
+                                description: The request headers that a gRPC authorizer gets; without a list, it gets all.
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                                properties:
+                                  allowedHeaders:
+                                    type: array
+                                    items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    x-kubernetes-preserve-unknown-fields: true
+                              http:
+                                description: The prefix of the path for an HTTP authorizer, the headers that it gets, and
+                                  those that it may add to a request.
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                                properties:
+                                  path: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                  allowedHeaders:
+                                    type: array
+                                    items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  allowedResponseHeaders:
+                                    type: array
+                                    items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    x-kubernetes-preserve-unknown-fields: true
+                              forwardBody:
+                                description: The authorizer gets bodies up to this number of bytes, and longer ones are refused;
+                                  with 0, it gets no body.
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                                properties:
+                                  maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
+                                    default: 0}
+                            required: [protocol, backendRef]
                         required: [type]
                       x-kubernetes-preserve-unknown-fields: true
                     backendRefs:
@@ -507,10 +557,61 @@ spec:
                                     name: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [group, kind, name]
                                 externalAuth:
+                                  description: An external authorizer, which must allow each request of a rule (GEP-1494).
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
-                                  additionalProperties: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  description: meshd supports this field only in part.
+                                  properties:
+                                    protocol:
+                                      type: string
+                                      enum: [HTTP, GRPC]
+                                      x-kubernetes-preserve-unknown-fields: true
+                                    backendRef:
+                                      description: 'The destination of requests: a Service or a host. The host (kind Hostname
+                                        of `networking.istio.io`) is an extension by Istio.'
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      properties:
+                                        name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                        kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                                          maximum: 2147483647}
+                                      required: [name]
+                                    grpc:
+                                      description: The request headers that a gRPC authorizer gets; without a list, it gets
+                                        all.
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      properties:
+                                        allowedHeaders:
+                                          type: array
+                                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          x-kubernetes-preserve-unknown-fields: true
+                                    http:
+                                      description: The prefix of the path for an HTTP authorizer, the headers that it gets,
+                                        and those that it may add to a request.
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      properties:
+                                        path: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                        allowedHeaders:
+                                          type: array
+                                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          x-kubernetes-preserve-unknown-fields: true
+                                        allowedResponseHeaders:
+                                          type: array
+                                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          x-kubernetes-preserve-unknown-fields: true
+                                    forwardBody:
+                                      description: The authorizer gets bodies up to this number of bytes, and longer ones
+                                        are refused; with 0, it gets no body.
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      properties:
+                                        maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
+                                          default: 0}
+                                  required: [protocol, backendRef]
                               required: [type]
                             x-kubernetes-preserve-unknown-fields: true
                         required: [name]

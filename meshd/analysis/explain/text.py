@@ -148,8 +148,9 @@ def _conditions_text(explanation: Explanation) -> str:
         return ""
     steps = [step for hop in explanation.hops for step in hop.decision.steps]
     providers = dict.fromkeys(printable(step.name) for step in steps if step.at == "provider")
-    scripts = (step.resource for step in steps if (step.at, step.name) == ("filter", "lua"))
-    providers |= dict.fromkeys(f"the script of {printable(each)}" for each in scripts)
+    for name, noun in (("external-authorization", "authorizer"), ("lua", "script")):
+        resources = (step.resource for step in steps if (step.at, step.name) == ("filter", name))
+        providers |= dict.fromkeys(f"the {noun} of {printable(each)}" for each in resources)
     return f", if {' and '.join(providers)} {'allows' if len(providers) == 1 else 'allow'} it" if providers else ""
 
 

@@ -39,7 +39,7 @@ from meshd.config.model.resource import LAST_ROUTE, NamedResource, ServerAdditio
 from meshd.config.model.routing.rules import VisibleVirtualService, gateways_of, virtual_services
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, by_name
-from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.filters import FilterSpec, RouteAuthorization
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import MESH_ALPN
@@ -526,6 +526,8 @@ def _with_routes(host: VirtualHost, parts: tuple[tuple[Route, ...], ...]) -> Vir
 def used_clusters(hosts: Collection[VirtualHost]) -> Iterator[str]:
     """The cluster of each reference in the routes of some virtual hosts."""
     yield from subrequest_clusters(hosts)
+    filters = (each for host in hosts for route in host.routes for each in route.filters)
+    yield from (each.authorization.cluster for each in filters if isinstance(each, RouteAuthorization))
     for action in (route.action for host in hosts for route in host.routes):
         if isinstance(action, Forward):
             yield from (each.cluster for each in action.clusters)

@@ -75,7 +75,8 @@ from meshd.config.model.discovery.localities import (
 )
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Service, Source
-from meshd.config.model.hosts import MESH, domains
+from meshd.config.model.gateway_api.backends import unusable_authorizer_reason
+from meshd.config.model.hosts import MESH, domains, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
@@ -399,7 +400,17 @@ class ProxyView:
             entry = known_service(service.host, numbers, partial(self._subsets, service), routed)
             if entry is not None:
                 services.append(entry)
-        return Destinations(tuple(ports), tuple(aliases), tuple(hashed), self.retries, tuple(sessions), tuple(services))
+        unusable = tuple(self._unusable_authorizers(rule))
+        return Destinations(
+            tuple(ports), tuple(aliases), tuple(hashed), self.retries, tuple(sessions), tuple(services), unusable
+        )
+
+    def _unusable_authorizers(self, rule: NamedResource[VirtualService]) -> Iterator[tuple[str, str]]:
+        named = (each.authorizer.destination.host for each in rule.resource.http if each.authorizer is not None)
+        for host in dict.fromkeys(resolve(each, rule.namespace) for each in named):
+            target = self.aliases.get(host, host)
+            if reason := unusable_authorizer_reason(target, self.services.get(target)):
+                yield target, reason
 
     def _subsets(self, service: Service) -> Iterator[str]:
         return (subset.name for subset in rules_of(self.destination_rules(service)).subsets)

@@ -51,7 +51,7 @@ MATCHES_NOTHING: Final = {"to": [{"operation": {"ports": ["0"]}}]}
 _SELECTOR_NAMES: Final = (*SELECTION_FIELDS, "matchLabels", "workloadLabels", "labels")
 _LENIENT_MODES: Final = ("UNSET", "PERMISSIVE", "DISABLE")
 _REGISTRY_ONLY: Final = re.compile(r"^[^#\n]*REGISTRY_ONLY", re.MULTILINE)
-_REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'externalAuth'|'extensionRef'")
+_REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'[eE]xternalAuth'|'[eE]xtensionRef'")
 """Finds a route that refuses requests in the ``repr`` of plain data, whose structure may be wrong."""
 
 Spec = Mapping[str, Any]

@@ -23,7 +23,13 @@ from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
-from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.kinds.security import (
+    DRY_RUN,
+    WWW_AUTHENTICATE,
+    AuthorizationPolicy,
+    PeerAuthentication,
+    RequestAuthentication,
+)
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Waypoints
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
@@ -422,7 +428,9 @@ def named_resource(document: Document, export_to: tuple[str, ...]) -> NamedResou
         stands_in=document.stands_in,
         accepts_unsupported=accepts_unenforced(document),
         dry_run=document.annotations.get(DRY_RUN, "") in TRUE,
-        annotations=document.annotations if document.kind == "Gateway" else Map(),
+        annotations=document.annotations
+        if document.kind == "Gateway" or WWW_AUTHENTICATE in document.annotations
+        else Map(),
         export_to=getattr(document.resource, "exportTo", ()) or export_to,
     )
 

@@ -324,6 +324,8 @@ FILTER_FIELDS: Final = {
 """The field that belongs to each type of filter."""
 
 REPEATABLE_FILTERS: Final = frozenset({"RequestMirror", "ExtensionRef"})
+AFTER_AUTHORIZER: Final = frozenset({"RequestMirror", "RequestRedirect", "URLRewrite"})
+"""The filters that follow ExternalAuth, whatever their position is."""
 RETRY_STATUSES: Final = range(400, 600)
 REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
 
@@ -342,6 +344,12 @@ def validate_route(document: Document) -> Iterator[Problem]:
             yield from check_session_persistence(rule.sessionPersistence, (*path, "sessionPersistence"))
         if isinstance(rule, HTTPRouteRule):
             yield from _check_http_rule(rule, path)
+            if any(each.externalAuth for each in rule.filters) and any(map(is_service_parent, route.parentRefs)):
+                yield warning(
+                    (*path, "filters"),
+                    "the sidecars of the callers carry out ExternalAuth, so a caller can avoid it: "
+                    "protect the service with an AuthorizationPolicy with action CUSTOM",
+                )
 
 
 def validate_stream_route(document: Document) -> Iterator[Problem]:
@@ -411,6 +419,12 @@ def _check_filters(filters: Sequence[Any], path: Path) -> Iterator[Problem]:
             yield error(item_path, f"there is already a {each.type.value} filter: merge the two")
         used.add(each.type.value)
         yield from fields.check_optional(_check_mirror, each.requestMirror, (*item_path, "requestMirror"))
+        if (authorizer := getattr(each, "externalAuth", None)) is not None:
+            yield from _check_port(authorizer.backendRef, (*item_path, "externalAuth", "backendRef"))
+            for name in sorted(used & AFTER_AUTHORIZER):
+                yield warning(
+                    item_path, f"the check runs before {name}, and gets the client's URL: move this filter up"
+                )
     if {"RequestRedirect", "URLRewrite"} <= used:
         yield error(path, "a rule can either redirect a request or rewrite its URL: remove one of the two filters")
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.gateway_api.gateway import GatewayAddress, GatewayClass, Listener
-from meshd.config.kinds.gateway_api.references import HTTPHeader, HTTPHeaderFilter
+from meshd.config.kinds.gateway_api.references import HTTPExternalAuthFilter, HTTPHeader, HTTPHeaderFilter
 from meshd.config.kinds.gateway_api.routes import (
     GRPCMethodMatch,
     GRPCRouteMatch,
@@ -26,7 +26,6 @@ from meshd.config.kinds.gateway_api.routes import (
     HTTPPathMatch,
     HTTPQueryParamMatch,
     HTTPRequestRedirectFilter,
-    HTTPRouteFilter,
     HTTPRouteMatch,
     HTTPRouteRule,
     HTTPURLRewriteFilter,
@@ -38,7 +37,6 @@ from meshd.config.kinds.gateway_api.routes import (
 from meshd.config.kinds.problems import Problem, error, warning
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
-from meshd.config.validation.shapes import AnyMapping, Choice, Fields, Integer, Items, Text, check_shape
 from meshd.config.yaml.document import Path
 
 _LABEL: Final = r"[a-z0-9](?:[-a-z0-9]*[a-z0-9])?"
@@ -83,6 +81,8 @@ _CONTROLLER: Final = _Form(
     rf"{_NAME}/[A-Za-z0-9/\-._~%!$&'()*+,;=:]+", "a controller: a domain and a path, as in istio.io/gateway-controller"
 )
 _PATH: Final = re.compile(r"(?:[-A-Za-z0-9/._~!$&'()*+,;=:@]|%[0-9a-fA-F]{2})+")
+_AUTHORIZER_PATH: Final = _Form(_PATH.pattern, "a path as in requests", 1024)
+_MAX_AUTHORIZER_HEADERS: Final = 64
 _UNNORMALIZED_PATH: Final = re.compile(r"//|/\.\.?(?:/|$)|%2[fF]")
 _ORIGIN: Final = re.compile(r"\*|https?://(?:(?:\*\.)?(?:[a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(?::[0-9]{1,5})?")
 _GRPC_SERVICE: Final = re.compile(r"\.?[a-zA-Z_][a-zA-Z_0-9]*(?:\.[a-zA-Z_][a-zA-Z_0-9]*)*")
@@ -220,28 +220,16 @@ def _check_address(address: GatewayAddress, path: Path) -> Iterator[Problem]:
         yield from check_gateway_host(address.value, (*path, "value"))
 
 
-_HEADERS: Final = Items(Text(1), 64)
-_EXTERNAL_AUTH: Final = Fields(
-    {
-        "protocol": Choice(("HTTP", "GRPC")),
-        "backendRef": AnyMapping(),
-        "grpc": Fields({"allowedHeaders": _HEADERS}),
-        "http": Fields(
-            {
-                "path": Text(1, 1024, _PATH.pattern, "a path as in requests"),
-                "allowedHeaders": _HEADERS,
-                "allowedResponseHeaders": _HEADERS,
-            }
-        ),
-        "forwardBody": Fields({"maxSize": Integer(0)}),
-    },
-    ("protocol", "backendRef"),
-)
-
-
-def _check_filter(route_filter: HTTPRouteFilter, path: Path) -> Iterator[Problem]:
-    if route_filter.externalAuth is not None:
-        yield from check_shape(route_filter.externalAuth, _EXTERNAL_AUTH, (*path, "externalAuth"))
+def _check_external_auth(authorizer: HTTPExternalAuthFilter, path: Path) -> Iterator[Problem]:
+    for name, settings in (("http", authorizer.http), ("grpc", authorizer.grpc)):
+        if settings is not None and authorizer.protocol.value != name.upper():
+            yield error((*path, name), f"this needs protocol: {name.upper()}", at_value=False)
+        for field in ("allowedHeaders", "allowedResponseHeaders"):
+            names, list_path = getattr(settings, field, ()), (*path, name, field)
+            yield from fields.check_count(names, _MAX_AUTHORIZER_HEADERS, list_path, "headers")
+            yield from fields.check_each(fields.check_header_name, names, list_path)
+    if authorizer.http is not None and authorizer.http.path:
+        yield from _AUTHORIZER_PATH.check(authorizer.http.path, (*path, "http", "path"))
 
 
 def _check_class(gateway_class: GatewayClass, path: Path) -> Iterator[Problem]:
@@ -254,13 +242,13 @@ _CLASS_RULES: Final[dict[type, Callable[[Any, Path], Iterator[Problem]]]] = {
     GatewayAddress: _check_address,
     GatewayClass: _check_class,
     HTTPCORSFilter: _check_cors,
+    HTTPExternalAuthFilter: _check_external_auth,
     HTTPHeader: _check_name,
     HTTPHeaderFilter: _check_header_edits,
     HTTPHeaderMatch: _check_name,
     HTTPPathMatch: _check_path,
     HTTPQueryParamMatch: _check_name,
     HTTPRequestRedirectFilter: _check_target,
-    HTTPRouteFilter: _check_filter,
     HTTPRouteMatch: _check_match,
     HTTPURLRewriteFilter: _check_target,
     Listener: _check_listener,

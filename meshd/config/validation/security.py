@@ -15,6 +15,7 @@ from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.kinds.security import (
     DRY_RUN,
+    WWW_AUTHENTICATE,
     Action,
     AuthorizationPolicy,
     Condition,
@@ -205,6 +206,7 @@ def validate(document: Document) -> Iterator[Problem]:
     yield from selectors.check_selector_or_target_refs(policy, path)
     yield from _check_action(document, policy, path)
     yield from _check_dry_run(document, policy)
+    yield from _check_challenge(document, policy)
     yield from fields.check_count(policy.rules, MAX_RULES, (*path, "rules"), "rules")
     for rule_path, rule in with_paths(policy.rules, *path, "rules"):
         yield from check_rule_conditions(document, rule, rule_path)
@@ -246,6 +248,23 @@ def _check_dry_run(document: Document, policy: AuthorizationPolicy) -> Iterator[
         yield error(_DRY_RUN_PATH, f"dry run does not support {policy.action}: only ALLOW and DENY")
     else:
         yield from check_dry_run_value(document)
+
+
+MAX_CHALLENGE_LENGTH: Final = 2048
+"""The maximum length of ``meshd.dev/www-authenticate``. Proxies such as nginx accept 4 KiB for all response headers."""
+_CHALLENGE: Final = re.compile(r"[A-Za-z][-A-Za-z0-9]*(?: [ -~]*[!-~])?")
+"""A scheme and its parameters (RFC 9110, section 11.3)."""
+
+
+def _check_challenge(document: Document, policy: AuthorizationPolicy) -> Iterator[Problem]:
+    value, path = document.annotations.get(WWW_AUTHENTICATE), ("metadata", "annotations", WWW_AUTHENTICATE)
+    if value is None:
+        return
+    if policy.action is not Action.DENY:
+        yield warning(path, "this has no effect: only a policy with action DENY responds with 401")
+    if len(value) > MAX_CHALLENGE_LENGTH or not _CHALLENGE.fullmatch(value):
+        example = 'Bearer realm="shop"'
+        yield error(path, f"write one line of at most {MAX_CHALLENGE_LENGTH} ASCII characters, such as {example}")
 
 
 def _denies_opaque_ports(rule: Rule) -> bool:

@@ -184,13 +184,14 @@ class RequestAuthorization:
         ConfigError: a rule is invalid.
     """
 
-    __slots__ = ("_rules",)
+    __slots__ = ("_challenges", "_rules")
     decides_only = True
     """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
 
     def __init__(self, specification: Authorization, registry: Registry | None = None) -> None:
         """``registry``: for the counters of decisions."""
         self._rules = _Rules(specification, registry, http=True)
+        self._challenges = {each.name: each.challenge.encode() for each in specification.deny if each.challenge}
 
     def request(self, exchange: Exchange) -> Reply | None:
         rules = self._rules
@@ -201,7 +202,10 @@ class RequestAuthorization:
             exchange.allowed_by = decision
             return None
         rule = decision if isinstance(decision, Rule) else None
-        return Reply(403, body=DENIED_BODY, detail=_detail(rule), reason=rules.reason(rule, exchange))
+        reply = Reply(403, body=DENIED_BODY, detail=_detail(rule), reason=rules.reason(rule, exchange))
+        if rule is not None and rule.policy in self._challenges:
+            reply.status, reply.headers = 401, ((b"www-authenticate", self._challenges[rule.policy]),)
+        return reply
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         pass

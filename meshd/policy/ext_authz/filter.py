@@ -1,7 +1,8 @@
 """The external authorization filter (Istio's action CUSTOM) for requests and for TCP connections.
 
 The rules of the policies only select the requests for the external authorizer; all others continue without a call.
-The normal authorization policies come after it and still apply. The authorizer of an EnvoyFilter has no rules.
+The normal authorization policies come after it and still apply. The authorizer of an EnvoyFilter or of a route
+has no rules.
 
 For a TCP connection, the proxy calls the authorizer when it has chosen the filter chain, before it forwards any byte.
 
@@ -23,7 +24,7 @@ from meshd.policy.authz.rules import Rule, compile_rules
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
 from meshd.policy.metadata import compile_metadata_match
-from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization
+from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import first_cluster
 from meshd.request.exchange import (
@@ -42,6 +43,19 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 ENVOY_NAME: Final = "envoy.filters.http.ext_authz"
 FAILURE_ALLOWED: Final = b"x-envoy-auth-failure-mode-allowed"
+
+
+@attrs.frozen
+class _Hints:
+    """The corrections in reasons, with the names of the fields in the resource that defines the authorizer."""
+
+    body_limit: str
+    failure: str
+
+
+_PROVIDER_HINTS: Final = _Hints("maxRequestBytes", "start the authorizer, or set failOpen")
+_PATCH_HINTS: Final = _Hints("max_request_bytes", "start the authorizer, or set failure_mode_allow")
+_ROUTE_HINTS: Final = _Hints("forwardBody.maxSize", "start the authorizer")
 
 
 class AuthorizerProtocol(Protocol):
@@ -84,10 +98,13 @@ class ExternalAuthorizer:
         ConfigError: a rule, or a header for the authorizer, is invalid.
     """
 
-    __slots__ = ("_counters", "_enabled", "_protocol", "_rules", "_specification")
+    __slots__ = ("_counters", "_enabled", "_hints", "_protocol", "_rules", "_specification")
 
-    def __init__(self, specification: ExternalAuthorization, context: FilterContext) -> None:
+    def __init__(
+        self, specification: ExternalAuthorization, context: FilterContext, hints: _Hints | None = None
+    ) -> None:
         self._specification = specification
+        self._hints = hints or (_PATCH_HINTS if specification.resource else _PROVIDER_HINTS)
         self._rules = CustomRules(specification, http=True)
         self._protocol = authorizer_protocol_for(specification, context)
         self._counters = Counters(context.registry)
@@ -109,8 +126,7 @@ class ExternalAuthorizer:
                 return attrs.evolve(
                     TOO_LARGE,
                     reason=f"the request body is larger than the {specification.max_body_size} bytes that the external"
-                    f" authorizer {specification.provider} checks: send less, or raise "
-                    + ("max_request_bytes" if specification.resource else "maxRequestBytes"),
+                    f" authorizer {specification.provider} checks: send less, or raise {self._hints.body_limit}",
                 )
             if held:
                 body, partial = held[: specification.max_body_size], len(held) > specification.max_body_size
@@ -147,12 +163,7 @@ class ExternalAuthorizer:
                 return Verdict()
             reply = verdict.reply or Reply(0)
             reply.status = reply.status or specification.error_status
-            return _refusal(
-                reply,
-                "ext_authz_error",
-                f"{authorizer} failed: {verdict.failure}: start the authorizer, or set "
-                + ("failure_mode_allow" if specification.resource else "failOpen"),
-            )
+            return _refusal(reply, "ext_authz_error", f"{authorizer} failed: {verdict.failure}: {self._hints.failure}")
         if verdict.reply is not None:
             self._counters.count("denied", exchange)
             return _refusal(
@@ -173,6 +184,11 @@ class ExternalAuthorizer:
             reason = f"if the metadata {':'.join(specification.only_if.path)} matches: {reason}"
         record(filter_step("external-authorization", reason, specification.resource))
         return None
+
+
+def make_route_authorizer(specification: RouteAuthorization, context: FilterContext) -> ExternalAuthorizer:
+    """Create the filter for ExternalAuth of the Gateway API."""
+    return ExternalAuthorizer(specification.authorization, context, _ROUTE_HINTS)
 
 
 class _EarlyMatches(dict[ExternalAuthorization, Rule | None]):

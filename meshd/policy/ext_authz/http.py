@@ -79,7 +79,7 @@ class HttpAuthorizer:
         )
         if self._add_headers is not None:
             self._add_headers(exchange, head)
-        return Subrequest(specification.cluster, head, body, specification.timeout)
+        return Subrequest(specification.cluster, head, body, specification.timeout, has_client_host=True)
 
     def verdict(self, exchange: Exchange, result: SubrequestResult) -> Verdict:
         head = result.head

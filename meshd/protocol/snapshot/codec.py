@@ -303,7 +303,12 @@ def _tagged_union(members: list[type], codecs: Codecs) -> Codec:
     def write(value: typing.Any) -> Json:
         name = type(value).__name__
         if name in unknown_features:
-            codecs.leave_out(unknown_features[name])
+            feature, substitute = unknown_features[name], getattr(value, "substitute", None)
+            if substitute is not None:
+                # It refuses the requests, so the reader need not keep its old configuration, which may be open.
+                codecs.note(feature.name)
+                return write(substitute)
+            codecs.leave_out(feature)
             raise OmittedValue(name)
         fields = codecs.of(by_name[name]).write(value)
         assert isinstance(fields, dict)

@@ -211,6 +211,8 @@ class AuthorizationPolicy:
     """Replaces an invalid policy: it denies more than the policy would, and its rules are not the configured ones."""
     reason: str = ""
     """The reason of all denials, for a policy that no AuthorizationPolicy defines."""
+    challenge: str = ""
+    """For DENY: the requests get 401 with this value of ``www-authenticate``, instead of 403."""
 
 
 @attrs.frozen
@@ -721,7 +723,7 @@ class ExternalAuthorization:
     denied_headers: tuple[StringMatch, ...] = ()
     """The headers of a negative response that the client gets; empty for all (HTTP)."""
     resource: str = ""
-    """The EnvoyFilter that defines the authorizer. Then there are no ``policies``, and it gets all requests."""
+    """The EnvoyFilter or route that defines the authorizer. Then there are no ``policies``, and it gets all requests."""
     only_if: MetadataMatch | None = None
     """With ``resource``: the authorizer gets only these requests."""
     path: str = ""
@@ -738,6 +740,20 @@ class ExternalAuthorization:
     """The filters whose metadata the service gets (gRPC)."""
     mark_failures: bool = False
     """With ``fail_open``: a header tells the application that the service has failed."""
+
+
+@attrs.frozen
+class RouteAuthorization:
+    """The filter ExternalAuth of the Gateway API: an external authorizer decides about all requests of a route."""
+
+    authorization: ExternalAuthorization
+    request_headers: HeaderOperations = HeaderOperations()
+    """The changes before the check."""
+
+    @property
+    def substitute(self) -> Fault:
+        """The filter for older proxies. All releases support it for a route, also with Envoy."""
+        return Fault(abort=FaultAbort(Percent(1_000_000), http_status=500))
 
 
 @attrs.frozen
@@ -801,6 +817,7 @@ FilterSpec = (
     | RbacRules
     | ConnectionRbac
     | CustomMatch
+    | RouteAuthorization
     | InsertedFilter
 )
 
@@ -883,6 +900,8 @@ SNAPSHOT_FEATURES = (
     ),
     Feature("the network filter rbac of an EnvoyFilter", 5, "ConnectionRbac", protects=True),
     Feature("filters between the rules of a CUSTOM policy and its authorizer", 5, "CustomMatch", protects=False),
+    Feature("the filter ExternalAuth (its routes respond with 500)", 7, "RouteAuthorization", protects=True),
+    Feature("401 instead of 403 (meshd.dev/www-authenticate)", 7, "AuthorizationPolicy.challenge", protects=False),
     *FEATURES,
 )
 """The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -14,6 +14,8 @@ what this format has. Each addition to the snapshot needs one line in ``FEATURES
 * ``protects`` is True if more requests would pass without the feature, or if a request would be treated differently
   than configured: authorization, mutual TLS, limits, and every condition of a match. A proxy that does not know such
   a feature keeps its old configuration, and the reason is shown. All other features are left out for such a proxy.
+* A new class of a union that protects may have the property ``substitute``: an older value that refuses the requests.
+  Older proxies get this value, and so they need not keep their old configuration.
 
 The line of a new filter is in ``SNAPSHOT_FEATURES`` of ``filters.py``, beside its class.
 

@@ -12,7 +12,13 @@ from typing import Final
 import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-from meshd.protocol.snapshot.filters import ExternalAuthorization, FilterSpec, RateLimitService, TokenRules
+from meshd.protocol.snapshot.filters import (
+    ExternalAuthorization,
+    FilterSpec,
+    RateLimitService,
+    RouteAuthorization,
+    TokenRules,
+)
 from meshd.protocol.snapshot.root import LogTarget
 from meshd.protocol.snapshot.tracing import Form, Tracing
 from meshd.proxy.envoy.filters.jwt import keys_cluster
@@ -53,4 +59,6 @@ def _grpc_cluster_name(spec: FilterSpec) -> str:
         return spec.cluster
     if isinstance(spec, Tracing):
         return spec.collector.cluster if spec.collector.form is Form.OTLP_GRPC else ""
+    if isinstance(spec, RouteAuthorization):
+        spec = spec.authorization
     return spec.cluster if isinstance(spec, ExternalAuthorization) and spec.grpc else ""

@@ -25,11 +25,11 @@ from meshd.proxy.envoy import endpoints
 from meshd.proxy.envoy.context import EnvoyLimits, TranslationContext
 from meshd.proxy.envoy.filters.chain import http_filters, session_filters
 from meshd.proxy.envoy.filters.error_pages import local_reply_config
+from meshd.proxy.envoy.filters.ext_authz import route_authorizer_filters
 from meshd.proxy.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.formats import escape_format
 from meshd.proxy.envoy.routes.hosts import IDEMPOTENT
-from meshd.proxy.envoy.sans import exclusion_regex
 from meshd.proxy.envoy.tracing import tracing
 from meshd.proxy.envoy.values import (
     HEADER_MUTATION,
@@ -41,6 +41,7 @@ from meshd.proxy.envoy.values import (
     request_mutation_filter,
 )
 from meshd.telemetry import peers
+from meshd.text import exclusion_regex
 
 OVERRIDE_HEADERS: Final = (
     "x-envoy-max-retries",
@@ -250,6 +251,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         "http_filters": [
             *([restore_application_headers()] if outbound else []),
             *http_filters(manager.filters, tables, context.omit, origin=chain.origin, by_table=True),
+            *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),

@@ -175,6 +175,8 @@ def all_clusters(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | 
             (result, None) for each in snapshot.clusters if (result := dynamic_forward_proxy_cluster(each)) is not None
         )
     filters = [one for each in chains for one in (*each.filters, *(each.http.filters if each.http is not None else ()))]
+    hosts = (host for table in snapshot.route_tables for host in table.virtual_hosts)
+    filters += (each for host in hosts for route in host.routes for each in route.filters)
     logs = snapshot.telemetry.access_logs
     yield from extra_clusters(filters, clusters, groups, () if logs is None else (*logs.client, *logs.server))
 

@@ -7,7 +7,7 @@ exclude banned identities.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
@@ -15,6 +15,7 @@ import attrs
 from meshd.certs.spiffe.id import SCHEME
 from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.proxy.envoy.values import Json, extension
+from meshd.text import exclusion_regex
 
 NODE_AGENTS: Final = "meshd/node/*"
 """The path of node agents, after their trust domain. They are not workloads."""
@@ -93,26 +94,3 @@ def _san_type(name: str) -> str:
     if not canonical_ip(name):
         return "URI" if ":" in name or "/" in name else "EMAIL" if "@" in name else "DNS"
     return "IP_ADDRESS"
-
-
-def exclusion_regex(excluded: Collection[str]) -> str:
-    """An expression for every text except these. A text that ends in ``*`` stands for all with this beginning.
-
-    RE2 has no negation. So the expression has a branch for each letter at which a text can differ from the excluded
-    ones.
-    """
-    after: dict[str, set[str]] = {}
-    for text in excluded:
-        for end in range(len(text)):
-            after.setdefault(text[:end], set()).add(text[end])
-    # The allowed texts after each beginning. There are none if everything after it is excluded.
-    rest = dict.fromkeys(excluded, ".+")
-    for prefix in sorted(after, key=len, reverse=True):
-        letters = sorted(after[prefix])
-        if "*" in letters:
-            rest.pop(prefix, None)
-            continue
-        branches = [f"[^{''.join(map(re.escape, letters))}].*"]
-        branches += [re.escape(each) + rest[prefix + each] for each in letters if prefix + each in rest]
-        rest[prefix] = f"(?:{'|'.join(branches)})" + ("" if prefix in excluded else "?")
-    return rest.get("", ".*")

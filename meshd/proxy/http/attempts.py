@@ -60,6 +60,7 @@ class UpstreamAttempts:
     __slots__ = (
         "_caller_retries",
         "_is_simple",
+        "_needs_http2",
         "attempt_started",
         "avoid",
         "earlier_hosts",
@@ -91,6 +92,7 @@ class UpstreamAttempts:
             exchange.request.version == "HTTP/2" and upstream.cluster.client_protocol
         )
         """Whether the request has no influence on the choice of the first host."""
+        self._needs_http2 = False
         self.login: LoginAttempts | None = None
         """Set if the request may need a private connection."""
         config, headers = exchange.config, exchange.request.headers
@@ -215,6 +217,11 @@ class UpstreamAttempts:
                 exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time()
             )
 
+    def require_http2(self) -> None:
+        """Use HTTP/2, whatever the port of the service declares."""
+        if not self.upstream.cluster.http2:
+            self._needs_http2, self._is_simple = True, False
+
     def pick_nowait(self) -> Host | None:
         """The host of a first attempt that needs no wait; otherwise None, and ``pick`` selects it."""
         exchange, upstream = self.exchange, self.upstream
@@ -229,7 +236,8 @@ class UpstreamAttempts:
     async def pick(self) -> Host:
         """The host of any attempt."""
         exchange = self.exchange
-        host = pooled_view(self.upstream, await self._choose(), exchange.connection, exchange.request)
+        host = await self._choose()
+        host = pooled_view(self.upstream, host, exchange.connection, exchange.request, needs_http2=self._needs_http2)
         return host if self.login is None else self.login.view(host)
 
     async def _choose(self) -> Host:

@@ -49,7 +49,7 @@ from meshd.proxy.http.retries import failed_on_closing_connection
 from meshd.proxy.http.router import UNPLANNED, RoutePlan
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.upstream.balancer import RequestSource
-from meshd.proxy.upstream.cluster import Upstream
+from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.request.exchange import ConnectionInfo, Exchange, Next, Response, Subrequest, SubrequestResult
 from meshd.telemetry.metrics.prometheus import Counter
 from meshd.units import MIB, SECONDS
@@ -307,6 +307,11 @@ async def _send(config: CompiledSnapshot, connection: ConnectionInfo, subrequest
     upstream = config.upstream(subrequest.cluster)
     if upstream is None:
         return SubrequestResult(failure=f"the cluster {subrequest.cluster} does not exist")
+    if subrequest.has_client_host and isinstance(upstream, PassthroughUpstream):
+        # The application itself, or a server of the client, would answer in place of the authorizer.
+        return SubrequestResult(
+            failure=f"{_service_name(subrequest.cluster)} has no endpoints of its own (resolution NONE or PASSTHROUGH)"
+        )
     if subrequest.opaque:
         return await _send_tcp(connection, subrequest, upstream)
     started = config.now()
@@ -351,6 +356,8 @@ async def _send_once(
     exchange.body = subrequest.body
     exchange.grpc = subrequest.grpc
     attempts = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=subrequest.timeout))
+    if subrequest.grpc:
+        attempts.require_http2()
     try:
         head = await make_attempts(attempts)
         # Filters copy headers of this response into requests, whose headers never have these names.

@@ -46,14 +46,16 @@ def _proxy_protocol_header(version: str, client: ConnectionInfo) -> bytes:
     return render(version, client.peer, client.local)
 
 
-def pooled_view(upstream: Upstream, host: Host, client: ConnectionInfo, request: RequestHead) -> Host:
+def pooled_view(
+    upstream: Upstream, host: Host, client: ConnectionInfo, request: RequestHead, *, needs_http2: bool
+) -> Host:
     """The view for all requests that may share connections, or the host itself when all may.
 
     Raises:
         UpstreamError: too many names are in use at the same time (UO).
     """
     name = _server_name(request.authority, upstream.cluster.service) if upstream.by_name else ""
-    http2 = request.version == "HTTP/2" and upstream.cluster.follows_clients
+    http2 = needs_http2 or (request.version == "HTTP/2" and upstream.cluster.follows_clients)
     if upstream.cluster.proxy_protocol or name or http2:
         host = _view_of(upstream, host, client, name, http2=http2)
     return caller_view(upstream, host, client)

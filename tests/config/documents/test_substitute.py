@@ -219,6 +219,7 @@ SUBSTITUTES = {
         ({"hosts": ["a"], "http": REFUSAL}, None),
     ],
     "HTTPRoute": [
+        ({"rules": [{**PREFIX, "filters": [{"type": "ExternalAuth", "extAuth": {}}]}]}, {"rules": [PREFIX]}),
         ({"rules": [{**PREFIX, "filters": [{"externalAuth": 1}]}, {"matches": 1}]}, {"rules": [PREFIX, {}]}),
     ],
     "GRPCRoute": [({"rules": [{"filters": [{"extensionRef": 1}]}]}, {"rules": [{}]})],

@@ -19,7 +19,7 @@ ONLY_CHECKED: Final = ("config/kinds", "config/yaml", "config/validation", "anal
 WITHOUT_EFFECT: Final = {
     # A resource with one of these is rejected, because more requests would be allowed without the field.
     "refused": {"Instance": "attributeBindings", "Rule": "sampling"},
-    "in part": {"GRPCRouteFilter": "extensionRef", "HTTPRouteFilter": "extensionRef externalAuth"},
+    "in part": {"GRPCRouteFilter": "extensionRef", "HTTPRouteFilter": "extensionRef"},
     # Analysis warns about these.
     "warned": {
         "AdapterTls": "authHeader customHeader oauth tokenPath",

@@ -190,3 +190,18 @@ def test_the_conformance_cases_are_valid() -> None:
     ours = [each for each in documents if each.key.group == "gateway.networking.k8s.io"]
     assert len(ours) > 150
     assert [(str(each), problem.text) for each in ours for problem in validate(each) if problem.level == "Error"] == []
+
+
+def test_warnings_about_external_auth() -> None:
+    check = "{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: a, port: 80}}}"
+
+    def problems(*filters: str, parent: str = "name: a") -> list[str]:
+        return gateway_api_problems(
+            "HTTPRoute", f"{{parentRefs: [{{{parent}}}], rules: [{{filters: [{', '.join(filters)}]}}]}}"
+        )
+
+    assert problems(MODIFIER, check, REDIRECT % "") == []
+    [order] = problems(REDIRECT % "", check)
+    assert "the check runs before RequestRedirect" in order
+    [in_mesh] = problems(check, parent="name: a, kind: Service, group: ''")
+    assert "a caller can avoid it" in in_mesh

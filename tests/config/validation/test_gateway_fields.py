@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.builders.documents import gateway_api_problems
+from tests.support.builders.documents import gateway_api_problems, problem_lines
+from tests.support.builders.resources import resource
 
 BACKEND = "backendRefs: [{name: a, port: 1%s}]"
 EDIT = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {%s}}]"
 PAIR = "{name: a, value: b}"
 CORS = "filters: [{type: CORS, cors: {%s}}]"
+AUTHORIZER = "backendRef: {name: a, port: 80}"
 ASKED = "filters: [{type: ExternalAuth, externalAuth: {%s}}]"
 
 
@@ -36,7 +38,17 @@ ASKED = "filters: [{type: ExternalAuth, externalAuth: {%s}}]"
         ("filters: [{type: URLRewrite, urlRewrite: {hostname: '*.a.b'}}]", "urlRewrite.hostname"),
         (CORS % "allowOrigins: [a.example]", 'allowOrigins[0]: "a.example" is not an origin'),
         (CORS % "allowHeaders: [a, '*']", 'allowHeaders: "*" matches everything'),
-        (ASKED % "protocol: HTTP", 'externalAuth: the field "backendRef" is missing'),
+        (
+            ASKED % "protocol: HTTP, backendRef: {name: a}",
+            "externalAuth.backendRef: the port of the Service a is missing",
+        ),
+        (ASKED % f"protocol: HTTP, grpc: {{}}, {AUTHORIZER}", "externalAuth.grpc: this needs protocol: GRPC"),
+        (ASKED % f"protocol: HTTP, http: {{path: '/a?b'}}, {AUTHORIZER}", 'http.path: "/a?b" is not a path'),
+        (ASKED % f"protocol: GRPC, grpc: {{allowedHeaders: ['a b']}}, {AUTHORIZER}", "not a valid header name"),
+        (
+            ASKED % f"protocol: HTTP, http: {{allowedResponseHeaders: [{'a,' * 65}]}}, {AUTHORIZER}",
+            "more than 64 headers",
+        ),
     ],
 )
 def test_values_in_rules(rule: str, wanted: str) -> None:
@@ -92,3 +104,11 @@ def test_what_the_definitions_take() -> None:
     parents = "{name: a, sectionName: b}, {name: a, sectionName: c}, {name: a, namespace: d}"
     assert gateway_api_problems("HTTPRoute", f"{{parentRefs: [{parents}]}}") == []
     assert gateway_api_problems("GatewayClass", "{controllerName: istio.io/gateway-controller}") == []
+
+
+def test_an_authorizer_needs_its_backend() -> None:
+    text = resource(
+        "HTTPRoute", "x", f"{{rules: [{{{ASKED % 'protocol: HTTP'}}}]}}", api="gateway.networking.k8s.io/v1"
+    )
+    [line] = problem_lines(text)
+    assert 'externalAuth: the field "backendRef" is missing' in line

@@ -262,3 +262,21 @@ def test_required_tokens_in_the_same_place() -> None:
     assert found(required, "presence: OPTIONAL") == [f"{warned}[1]"]
     assert found(required, required) == [f"{warned}[0]", f"{warned}[1]"]
     assert found(required, "fromParams: [access_token, other]") == []
+
+
+@pytest.mark.parametrize(
+    ("action", "value", "message"),
+    [
+        ("DENY", 'Bearer realm=\\"a\\"', None),
+        ("ALLOW", "Bearer", "only a policy with action DENY"),
+        ("DENY", "Bearer a\\r\\nset-cookie: b", "write one line"),
+        ("DENY", "", "write one line"),
+        ("DENY", f"Bearer {'a' * 2048}", "at most 2048"),
+    ],
+    ids=["valid", "allow", "two lines", "empty", "long"],
+)
+def test_www_authenticate(action: str, value: str, message: str | None) -> None:
+    text = document("AuthorizationPolicy", f"{{action: {action}, rules: [{{}}]}}")
+    annotations = f'metadata: {{annotations: {{meshd.dev/www-authenticate: "{value}"}}, '
+    lines = problem_lines(text.replace("metadata: {", annotations))
+    assert [message in each for each in lines] == ([True] if message else [])

@@ -28,6 +28,7 @@ GUARDS = {
 NOT_STRICTER = {
     "AuthorizationPolicy.stands_in",
     "AuthorizationPolicy.reason",
+    "AuthorizationPolicy.challenge",
     "ConnectionLimits.names_default_idle_timeout",
     "DownstreamTls.certificates",
     "DownstreamTls.trust_anyone",

@@ -10,11 +10,11 @@ import pytest
 from meshd.proxy.envoy.sans import (
     MATCH_NO_PEER,
     AcceptedIdentities,
-    exclusion_regex,
     spiffe_id_matchers,
     subject_alt_name_matchers,
     trust_domain_matchers,
 )
+from meshd.text import exclusion_regex
 
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 

@@ -27,7 +27,13 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
-from meshd.config.model.gateway_api.backends import NOT_A_BACKEND, NOT_PERMITTED, Backends, Grants
+from meshd.config.model.gateway_api.backends import (
+    NOT_A_BACKEND,
+    NOT_PERMITTED,
+    Backends,
+    Grants,
+    unusable_authorizer_reason,
+)
 from meshd.config.model.gateway_api.conversion import listeners_of
 from meshd.config.model.gateway_api.listeners import (
     ROUTE_KINDS_BY_PROTOCOL,
@@ -150,6 +156,28 @@ def _check_backends(context: AnalyzerContext, document: Document, backends: Back
             reason = _unreachable_reason(context, reference, document.key, backends)
             if reason:
                 yield NOT_REACHABLE.problem(path, reason)
+        for path, each in with_paths(getattr(rule, "filters", ()), *base, "filters"):
+            authorizer = getattr(each, "externalAuth", None)
+            if authorizer is not None and (
+                reason := _authorizer_problem(context, authorizer.backendRef, document.key, backends)
+            ):
+                message = f"all requests of this rule get 500, because its authorizer cannot be called: {reason}"
+                yield NOT_REACHABLE.problem((*path, "externalAuth", "backendRef"), message)
+
+
+def _authorizer_problem(
+    context: AnalyzerContext, reference: BackendObjectReference, referrer: Key, backends: Backends
+) -> str:
+    if reason := _unreachable_reason(context, reference, referrer, backends):
+        return reason
+    host = backends.destination(reference, referrer).host
+    services = context.mesh.by_host.get(host, ())
+    if not services:
+        # Services may be kept elsewhere, and a running mesh knows them.
+        return "" if reference.kind == "Service" else unusable_authorizer_reason(host, None)
+    if reference.port is not None and all(each.port(reference.port) is None for each in services):
+        return f"{host} has no port {reference.port}"
+    return unusable_authorizer_reason(host, services[0])
 
 
 def _mirror_backends(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjectReference]]:

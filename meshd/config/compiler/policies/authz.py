@@ -155,7 +155,10 @@ def compile_authorization(
         allows = action is api.Action.ALLOW
         compiler = _RuleCompiler(policy.namespace, trust_domains, allow=allows, tcp=tcp, tokens=tokens)
         rules = tuple(compiler.rule(rule) for rule in policy.resource.rules)
-        compiled = AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules, policy.stands_in)
+        challenge = "" if tcp or allows else policy.annotations.get(api.WWW_AUTHENTICATE, "")
+        compiled = AuthorizationPolicy(
+            names.policy(policy.namespace, policy.name), rules, policy.stands_in, challenge=challenge
+        )
         if policy.dry_run or action is api.Action.AUDIT:
             watched.append(WatchedPolicy(action.value, compiled))
         else:

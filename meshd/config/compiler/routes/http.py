@@ -15,6 +15,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.compiler.routes.authorizers import compile_route_authorization
 from meshd.config.compiler.routes.matches import (
     ANY_PATH,
     MatchContext,
@@ -39,6 +40,7 @@ from meshd.config.kinds.networking.virtual_service import (
     HTTPRoute,
     HTTPRouteDestination,
     RedirectPortSelection,
+    RouteAuthorizer,
     RouteDestination,
     UnmatchedPreflights,
     VirtualService,
@@ -259,6 +261,8 @@ class Destinations:
     """The hosts with session persistence."""
     known: tuple[KnownService, ...] = ()
     """The services of destinations that may not exist."""
+    unusable_authorizers: tuple[tuple[str, str], ...] = ()
+    """The hosts of authorizers that the proxy cannot call, each with the reason."""
 
 
 @attrs.frozen
@@ -286,7 +290,9 @@ class BoundVirtualService:
             resolve(destination.host, self.rule.namespace), self.match_context.port
         )
 
-    def missing(self, routed: Iterable[RouteDestination | HTTPRouteDestination]) -> tuple[tuple[str, str], ...]:
+    def missing(
+        self, routed: Iterable[RouteDestination | HTTPRouteDestination | RouteAuthorizer]
+    ) -> tuple[tuple[str, str], ...]:
         """The clusters of those destinations that do not exist although their hosts do, each with the reason."""
         services = {each.host: each for each in self.destinations.known}
         reasons: dict[str, str] = {}
@@ -326,6 +332,8 @@ def compile_routes(
             route = _route(http, compared, bound)
             if route is None:
                 continue
+            if http.authorizer is not None:
+                route = _with_authorizer(route, http.authorizer, bound, resource)
             origin_match = match_index if http.match else -1
             if rule.gateway_api:
                 origin_match = rule.http_matches[index]
@@ -340,6 +348,21 @@ def compile_routes(
             # A rule without a match would match everything, even if it has no valid action (Istio).
             break
     return tuple(routes)
+
+
+def _with_authorizer(route: Route, authorizer: RouteAuthorizer, bound: BoundVirtualService, resource: str) -> Route:
+    """A route with the filter ExternalAuth. It refuses all requests if the proxy cannot call the authorizer."""
+    host, cluster = bound.host(authorizer.destination), bound.cluster(authorizer.destination)
+    problem = dict(bound.missing((authorizer,))).get(cluster) or dict(bound.destinations.unusable_authorizers).get(host)
+    if problem:
+        reason = f"the authorizer of {resource} (ExternalAuth) cannot be called: {problem}"
+        return attrs.evolve(route, action=DirectResponse(NO_BACKEND_STATUS, reason=reason))
+    edits = _operations(authorizer.headers)
+    check = compile_route_authorization(authorizer.settings, edits, resource=resource, host=host, cluster=cluster)
+    action, new_host = route.action, _host_rewrite(authorizer.headers)
+    if new_host and isinstance(action, Forward) and not action.rewrite.host:
+        action = attrs.evolve(action, rewrite=attrs.evolve(action.rewrite, host=new_host))
+    return attrs.evolve(route, action=action, filters=(*route.filters, check))
 
 
 def _with_additions(route: Route, additions: RuleAdditions) -> Route:

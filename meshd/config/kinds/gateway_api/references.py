@@ -128,6 +128,47 @@ class HTTPRequestMirrorFilter:
     fraction: Fraction | None = None
 
 
+class ExternalAuthProtocol(StrEnum):
+    """Plain HTTP, or Envoy's gRPC interface ``envoy.service.auth.v3``."""
+
+    HTTP = "HTTP"
+    GRPC = "GRPC"
+
+
+@attrs.frozen
+class GRPCAuthConfig:
+    """The request headers that a gRPC authorizer gets; without a list, it gets all."""
+
+    allowedHeaders: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class HTTPAuthConfig:
+    """The prefix of the path for an HTTP authorizer, the headers that it gets, and those that it may add to a request."""
+
+    path: str = ""
+    allowedHeaders: tuple[str, ...] = ()
+    allowedResponseHeaders: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class ForwardBodyConfig:
+    """The authorizer gets bodies up to this number of bytes, and longer ones are refused; with 0, it gets no body."""
+
+    maxSize: Natural = 0
+
+
+@attrs.frozen
+class HTTPExternalAuthFilter:
+    """An external authorizer, which must allow each request of a rule (GEP-1494)."""
+
+    protocol: ExternalAuthProtocol
+    backendRef: BackendObjectReference
+    grpc: GRPCAuthConfig | None = None
+    http: HTTPAuthConfig | None = None
+    forwardBody: ForwardBodyConfig | None = None
+
+
 class SessionPersistenceType(StrEnum):
     """Whether a cookie or a header identifies the session."""
 

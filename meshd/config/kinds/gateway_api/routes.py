@@ -8,7 +8,7 @@ Sources: ``apis/v1/{httproute,grpcroute,tlsroute,tcproute}_types.go`` of the Gat
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, ClassVar
 
 import attrs
 
@@ -17,6 +17,7 @@ from meshd.config.kinds.gateway_api.references import (
     NO_EXTENSIONS,
     BackendRef,
     DefaultScope,
+    HTTPExternalAuthFilter,
     HTTPHeaderFilter,
     HTTPRequestMirrorFilter,
     LocalObjectReference,
@@ -184,15 +185,10 @@ class HTTPRouteFilter:
     urlRewrite: HTTPURLRewriteFilter | None = None
     cors: HTTPCORSFilter | None = None
     extensionRef: LocalObjectReference | None = None
-    externalAuth: Map[str, Any] | None = None
+    externalAuth: HTTPExternalAuthFilter | None = None
 
     # A request without this filter could pass although the filter would have rejected it.
-    PARTLY: ClassVar[Map[str, str]] = Map(
-        {
-            "externalAuth": "meshd does not support it yet and answers requests that need it with 500",
-            "extensionRef": NO_EXTENSIONS,
-        }
-    )
+    PARTLY: ClassVar[Map[str, str]] = Map({"extensionRef": NO_EXTENSIONS})
 
 
 @attrs.frozen

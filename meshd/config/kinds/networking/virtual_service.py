@@ -23,7 +23,7 @@ from meshd.config.kinds.fields import (
     full_name,
     full_names,
 )
-from meshd.config.kinds.gateway_api.references import SessionPersistence
+from meshd.config.kinds.gateway_api.references import HTTPExternalAuthFilter, SessionPersistence
 
 
 @attrs.frozen
@@ -246,6 +246,16 @@ class HTTPMirrorPolicy:
 
 
 @attrs.frozen
+class RouteAuthorizer:
+    """The filter ExternalAuth of a route of the Gateway API."""
+
+    destination: Destination
+    settings: HTTPExternalAuthFilter
+    headers: HeaderOperations | None = None
+    """The changes of the request before the check."""
+
+
+@attrs.frozen
 class HTTPRoute:
     """A route. The first route that matches applies. A route without ``match`` matches all requests."""
 
@@ -268,6 +278,7 @@ class HTTPRoute:
     session: SessionPersistence | None = attrs.field(default=None, metadata={"derived": True})
     """Session persistence: all requests of a session go to the same endpoint. Only the Gateway API can set this for a
     route."""
+    authorizer: RouteAuthorizer | None = attrs.field(default=None, metadata={"derived": True})
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {

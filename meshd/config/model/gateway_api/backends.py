@@ -22,6 +22,7 @@ from meshd.config.kinds.gateway_api.references import (
 )
 from meshd.config.kinds.networking.virtual_service import Destination, HTTPMirrorPolicy, RouteDestination
 from meshd.config.kinds.registry import NETWORKING
+from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document, Key
 
@@ -60,6 +61,15 @@ NOT_A_BACKEND: Final = "not-a-backend.invalid"
 """The destination for a reference to an unsupported kind, or without a port."""
 NOT_SUPPORTED: Final = "filter-not-supported.invalid"
 """The destination for a reference with an unsupported filter."""
+
+
+def unusable_authorizer_reason(host: str, service: Service | None) -> str:
+    """Why proxies cannot send the checks of ExternalAuth to a host; "" if they can."""
+    if service is None:
+        return f"there is no service {host}: create it, or correct the backendRef"
+    if service.source is Source.CLIENT:
+        return f"the client would choose the address of {host}: use a ServiceEntry with resolution STATIC or DNS"
+    return ""
 
 
 @attrs.frozen

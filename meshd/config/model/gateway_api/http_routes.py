@@ -51,6 +51,7 @@ from meshd.config.kinds.networking.virtual_service import (
     HTTPRouteDestination,
     RedirectPortSelection,
     RegexRewrite,
+    RouteAuthorizer,
     UnmatchedPreflights,
 )
 from meshd.config.kinds.networking.virtual_service import HTTPRoute as IstioHTTPRoute
@@ -71,6 +72,7 @@ class RouteFilterSettings:
     rewrite: HTTPRewrite | None = None
     mirrors: tuple[HTTPMirrorPolicy, ...] = ()
     cors: CorsPolicy | None = None
+    authorizer: RouteAuthorizer | None = None
     is_supported: bool = True
 
 
@@ -89,6 +91,12 @@ def merge_route_filters(filters: Iterable[HTTPRouteFilter], backends: Backends, 
             settings.rewrite = _rewrite(each.urlRewrite)
         elif each.cors is not None:
             settings.cors = _cors(each.cors)
+        elif each.externalAuth is not None:
+            # Earlier changes of the request belong to the check. Otherwise they could remove the authorizer's headers.
+            before = settings.headers or Headers()
+            destination = backends.destination(each.externalAuth.backendRef, referrer)
+            settings.authorizer = RouteAuthorizer(destination, each.externalAuth, before.request)
+            settings.headers = None if before.response is None else Headers(None, before.response)
         elif each.requestMirror is None:
             settings.is_supported = False
         elif mirror := backends.mirror(each.requestMirror, referrer):
@@ -228,7 +236,9 @@ RETRY_ATTEMPTS: Final = 2
 HEADER_FILTERS: Final = frozenset({FilterType.REQUEST_HEADER_MODIFIER, FilterType.RESPONSE_HEADER_MODIFIER})
 """The changes that are possible for one of several destinations."""
 
-UNSUPPORTED_FILTERS: Final = frozenset({"ExtensionRef", "ExternalAuth"})
+UNSUPPORTED_FILTERS: Final = frozenset({"ExtensionRef"})
+UNSUPPORTED_BACKEND_FILTERS: Final = UNSUPPORTED_FILTERS | {"ExternalAuth"}
+"""The Gateway API defines ExternalAuth only for rules."""
 
 NO_DESTINATION: Final = HTTPDirectResponse(500)
 """The response of a rule without destinations."""
@@ -274,20 +284,23 @@ def http_rules(document: Document, backends: Backends) -> tuple[Rule, ...]:
 def unsupported_route_filters(document: Document) -> Iterator[UnsupportedPart]:
     """The filters of an HTTPRoute or a GRPCRoute that meshd does not support."""
     for index, rule in enumerate(document.resource.rules):
-        for each in (*rule.filters, *(item for backend in rule.backendRefs for item in backend.filters)):
+        path, of_backends = ("spec", "rules", index), [item for each in rule.backendRefs for item in each.filters]
+        for each in (*rule.filters, *of_backends):
             if each.type.value in UNSUPPORTED_FILTERS:
-                feature = f"the filter {each.type.value}"
-                yield UnsupportedPart(
-                    ("spec", "rules", index), feature, alternative="an AuthorizationPolicy or an external authorizer"
-                )
+                alternative = "an AuthorizationPolicy or an external authorizer"
+                yield UnsupportedPart(path, f"the filter {each.type.value}", alternative=alternative)
+        if any(each.type is FilterType.EXTERNAL_AUTH for each in of_backends):
+            yield UnsupportedPart(path, "the filter ExternalAuth of a backendRef", alternative="a filter of the rule")
 
 
 def _without_unsupported(rule: HTTPRouteRule) -> HTTPRouteRule:
-    def supported(filters: Iterable[HTTPRouteFilter]) -> tuple[HTTPRouteFilter, ...]:
-        return tuple(each for each in filters if each.type.value not in UNSUPPORTED_FILTERS)
+    def without(filters: Iterable[HTTPRouteFilter], types: frozenset[str]) -> tuple[HTTPRouteFilter, ...]:
+        return tuple(each for each in filters if each.type.value not in types)
 
-    references = tuple(attrs.evolve(each, filters=supported(each.filters)) for each in rule.backendRefs)
-    return attrs.evolve(rule, filters=supported(rule.filters), backendRefs=references)
+    references = tuple(
+        attrs.evolve(each, filters=without(each.filters, UNSUPPORTED_BACKEND_FILTERS)) for each in rule.backendRefs
+    )
+    return attrs.evolve(rule, filters=without(rule.filters, UNSUPPORTED_FILTERS), backendRefs=references)
 
 
 def rules_of(route: HTTPRoute, referrer: Key, backends: Backends) -> tuple[Rule, ...]:
@@ -363,14 +376,17 @@ def _value_matches(
 
 def _route(rule: HTTPRouteRule, index: int, referrer: Key, backends: Backends) -> IstioHTTPRoute:
     """The settings of a rule, without its match."""
-    settings = merge_route_filters((*rule.filters, *_single_backend_filters(rule.backendRefs)), backends, referrer)
+    of_backend = _single_backend_filters(rule.backendRefs)
+    settings = merge_route_filters((*rule.filters, *of_backend), backends, referrer)
     http = IstioHTTPRoute(
         name=rule.name or f"{referrer.namespace}.{referrer.name}.{index}",
         headers=settings.headers,
         corsPolicy=settings.cors,
     )
-    if not settings.is_supported:
+    if not settings.is_supported or any(each.type.value in UNSUPPORTED_BACKEND_FILTERS for each in of_backend):
         return attrs.evolve(http, directResponse=NO_DESTINATION)
+    if settings.authorizer is not None:
+        http = attrs.evolve(http, authorizer=settings.authorizer)
     if settings.redirect is not None:
         return attrs.evolve(http, redirect=settings.redirect)
     if not any(each.weight for each in rule.backendRefs):

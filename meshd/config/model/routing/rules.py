@@ -181,6 +181,7 @@ def destinations_by_host(rule: NamedResource[VirtualService]) -> tuple[tuple[str
     destinations = [each.destination for route in spec.http for each in route.route]
     destinations += [route.mirror for route in spec.http if route.mirror is not None]
     destinations += [each.destination for route in spec.http for each in route.mirrors]
+    destinations += [route.authorizer.destination for route in spec.http if route.authorizer is not None]
     destinations += [each.destination for routes in (spec.tls, spec.tcp) for route in routes for each in route.route]
     routed = grouped((resolve(each.host, rule.namespace), each) for each in dict.fromkeys(destinations))
     return tuple((host, tuple(routed[host])) for host in sorted(routed))
@@ -192,7 +193,7 @@ def destination_hosts(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
 
 
 def routed_hosts(rule: NamedResource[VirtualService]) -> set[str]:
-    """The same without the hosts of mirrors."""
+    """The same without the hosts of mirrors and authorizers."""
     spec = rule.resource
     routes = (each for some in (spec.http, spec.tls, spec.tcp) for route in some for each in route.route)
     return {resolve(each.destination.host, rule.namespace) for each in routes}

@@ -31,6 +31,7 @@ from meshd.protocol.snapshot.filters import (
     Quotas,
     RateLimits,
     RateLimitService,
+    RouteAuthorization,
     TokenRules,
 )
 from meshd.protocol.snapshot.mixer_rules import MixerRules
@@ -316,6 +317,9 @@ def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
                 f"{spec.resource}"
             )
     for spec in filters:
+        if isinstance(spec, RouteAuthorization):
+            result |= ext_authz.route_authorizer_settings(spec)
+            continue
         per_route = PER_ROUTE_FILTERS.get(type(spec))
         if per_route is None or per_route.name in result:
             raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")

@@ -1,16 +1,17 @@
-"""Envoy's own error responses, as pages for browsers, for rules of header policies with ``errorPage``. Pure."""
+"""Changes of Envoy's own error responses: ``errorPage`` of header policies, and 401 for denials. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
-from meshd.protocol.snapshot.filters import ErrorPage, FilterSpec, HeaderPolicies
+from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec, HeaderPolicies
+from meshd.proxy.envoy.filters.rbac import challenge_mappers
 from meshd.proxy.envoy.formats import escape_format
-from meshd.proxy.envoy.values import Json, ReportOmission
+from meshd.proxy.envoy.values import Json, ReportOmission, non_empty
 
 
-def local_reply_config(filters: Iterable[FilterSpec], omit: ReportOmission) -> Json:
-    """The ``local_reply_config`` of an HTTP connection manager; {} without such pages."""
+def local_reply_config(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
+    """The ``local_reply_config`` of an HTTP connection manager; {} without such changes."""
     pages = [
         rule.error_page
         for each in filters
@@ -18,13 +19,13 @@ def local_reply_config(filters: Iterable[FilterSpec], omit: ReportOmission) -> J
         for rule in each.rules
         if rule.error_page is not None
     ]
-    if not pages:
-        return {}
-    omit(
-        "errorPage of a HeaderPolicy for errors of other proxies, such as the sidecar of a service; and fixed responses with their own HTML"
-    )
+    if pages:
+        omit(
+            "errorPage of a HeaderPolicy for errors of other proxies, such as the sidecar of a service; and fixed responses with their own HTML"
+        )
+    challenges = (mapper for each in filters if isinstance(each, Authorization) for mapper in challenge_mappers(each))
     # Envoy uses the first mapper that matches, and the last rule applies.
-    return {"mappers": [_mapper(page) for page in reversed(pages)]}
+    return non_empty(mappers=[*challenges, *map(_mapper, reversed(pages))])
 
 
 def _mapper(page: ErrorPage) -> Json:

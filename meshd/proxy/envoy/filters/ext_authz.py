@@ -1,7 +1,10 @@
-"""External authorization (action CUSTOM) as Envoy's ext_authz filters. Pure.
+"""External authorization (action CUSTOM, and ExternalAuth of routes) as Envoy's ext_authz filters. Pure.
 
 As in Istio, a preceding RBAC filter denies no requests, but writes the matching rule into a request's metadata. Envoy
 calls the authorizer only if there is such a rule.
+
+A route contains the whole filter for its authorizer. Envoy updates routes and listeners separately, and open connections
+keep their old listener. So a route that only named a filter of the listener could pass requests without a check.
 """
 
 from __future__ import annotations
@@ -10,13 +13,13 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.snapshot.filters import ExternalAuthorization
+from meshd.protocol.snapshot.filters import ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import StringMatch
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin, RuleWriter, rbac_filter
 from meshd.proxy.envoy.filters.rbac_matchers import PERMISSIONS
-from meshd.proxy.envoy.formats import value_format
+from meshd.proxy.envoy.formats import header_mutations, value_format
 from meshd.proxy.envoy.grpc import grpc_service
-from meshd.proxy.envoy.values import Json, duration, extension, non_empty, string_matcher
+from meshd.proxy.envoy.values import HEADER_MUTATION, Json, duration, extension, non_empty, string_matcher, typed
 
 HTTP_FILTER: Final = "envoy.filters.http.ext_authz"
 NETWORK_FILTER: Final = "envoy.filters.network.ext_authz"
@@ -27,6 +30,33 @@ _RULE_PREFIX: Final = "istio-ext-authz"
 """The beginning of the names of rules for which Envoy calls an authorizer."""
 _NO_PROVIDER_SUFFIX: Final = "-deny-due-to-bad-CUSTOM-action"
 """The end of the names of rules that deny requests, because the authorizer cannot be called (Istio)."""
+_MATCHING: Final = "envoy.extensions.common.matching.v3"
+_COMPOSITE: Final = "envoy.extensions.filters.http.composite.v3"
+ROUTE_EDITS: Final = "meshd.before_authorizer"
+ROUTE_AUTHORIZER: Final = "meshd.route_authorizer"
+
+
+def route_authorizer_filters() -> list[Json]:
+    """The filters that ``route_authorizer_settings`` enables. A chain has them even if no route needs them yet."""
+    composite = extension("envoy.filters.http.composite", f"{_COMPOSITE}.Composite")
+    filters = (
+        extension(ROUTE_EDITS, HEADER_MUTATION),
+        extension(ROUTE_AUTHORIZER, f"{_MATCHING}.ExtensionWithMatcher", extension_config=composite),
+    )
+    return [each | {"disabled": True} for each in filters]
+
+
+def route_authorizer_settings(spec: RouteAuthorization) -> Json:
+    """The entries in the ``typed_per_filter_config`` of a route."""
+    check = extension(HTTP_FILTER, _HTTP, transport_api_version="V3", **_request_settings(spec.authorization))
+    action = extension("check", f"{_COMPOSITE}.ExecuteFilterAction", typed_config=check)
+    edits = {"request_mutations": header_mutations(spec.request_headers)}
+    return {
+        ROUTE_EDITS: typed(f"{HEADER_MUTATION}PerRoute", mutations=edits),
+        ROUTE_AUTHORIZER: typed(
+            f"{_MATCHING}.ExtensionWithMatcherPerRoute", xds_matcher={"on_no_match": {"action": action}}
+        ),
+    }
 
 
 def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> list[Json]:
@@ -47,10 +77,13 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
             "value": {"string_match": {"prefix": _RULE_PREFIX}},
         },
     }
-    by_grpc = {"grpc_service": grpc_service(spec.cluster, spec.host, spec.timeout)}
     if not origin.http:
-        return [selector, extension(NETWORK_FILTER, _TCP, stat_prefix="tcp.", **settings, **by_grpc)]
-    settings |= {
+        return [selector, extension(NETWORK_FILTER, _TCP, stat_prefix="tcp.", **settings, **_grpc_settings(spec))]
+    return [selector, extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))]
+
+
+def _request_settings(spec: ExternalAuthorization) -> Json:
+    settings: Json = {
         "validate_mutations": True,
         "status_on_error": {"code": spec.error_status},
         "clear_route_cache": spec.reroute,
@@ -61,8 +94,12 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
             "allow_partial_message": spec.partial_body,
             "pack_as_bytes": spec.raw_body,
         }
-    settings |= by_grpc if spec.grpc else _http_settings(spec)
-    return [selector, extension(HTTP_FILTER, _HTTP, **settings)]
+    settings |= _grpc_settings(spec) if spec.grpc else _http_settings(spec)
+    return settings | non_empty(allowed_headers=_name_patterns(spec.request_headers))
+
+
+def _grpc_settings(spec: ExternalAuthorization) -> Json:
+    return {"grpc_service": grpc_service(spec.cluster, spec.host, spec.timeout)}
 
 
 def _rules(spec: ExternalAuthorization, origin: ConnectionOrigin) -> Json:
@@ -97,7 +134,7 @@ def _http_settings(spec: ExternalAuthorization) -> Json:
     if spec.added_headers:
         added = [{"key": name, "value": value_format(value)} for name, value in spec.added_headers]
         service["authorization_request"] = {"headers_to_add": added}
-    return non_empty(http_service=service, allowed_headers=_name_patterns(spec.request_headers))
+    return {"http_service": service}
 
 
 def _name_patterns(matches: tuple[StringMatch, ...]) -> Json:

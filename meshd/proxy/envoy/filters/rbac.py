@@ -11,6 +11,7 @@ Envoy cannot load access lists from files or URLs, and compares all entries one 
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
@@ -37,9 +38,11 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters import rbac_matchers
 from meshd.proxy.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS
-from meshd.proxy.envoy.values import MAX_PORT, Json, extension, string_match_regex, string_matcher
+from meshd.proxy.envoy.formats import escape_format
+from meshd.proxy.envoy.values import MAX_PORT, Json, extension, header_option, string_match_regex, string_matcher
 
 _HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
+_CEL_FILTER: Final = "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter"
 _ADDRESSES: Final = ("source.ip", "remote.ip")
 
 
@@ -245,6 +248,23 @@ def authorization_filters(spec: Authorization, origin: ConnectionOrigin) -> list
         if settings:
             result.append(settings)
     return [rbac_filter(origin, **settings) for settings in result]
+
+
+def challenge_mappers(spec: Authorization) -> Iterator[Json]:
+    """The entries of a ``local_reply_config`` that change the denials of some policies to 401."""
+    for policy in (each for each in spec.deny if each.challenge):
+        # Envoy writes the metadata of a denial only after the response, but its details before.
+        details = json.dumps(f"rbac_access_denied_matched_policy[{policy.name}-rule[")
+        condition = extension(
+            "envoy.access_loggers.extension_filters.cel",
+            _CEL_FILTER,
+            expression=f"response.code_details.startsWith({details})",
+        )
+        yield {
+            "filter": {"extension_filter": condition},
+            "status_code": 401,
+            "headers_to_add": [header_option("www-authenticate", escape_format(policy.challenge))],
+        }
 
 
 def request_mark_filter(name: str, value: str, rule: AuthorizationRule, origin: ConnectionOrigin) -> Json:

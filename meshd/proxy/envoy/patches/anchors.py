@@ -12,6 +12,7 @@ from typing import Final
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, TCP_PROXY
 from meshd.protocol.snapshot.filters import Cors, Fault
 from meshd.proxy.envoy.filters.chain import PER_ROUTE_FILTERS
+from meshd.proxy.envoy.filters.ext_authz import ROUTE_AUTHORIZER, ROUTE_EDITS
 from meshd.proxy.envoy.values import Json
 
 HTTP: Final = "envoy.filters.http."
@@ -22,6 +23,7 @@ _WEBSOCKET: Final = "meshd.websocket"
 _RETRY: Final = "again"
 _AFTER_CORS: Final = frozenset(
     {
+        ROUTE_EDITS,
         _LOGIN,
         _RETRY,
         ROUTER,
@@ -87,8 +89,9 @@ def remove_anchors(filters: list[Json]) -> None:
     """Remove the placeholders, and move the router to the end, because Envoy accepts no filter after it.
 
     The filter for retries moves directly before the router, so that no other one sees its header. The filter for logins
-    and that for WebSockets move there too, because another one may add credentials or a key.
+    and that for WebSockets move there too, because another one may add credentials or a key. So does the
+    authorizer of routes, because another filter may change the route.
     """
-    last = {_WEBSOCKET: 1, _LOGIN: 2, _RETRY: 3, ROUTER: 4}
+    last = {ROUTE_EDITS: 1, ROUTE_AUTHORIZER: 2, _WEBSOCKET: 3, _LOGIN: 4, _RETRY: 5, ROUTER: 6}
     kept = (each for each in filters if not is_placeholder(each))
     filters[:] = sorted(kept, key=lambda each: last.get(str(each.get("name")), 0))

@@ -103,6 +103,21 @@ def test_backends(to: str, because: str) -> None:
     assert summaries(to=to) == [f"MD0063 {because}"]
     mirror = f"{{type: RequestMirror, requestMirror: {{backendRef: {{{to}}}}}}}"
     assert summaries(to=f"name: cart, port: 80}}], filters: [{mirror}], matches: [{{") == [f"MD0063 {because}"]
+    assert authorizer_summaries(to) == [f"{CLOSED}{because}"]
+
+
+CLOSED = "MD0063 all requests of this rule get 500, because its authorizer cannot be called: "
+
+
+def authorizer_summaries(to: str) -> list[str]:
+    check = f"{{type: ExternalAuth, externalAuth: {{protocol: GRPC, backendRef: {{{to}}}}}}}"
+    return summaries(to=f"name: cart, port: 80}}], filters: [{check}], matches: [{{")
+
+
+def test_authorizers() -> None:
+    assert authorizer_summaries("name: cart, port: 80") == []
+    [summary] = authorizer_summaries("group: networking.istio.io, kind: Hostname, name: login.test, port: 80")
+    assert summary.startswith(f"{CLOSED}there is no service login.test")
 
 
 def test_a_backend_without_a_port_is_told_once_by_its_validation() -> None:

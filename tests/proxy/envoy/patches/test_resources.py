@@ -132,7 +132,15 @@ def plugin(name: str, **spec: Any) -> str:
 def test_filters_of_istio_are_anchors(change, order):
     result = Result(POLICY + envoy_filter(change))
     assert (result.http(), result.problems) == (
-        [*order.split(), "meshd.websocket", "meshd.login", "again", "router"],
+        [
+            *order.split(),
+            "meshd.before_authorizer",
+            "meshd.route_authorizer",
+            "meshd.websocket",
+            "meshd.login",
+            "again",
+            "router",
+        ],
         {},
     )
 

@@ -213,6 +213,8 @@ class References:
         for each in getattr(rule, "filters", ()):
             if each.type in UNSUPPORTED_FILTERS:
                 yield Fault(BAD_FILTER, f"meshd has no filter {each.type}", fatal=True)
+            elif (authorizer := getattr(each, "externalAuth", None)) is not None:
+                yield self._of_reference(authorizer.backendRef, referrer, enforced)
             elif each.requestMirror is not None:
                 fault = self._of_reference(each.requestMirror.backendRef, referrer, enforced)
                 if fault is not None and referrer.kind == "GRPCRoute":
