@@ -12,7 +12,9 @@ spec:
         image: quay.io/oauth2-proxy/oauth2-proxy
         args: [--provider=oidc, "--oidc-issuer-url=https://login.example.com",
                "--redirect-url=https://shop.example.com/oauth2/callback", --email-domain=example.com,
-               "--http-address=0.0.0.0:4180", --reverse-proxy, "--upstream=static://200", --set-xauthrequest]
+               --code-challenge-method=S256, --insecure-oidc-skip-nonce=false,
+               "--http-address=0.0.0.0:4180", --reverse-proxy, "--upstream=static://200", --set-xauthrequest,
+               --skip-provider-button, --ping-path=/oauth2/ping, --ready-path=/oauth2/ready]
         envFrom: [{secretRef: {name: oauth2-proxy}}]
 ---
 apiVersion: networking.istio.io/v1

@@ -22,7 +22,7 @@ FLAGS = [
 
 
 @contextmanager
-def chromium():
+def chromium(*flags):
     """A running browser. The test is skipped if there is none."""
     playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
     # The same engine without the windows of a browser, which need most of the time for a new page.
@@ -30,7 +30,7 @@ def chromium():
     if program is None:
         pytest.skip("there is no chromium on PATH")
     with playwright.sync_playwright() as running:
-        started = running.chromium.launch(executable_path=program, args=FLAGS)
+        started = running.chromium.launch(executable_path=program, args=[*FLAGS, *flags])
         yield started
         started.close()
 
