@@ -37,11 +37,9 @@ from meshd.protocol.snapshot.filters import (
     GlobalRateLimit,
     GrpcWeb,
     HeaderEdit,
-    HeaderMutations,
     HeaderPolicies,
     InsertedFilter,
     LocalRateLimit,
-    LocalReplies,
     Quotas,
     RateLimits,
     RateLimitService,
@@ -54,6 +52,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.mutations import HeaderMutations, LocalReplies
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacRules
 from meshd.protocol.snapshot.tracing import Tracing

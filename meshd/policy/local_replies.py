@@ -14,8 +14,8 @@ import attrs
 from meshd.policy.headers.edits import compile_response
 from meshd.policy.headers.mutations import compile_mutations, mutated_headers
 from meshd.policy.matchers import compile_conditions
-from meshd.protocol.snapshot.filters import LocalReplies, ReplyCondition, ReplyFormat, ReplyMapper
 from meshd.protocol.snapshot.matches import RouteMatch
+from meshd.protocol.snapshot.mutations import LocalReplies, ReplyCondition, ReplyFormat, ReplyMapper
 from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Factory, compile_format_parts, parse_format
 

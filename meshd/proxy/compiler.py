@@ -356,7 +356,7 @@ def _error_pages(specifications: Collection[FilterSpec]) -> EarlyErrorPages | No
 def _reply_rewriter(specifications: Collection[FilterSpec]) -> ReplyRewriter | None:
     if not specifications:
         return None
-    from meshd.protocol.snapshot.filters import LocalReplies
+    from meshd.protocol.snapshot.mutations import LocalReplies
 
     replies = next((each for each in specifications if isinstance(each, LocalReplies)), None)
     if replies is None:

@@ -169,7 +169,9 @@ def test_a_definition_agrees_with_upstream(kind: Kind) -> None:
         return dict(spec["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"])
 
     assert versions(ours) == versions(theirs)
-    assert dict(defaults(schema(ours))) == dict(defaults(schema(theirs)))
+    # Only the experimental definition has this filter. Its reference has the usual defaults.
+    standard = {path: value for path, value in defaults(schema(ours)) if ".externalAuth.backendRef." not in path}
+    assert standard == dict(defaults(schema(theirs)))
     # Istio's webhook requires these fields, but its schema does not.
     patches = {f"spec.configPatches[].{name}: required" for name in ("applyTo", "patch", "patch.operation")}
     assert not set(stricter_parts(schema(ours), schema(theirs))) - patches

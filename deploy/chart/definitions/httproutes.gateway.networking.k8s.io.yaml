@@ -337,7 +337,7 @@ spec:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  path: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                  path: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   allowedHeaders:
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -352,8 +352,7 @@ spec:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                                    default: 0}
+                                  maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
                             required: [protocol, backendRef]
                         required: [type]
                       x-kubernetes-preserve-unknown-fields: true
@@ -594,7 +593,7 @@ spec:
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        path: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                        path: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                         allowedHeaders:
                                           type: array
                                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -609,8 +608,7 @@ spec:
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                                          default: 0}
+                                        maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
                                   required: [protocol, backendRef]
                               required: [type]
                             x-kubernetes-preserve-unknown-fields: true

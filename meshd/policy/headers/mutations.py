@@ -7,8 +7,8 @@ from typing import Final, TypeVar
 
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.headers.edits import ResponseEdit, compile_request, compile_response
-from meshd.protocol.snapshot.filters import HeaderAction, HeaderMutation, HeaderMutations
 from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.protocol.snapshot.mutations import HeaderAction, HeaderMutation, HeaderMutations
 from meshd.request.exchange import Exchange, Reply
 
 Head = TypeVar("Head", RequestHead, ResponseHead)

@@ -35,7 +35,7 @@ def compile_route_authorization(
 ) -> RouteAuthorization:
     """The filter of a route. ``edits`` change the request before the check."""
     # The API says both that a longer body is refused and that it is cut. An authorizer cannot check the missing part.
-    max_body_size = 0 if settings.forwardBody is None else settings.forwardBody.maxSize
+    max_body_size = 0 if settings.forwardBody is None else settings.forwardBody.maxSize or 0
     authorization = ExternalAuthorization(
         host, (), cluster=cluster, host=host, timeout=CHECK_TIMEOUT, max_body_size=max_body_size, resource=resource
     )
@@ -43,7 +43,7 @@ def compile_route_authorization(
         sent = _name_matches((settings.grpc or GRPCAuthConfig()).allowedHeaders)
         return RouteAuthorization(attrs.evolve(authorization, grpc=True, request_headers=sent), edits)
     http = settings.http or HTTPAuthConfig()
-    prefix = http.path.lstrip("/")
+    prefix = (http.path or "").lstrip("/")
     copied = _name_matches(each for each in http.allowedResponseHeaders if each.lower() not in {*FRAMING, "host"})
     authorization = attrs.evolve(
         authorization,

@@ -146,7 +146,7 @@ class GRPCAuthConfig:
 class HTTPAuthConfig:
     """The prefix of the path for an HTTP authorizer, the headers that it gets, and those that it may add to a request."""
 
-    path: str = ""
+    path: str | None = None
     allowedHeaders: tuple[str, ...] = ()
     allowedResponseHeaders: tuple[str, ...] = ()
 
@@ -155,7 +155,7 @@ class HTTPAuthConfig:
 class ForwardBodyConfig:
     """The authorizer gets bodies up to this number of bytes, and longer ones are refused; with 0, it gets no body."""
 
-    maxSize: Natural = 0
+    maxSize: Natural | None = None
 
 
 @attrs.frozen

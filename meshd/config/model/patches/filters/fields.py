@@ -12,10 +12,10 @@ import attrs
 from meshd.config.model.patches.values import Message
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
-from meshd.protocol.snapshot.filters import HeaderAction, HeaderMutation
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, Percent, QueryMatch, StringMatch
 from meshd.protocol.snapshot.matching import compile_string
 from meshd.protocol.snapshot.metadata import MetadataMatch
+from meshd.protocol.snapshot.mutations import HeaderAction, HeaderMutation
 from meshd.protocol.snapshot.rbac import RBAC_NAME
 
 FILTERS: Final = "envoy.extensions.filters.http"

@@ -13,7 +13,7 @@ import attrs
 from meshd.config.model.patches.effects import HttpTranslator, Site
 from meshd.config.model.patches.filters.fields import FILTERS, editable_name, header_mutation
 from meshd.config.model.patches.values import Message
-from meshd.protocol.snapshot.filters import HeaderAction, HeaderMutation, HeaderMutations
+from meshd.protocol.snapshot.mutations import HeaderAction, HeaderMutation, HeaderMutations
 
 
 @attrs.frozen

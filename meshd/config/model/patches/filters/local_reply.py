@@ -16,8 +16,8 @@ from meshd.config.model.patches.effects import Change, SettingsTranslator
 from meshd.config.model.patches.filters.fields import header_matches, header_mutations, header_text
 from meshd.config.model.patches.values import Message
 from meshd.policy.local_replies import ReplyRewriter
-from meshd.protocol.snapshot.filters import LocalReplies, ReplyCondition, ReplyFormat, ReplyMapper
 from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.mutations import LocalReplies, ReplyCondition, ReplyFormat, ReplyMapper
 
 MAX_CONDITIONS: Final = 256
 """The maximum number of alternatives of a mapper. Each ``or_filter`` in an ``and_filter`` multiplies them."""
