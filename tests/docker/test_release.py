@@ -61,6 +61,13 @@ def test_the_database_keeps_its_address_and_sees_no_local_caller(engine):
     engine.until(f"echo x | docker compose exec -T ratings nc db 5432 || true; {log}", "no Docker network in common")
 
 
+def test_ping_and_pull_work_as_without_the_mesh(engine):
+    engine.run("docker compose pull mesh mesh-agent")
+    engine.until(
+        "docker compose exec -T shop sh -c 'ping -c1 -W1 db && ping -c1 -W1 intruder && ping -c1 -W1 db.store'"
+    )
+
+
 def test_only_the_labelled_host_is_published_by_a_gateway_without_privileges(engine):
     engine.until(SHOP, "^shop$")
     assert engine.run("curl -s -o /dev/null -w '%{http_code}' --header 'Host: ratings' http://127.0.0.1/") == "404"
