@@ -19,6 +19,7 @@ from meshd.text import printable
 USAGE: Final = "run `docker compose config | meshd compose`, and give `docker run` the flag -i"
 _PORT_RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
 _FORWARDING_SYSCTL: Final = re.compile(r"net\.ipv[46]\.(?:ip_forward|conf\.[^.]+\.(?:forwarding|src_valid_mark))")
+_VPN_IMAGE: Final = re.compile(r"vpn|gluetun|wireguard|tailscale|zerotier|netbird")
 
 
 class PortRange(NamedTuple):
@@ -118,8 +119,6 @@ def _read_service(name: str, value: object) -> Service:
         attachment = _mapping(each, f"{path}.networks")
         hosts.update(map(_text, (*_items(attachment.get("aliases")), attachment.get("ipv4_address"))))
         hosts.add(_text(attachment.get("ipv6_address")))
-    devices = (each.get("source") if isinstance(each, dict) else each for each in items("devices"))
-    forwards = any(_FORWARDING_SYSCTL.fullmatch(key) and each == "1" for key, each in pairs("sysctls").items())
     return Service(
         name=name,
         labels=pairs("labels"),
@@ -134,8 +133,20 @@ def _read_service(name: str, value: object) -> Service:
         dependencies=tuple(_text(each).partition(":")[0] for each in (*items("depends_on"), *items("links"))),
         environment=pairs("environment"),
         command=" ".join(map(_text, (*items("entrypoint"), *items("command")))),
-        is_router=forwards or any(_text(each).startswith("/dev/net/tun") for each in devices),
+        is_router=_is_router(plain),
         has_provider="provider" in plain,
+    )
+
+
+def _is_router(plain: Mapping[str, Any]) -> bool:
+    devices = (each.get("source") if isinstance(each, dict) else each for each in _items(plain.get("devices")))
+    sysctls = (name for name, value in _pairs(plain.get("sysctls")).items() if value == "1")
+    # Some images create the device themselves. The capability alone proves nothing, because DHCP servers have it, too.
+    may_route = plain.get("privileged") is True or "NET_ADMIN" in _text(plain.get("cap_add")).upper()
+    return (
+        any(_text(each).startswith("/dev/net/tun") for each in devices)
+        or any(map(_FORWARDING_SYSCTL.fullmatch, sysctls))
+        or (may_route and _VPN_IMAGE.search(_text(plain.get("image"))) is not None)
     )
 
 

@@ -98,6 +98,8 @@ def test_an_update_changes_only_the_changed_services():
         ({"provider": {"type": "model"}}, "no container"),
         ({"runtime": "runsc"}, "runtime"),
         ({"sysctls": ["net.ipv4.conf.all.src_valid_mark=1"]}, "VPN"),
+        ({"image": "example/openvpn", "cap_add": ["net_admin"]}, "VPN"),
+        ({"image": "example/ipsec-vpn", "privileged": True}, "VPN"),
         ({"ports": ["14990-15000"]}, "15000 to 15090"),
     ],
 )
@@ -112,8 +114,16 @@ def test_a_service_that_cannot_have_a_sidecar_stays_outside_with_a_reason(servic
     assert f"# {override.warnings[0]}" in override.text
 
 
-def test_the_label_of_the_user_overrules_the_guess_of_a_vpn():
-    assert values_of(INJECT, {"a": {"devices": ["/dev/net/tun"], "labels": {INJECT: "true"}}}) == {"a": "true"}
+@pytest.mark.parametrize(
+    "service",
+    [
+        {"devices": ["/dev/net/tun"], "labels": {INJECT: "true"}},
+        {"image": "example/dhcp", "cap_add": ["NET_ADMIN"]},
+        {"image": "example/vpn-console", "sysctls": {"net.ipv4.ip_forward": 0}},
+    ],
+)
+def test_a_service_that_only_resembles_a_vpn_gets_the_label(service):
+    assert values_of(INJECT, {"a": service}) == {"a": "true"}
 
 
 def test_the_owner_of_a_shared_network_gets_the_exceptions():
