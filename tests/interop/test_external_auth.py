@@ -80,6 +80,28 @@ RULES = {
 }
 
 
+SCRIPT = """function envoy_on_request(handle)
+  if handle:headers():get(":path") == "/open/jump" then
+    handle:headers():replace(":path", "/lists")
+    handle:clearRouteCache()
+  end
+end"""
+
+
+def script_before_router():
+    settings = {"@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", "inlineCode": SCRIPT}
+    manager = {
+        "name": "envoy.filters.network.http_connection_manager",
+        "subFilter": {"name": "envoy.filters.http.router"},
+    }
+    patch = {
+        "applyTo": "HTTP_FILTER",
+        "match": {"context": "GATEWAY", "listener": {"filterChain": {"filter": manager}}},
+        "patch": {"operation": "INSERT_BEFORE", "value": {"name": "jump", "typed_config": settings}},
+    }
+    return document("networking.istio.io/v1alpha3", "EnvoyFilter", "jump", {"configPatches": [patch]})
+
+
 def routes(rules):
     listed = [
         {"matches": [{"path": {"value": f"/{name}"}}], "filters": filters, "backendRefs": [backend("app")]}
@@ -149,6 +171,7 @@ def site(request, tmp_path_factory):
             "".join(service(name, number) for name, number in {**ports, "wrong-name": ports["tls"]}.items())
             + document(API, "Gateway", "edge", {"gatewayClassName": "istio", "listeners": listeners})
             + document("v1", "ConfigMap", "ca", {"ca.crt": authority.cert_pem.bytes().decode()}, "data")
+            + script_before_router()
             + tls_policy("tls", "tls.test")
             + tls_policy("wrong-name", "other.test")
             + document(*policy, "token", deny, annotations={"meshd.dev/www-authenticate": CHALLENGE})
@@ -188,6 +211,10 @@ def test_the_client_gets_a_denial(site):
     assert (response.status, response.text, site.served) == (401, "log in", [])
     assert (response.headers["location"], response.headers["set-cookie"]) == ("/login", "state=1")
     assert site.send("/redirect").status == 401
+
+
+def test_a_route_that_a_script_selects_is_checked(site):
+    assert (site.send("/open/jump").status, site.served) == (401, [])
 
 
 def test_defaults(site):

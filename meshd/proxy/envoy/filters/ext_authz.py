@@ -37,13 +37,15 @@ ROUTE_AUTHORIZER: Final = "meshd.route_authorizer"
 
 
 def route_authorizer_filters() -> list[Json]:
-    """The filters that ``route_authorizer_settings`` enables. A chain has them even if no route needs them yet."""
+    """The filters for ``route_authorizer_settings``. A chain has them even if no route needs them yet.
+
+    They are not marked as disabled, because Envoy would decide this by the first route, which a filter may change.
+    """
     composite = extension("envoy.filters.http.composite", f"{_COMPOSITE}.Composite")
-    filters = (
+    return [
         extension(ROUTE_EDITS, HEADER_MUTATION),
         extension(ROUTE_AUTHORIZER, f"{_MATCHING}.ExtensionWithMatcher", extension_config=composite),
-    )
-    return [each | {"disabled": True} for each in filters]
+    ]
 
 
 def route_authorizer_settings(spec: RouteAuthorization) -> Json:
