@@ -271,7 +271,8 @@ CASES = {
         + _mixer("quota", "dimensions: {path: request.path}")
         + _mixer("rule", "actions: [{handler: h$n.memquota, instances: [h$n.quota]}]")
         + _mixer("QuotaSpec", "rules: [{quotas: [{quota: h$n, charge: 1}]}]")
-        + _mixer("QuotaSpecBinding", "quotaSpecs: [{name: h$n}], services: [{service: '*'}]")
+        + _mixer("QuotaSpecBinding", "quotaSpecs: [{name: h$n}], services: [{service: '*'}]"),
+        _resource("v1", "Service", "selector: {app: client}, ports: [{name: http, port: 80}]", "name: client"),
     ),
     "mixer-reports": _sidecar(
         _mixer("prometheus", "metrics: [{name: h$n, instance_name: h$n.metric.default, kind: COUNTER}]")
@@ -346,6 +347,19 @@ CASES = {
             + _security("AuthorizationPolicy", "rules: [{from: [{source: {namespaces: [n$n]}}]}]")
             + _networking("Sidecar", "egress: [{hosts: [./*]}]")
         ).replace("{name: h$n}", f"{{{_TENANT}}}")
+    ),
+    "equal-names": _sidecar(
+        (
+            _WORKLOAD.replace("10.1.", "10.$v.")
+            + _networking("VirtualService", "hosts: [h$n], http: [{route: [{destination: {host: h$n, subset: a}}]}]")
+            + _networking("DestinationRule", "host: h$n, subsets: [{name: a, labels: {app: h$n}}]")
+            + _security("AuthorizationPolicy", _AT_WORKLOAD + ", rules: [{}]")
+            + _mixer("handler", "compiledAdapter: denier, params: {status: {code: 7}}")
+            + _mixer("instance", "compiledTemplate: checknothing")
+            + _mixer("rule", "actions: [{handler: h$n, instances: [h$n]}]")
+        )
+        .replace("{name: h$n}", f"{{{_TENANT}}}")
+        .replace("h$n", "shop")
     ),
     "workload-policies": _sidecar(
         _WORKLOAD.replace("10.1.", "10.$v.")

@@ -126,8 +126,8 @@ class _NamedParts(tuple[HandlerOrInstance, ...]):  # noqa: SLOT001 - the index n
     """Handlers or instances with an index for ``find_part``."""
 
     @cached_property
-    def by_name(self) -> Mapping[str, list[HandlerOrInstance]]:
-        return grouped((each.name, each) for each in self)
+    def by_name(self) -> Mapping[tuple[str, str], list[HandlerOrInstance]]:
+        return grouped(((each.name, each.namespace), each) for each in self)
 
 
 @attrs.frozen(cache_hash=True)
@@ -165,7 +165,11 @@ class Mixer:
         """The QuotaSpecs that a binding names."""
         for reference in binding.resource.quotaSpecs:
             wanted = (reference.name, reference.namespace or binding.namespace)
-            yield from (spec for spec in self.specs if (spec.name, spec.namespace) == wanted)
+            yield from self._specs_by_name.get(wanted, ())
+
+    @cached_property
+    def _specs_by_name(self) -> Mapping[tuple[str, str], list[NamedResource[QuotaSpec]]]:
+        return grouped(((each.name, each.namespace), each) for each in self.specs)
 
     def instances_of(self, action: Action, namespace: str) -> Iterator[tuple[HandlerOrInstance, HandlerOrInstance]]:
         """The handler of an action with each instance that it gets. ``namespace`` is that of the rule."""
@@ -191,7 +195,11 @@ def _parts(
 def find_part(parts: Iterable[HandlerOrInstance], reference: str, namespace: str) -> HandlerOrInstance | None:
     """The part that a rule names as ``name``, ``name.kind``, ``name.namespace`` or ``name.kind.namespace``."""
     name, _, suffix = reference.partition(".")
-    for part in parts.by_name.get(name, ()) if isinstance(parts, _NamedParts) else parts:
+    if isinstance(parts, _NamedParts):
+        parts = [
+            part for each in (namespace, suffix.rpartition(".")[2]) for part in parts.by_name.get((name, each), ())
+        ]
+    for part in parts:
         suffixes = {"", part.kind, f"{part.kind}.{part.namespace}", part.namespace}
         names_namespace = suffix.endswith(part.namespace) and bool(suffix)
         if part.name == name and suffix in suffixes and (names_namespace or part.namespace == namespace):
