@@ -90,13 +90,16 @@ def run_proxy(
             process.wait(PATIENCE)
 
 
-def run_command(mesh: Mesh, name: str, spent: Callable[[], float]) -> None:
-    """Print what a command costs in its own process and in the mesh. Raises ``NoProgress`` if it fails."""
-    before = spent() + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+def run_command(mesh: Mesh, name: str, spent: Callable[[], float], rest: Callable[[], None]) -> None:
+    """Print what a command costs in its own process and in the mesh. On a busy machine, it may reach its timeout."""
+    own, served = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]), spent()
     with mesh.run(name) as (process, log):
-        if process.wait(PATIENCE):
-            raise NoProgress(log.read_text()[-2000:])
-    print(f"  meshd {name}: {spent() + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before:.1f} s")
+        code = process.wait(PATIENCE)
+    rest()
+    own = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - own
+    print(f"  meshd {name}: {own:.1f} s, and {spent() - served:.1f} s in the mesh; exit code {code}", flush=True)
+    if code:
+        print(log.read_text()[-1000:])
 
 
 def measure(case: Case, count: int, application: int, options: argparse.Namespace) -> Cost:
@@ -148,7 +151,7 @@ def measure(case: Case, count: int, application: int, options: argparse.Namespac
             until(rests)
         change = (spent() - start_work) / options.changes
         for name in options.command:
-            run_command(mesh, name, spent)
+            run_command(mesh, name, spent, partial(until, rests))
         return Cost(serves, start_work, change, memory)
 
 
