@@ -1,12 +1,15 @@
-# Adds a service mesh to a Compose project. You do not need to change this file. Write in your compose.yaml:
+# The service mesh for all Compose projects of a server. You do not need to change this file.
+# Save it as meshd/compose.yaml, and run `docker compose up --detach` in that directory. Then write in any project:
 #
-#     include: [{path: deploy/compose.yaml, project_directory: .}]
 #     services:
 #       shop:
 #         labels: {sidecar.istio.io/inject: "true"}
-#         depends_on: [mesh-ready]
 #
 # Each service with this label gets a sidecar. Policies are the YAML files in ./mesh.
+# Instead, one project can contain the mesh. Its labelled services then also need `depends_on: [mesh-ready]`:
+#
+#     include: [{path: deploy/compose.yaml, project_directory: .}]
+#
 # The file .env can set these variables:
 #
 #     MESHD_ACME                       your email address: public hosts get HTTPS, and you accept Let's Encrypt's terms
@@ -26,8 +29,12 @@ services:
     # A machine that joins another mesh needs no control plane.
     entrypoint: [sh, -c, 'if [ -n "${MESHD_CONTROL:-}" ] && [ "$$1" = control ]; then exec sleep infinity; fi; exec meshd "$$@"', meshd]
     command: [control, --store, /mesh]
+    # Each check costs more than the idle program, so it waits after a success. A longer interval would delay the first one.
     healthcheck:
-      test: '[ -n "${MESHD_CONTROL:-}" ] || python3 /opt/meshd/ready.py'
+      test: |
+        if [ -e /dev/shm/passed ]; then rm /dev/shm/passed; sleep 50; fi
+        [ -n "${MESHD_CONTROL:-}" ] || timeout 10 python3 /opt/meshd/ready.py && : >/dev/shm/passed
+      timeout: 70s
     environment:
       MESHD_CONTROL_DOCKER_NODES: "*"
       MESHD_CONTROL_ACME: ${MESHD_ACME:-}
@@ -55,8 +62,16 @@ services:
     pull_policy: missing
     command: [agent, --docker, --control-state, /control/control]
     # The agent renews the time in this file while no labelled container is open. A slow start is no failure.
+    # This check also waits after a success. It ends the wait when the time is not renewed.
     healthcheck:
-      test: 'cd /run/meshd-agent; until [ -e health ]; do sleep 0.1; done; read end why <health; echo "$$why"; [ $$end -gt $$(date +%s) ]'
+      test: |
+        cd /run/meshd-agent
+        if [ -e passed ]; then
+          rm passed; last=0
+          for _ in 1 2 3 4 5 6 7 8 9 10; do read end why <health && [ $$end -gt $$last ] || break; last=$$end; sleep 5; done
+        fi
+        until [ -e health ]; do sleep 0.1; done
+        read end why <health; echo "$$why"; [ $$end -gt $$(date +%s) ] && : >passed
       interval: 3s
       timeout: 1m
     # At `down`, it waits for the applications that are still stopping.

@@ -120,13 +120,16 @@ ONLY_IPV6 = 11
 """The attribute ``INET_DIAG_SKV6ONLY``, which every listening IPv6 socket has."""
 
 NETLINK_HEADER = struct.Struct("=IHHII")
-SOCKET = struct.Struct("!4xH2x16s48x")
-"""``struct inet_diag_msg``. Only its port and address are needed."""
+SOCKET = struct.Struct("!B3xH2x16s48x")
+"""``struct inet_diag_msg``. Only its family, port and address are needed."""
 ATTRIBUTE = struct.Struct("=HH")
-_LOOPBACK_PREFIXES: Final = (
-    (socket.AF_INET, (b"\x7f",)),
-    (socket.AF_INET6, ((1).to_bytes(16), bytes(10) + b"\xff\xff\x7f")),
-)
+_ALL_FAMILIES: Final = 18
+_REQUEST: Final = struct.Struct("=4xH46xI4x")
+"""``TCPDIAG_GETSOCK``, and the port and the states in its ``struct inet_diag_req``."""
+_LOOPBACK_PREFIXES: Final = {
+    socket.AF_INET: (b"\x7f",),
+    socket.AF_INET6: ((1).to_bytes(16), bytes(10) + b"\xff\xff\x7f"),
+}
 
 
 def is_listening(address: Address) -> bool:
@@ -152,7 +155,7 @@ def find_listener(address: Address) -> bool:
         kernel.setblocking(False)  # noqa: FBT003
         if server_address.version == 4:
             kernel.send(diag_request(socket.AF_INET, address.port))
-            if any(bound[:4] in (bytes(4), server_address.packed) for _, bound, _ in _bound_addresses(kernel)):
+            if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
                 return True
             # An IPv6 socket may also accept IPv4.
             server_address = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + server_address.packed)
@@ -160,7 +163,7 @@ def find_listener(address: Address) -> bool:
         mapped = server_address.ipv4_mapped is not None
         return any(
             bound == server_address.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
-            for _, bound, only_ipv6 in _bound_addresses(kernel)
+            for bound, only_ipv6 in _bound_addresses(kernel)
         )
 
 
@@ -172,11 +175,13 @@ def find_open_ports(kernel: socket.socket, port: int = 0) -> frozenset[int]:
     Raises:
         OSError: the kernel does not tell it.
     """
-    ports: set[int] = set()
-    for family, loopback in _LOOPBACK_PREFIXES:
-        kernel.send(diag_request(family, port))
-        ports.update(number for number, bound, _ in _bound_addresses(kernel) if not bound.startswith(loopback))
-    return frozenset(ports)
+    # With this older request, the kernel searches its table only once for IPv4 and IPv6.
+    kernel.send(
+        NETLINK_HEADER.pack(NETLINK_HEADER.size + _REQUEST.size, _ALL_FAMILIES, DUMP, 1, 0)
+        + _REQUEST.pack(socket.htons(port), LISTENING)
+    )
+    sockets = (SOCKET.unpack_from(each) for each in _receive_messages(kernel))
+    return frozenset(number for family, number, bound in sockets if not bound.startswith(_LOOPBACK_PREFIXES[family]))
 
 
 def diag_request(family: int, port: int, states: int = LISTENING) -> bytes:
@@ -186,8 +191,14 @@ def diag_request(family: int, port: int, states: int = LISTENING) -> bytes:
     return NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), BY_FAMILY, DUMP, 1, 0) + request
 
 
-def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[int, bytes, bool]]:
-    """The ports in a response, their addresses of 16 bytes, and whether they accept only IPv6."""
+def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
+    """The addresses in a response, 16 bytes each, and whether they accept only IPv6."""
+    for message in _receive_messages(kernel):
+        yield SOCKET.unpack_from(message)[2], any(netlink_attributes(message[SOCKET.size :]).get(ONLY_IPV6, b""))
+
+
+def _receive_messages(kernel: socket.socket) -> Iterator[bytes]:
+    """The messages of a response, without their headers. The caller must read all before the next request."""
     while True:
         data = kernel.recv(64 * 1024)
         offset = 0
@@ -197,9 +208,7 @@ def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[int, bytes, bool]]
                 raise OSError(error, "the kernel does not list its sockets")
             if kind in END or length < NETLINK_HEADER.size:
                 return
-            port, bound = SOCKET.unpack_from(data, offset + NETLINK_HEADER.size)
-            attributes = netlink_attributes(data[offset + NETLINK_HEADER.size + SOCKET.size : offset + length])
-            yield port, bound, any(attributes.get(ONLY_IPV6, b""))
+            yield data[offset + NETLINK_HEADER.size : offset + length]
             offset += _aligned_length(length)
 
 

@@ -500,7 +500,7 @@ def is_owner(project: str, agent_projects: Iterable[str], agent_project: str | N
 
     Args:
         project: The project of a container, or "".
-        agent_projects: The projects with an agent, the oldest first. The oldest agent also serves all other containers.
+        agent_projects: The projects with an agent. The first one also serves all other containers.
         agent_project: The project of this agent; None if it does not run in a container.
     """
     projects = list(agent_projects)

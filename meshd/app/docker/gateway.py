@@ -78,7 +78,7 @@ class DockerGateway:
     def update(self, containers: Iterable[CapturedContainer], *, is_needed: bool) -> None:
         """Follow the captured containers. ``is_needed``: a container is published, even if it does not run now."""
         captured = list(containers)
-        published = (each.container.networks for each in captured if each.workload.sites)
+        published = (each.container.networks for each in captured if each.workload.sites and not each.has_exited)
         networks = frozenset(name for each in published for name in each) if is_needed else None
         if networks != self._networks:
             self._networks = networks

@@ -30,6 +30,8 @@ from meshd.app.docker.rules import Hold
 from meshd.errors import ConfigError
 from meshd.units import SECONDS
 
+SERVER_PROJECT: Final = "meshd"
+"""The Compose project of the mesh for all projects. It keeps them although an upgrade makes its agent the newest."""
 PROXY_START_TIMEOUT: Final = 120 * SECONDS
 
 
@@ -63,9 +65,10 @@ class EngineState:
 
     @cached_property
     def agents(self) -> list[str]:
-        """The Compose projects that have an agent, the oldest first."""
+        """The Compose projects that have an agent: that of the server, and then the oldest first."""
         labels = (each["Labels"] for each in self.summaries)
-        return [each.get(COMPOSE_PROJECT, "") for each in labels if each.get(ROLE) == "agent"]
+        projects = (each.get(COMPOSE_PROJECT, "") for each in labels if each.get(ROLE) == "agent")
+        return sorted(projects, key=lambda each: each != SERVER_PROJECT)
 
     @cached_property
     def _services(self) -> set[str]:

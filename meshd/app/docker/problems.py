@@ -111,7 +111,8 @@ def _may_start_first(container: Container, state: EngineState) -> bool:
     """Whether Docker or Compose can start a container before the agent."""
     if container.starts_at_boot:
         return True
-    if container.is_one_off or not container.project:
+    # The mesh of another project runs all the time.
+    if container.is_one_off or not container.project or container.project != state.project:
         return False
     labels = (each["Labels"] for each in state.summaries if each["Labels"].get(ROLE) == "agent")
     agents = (each.get(COMPOSE_SERVICE) for each in labels if each.get(COMPOSE_PROJECT) == container.project)

@@ -46,5 +46,18 @@ def find_missing_dependencies(state: EngineState) -> Iterator[str]:
         )
 
 
+def find_other_meshes(state: EngineState) -> Iterator[str]:
+    """The warning about further agents on this machine. Each has its own certificate authority."""
+    labels = (each["Labels"] for each in state.summaries if each["State"] == "running")
+    running = {each.get(COMPOSE_PROJECT, "") for each in labels if each.get(ROLE) == "agent"}
+    if others := sorted(running - {state.project, ""}):
+        kept = None if state.project is None else next(each for each in state.agents if each in running)
+        yield (
+            f"another mesh runs in the project {first_names(others)}, so calls to and from it have no mutual TLS, and "
+            f"STRICT refuses them: one mesh serves all projects, so in {first_names(sorted(running - {kept, ''}))}, "
+            f"run `docker compose down`, delete meshd's file from `include` and each `{READY_SERVICE}`, and run `up`"
+        )
+
+
 def _summaries_of_project(state: EngineState) -> list[Summary]:
     return [each for each in state.summaries if state.project and each["Labels"].get(COMPOSE_PROJECT) == state.project]

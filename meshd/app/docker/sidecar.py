@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+import os
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Final
 
 import attrs
@@ -49,7 +50,7 @@ HEALTH_PROBLEMS: Final = {
 
 @attrs.define(eq=False)
 class CapturedContainer:
-    """The watcher calls ``adopt_or_bind``, then ``capture`` and ``run``, and ``end`` when the container has stopped."""
+    """The watcher calls ``adopt_or_bind``, then ``capture`` and ``run``, ``scan`` regularly, and ``end`` when the container has stopped."""
 
     container: Container
     workload: ContainerWorkload
@@ -58,6 +59,8 @@ class CapturedContainer:
     on_change: Callable[[], None]
     is_ready: bool = False
     """Whether its sidecar has begun to serve."""
+    has_exited: bool = attrs.field(default=False, init=False)
+    """Whether its process has ended. The engine may not know it yet."""
     problem: str = ""
     """Why it has no sidecar."""
     _link: ProxyLink = attrs.field(init=False)
@@ -71,6 +74,7 @@ class CapturedContainer:
     """A port stays in the service while the application restarts inside of its container."""
     _rules_hash: int = attrs.field(default=0, init=False)
     """That of the rules which the agent has installed."""
+    _scanned: object = attrs.field(default=None, init=False)
     _status: CaptureStatus = attrs.field(factory=CaptureStatus, init=False)
     _status_version: object = attrs.field(default=None, init=False)
     _installed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -157,19 +161,26 @@ class CapturedContainer:
     async def has_rules(self, iptables: Iptables) -> bool:
         """Whether the rules in the container are unchanged. A program with NET_ADMIN can remove them."""
 
-        def read() -> CaptureStatus:
+        def read() -> None:
             with self.context.kernel.inside(self.container):
-                return self._read_status(self.container, iptables)
+                self._read_status(self.container, iptables)
 
-        return (await trio.to_thread.run_sync(read)).rules_hash == self._rules_hash
+        # This check needs less time than a thread does.
+        with self.context.kernel.inside(self.container):
+            version = self._read_version(self.container, iptables)
+        if version is None or version != self._status_version:
+            await trio.to_thread.run_sync(read)
+        return self._status.rules_hash == self._rules_hash
 
-    def _read_status(self, container: Container, iptables: Iptables) -> CaptureStatus:
-        """This thread must be in the container's network. Only a change there costs a child process."""
+    def _read_version(self, container: Container, iptables: Iptables) -> object:
+        """Equal versions have an equal status; None if it is unknown. This thread must be in the container's network."""
         kernel = self.context.kernel
         rule_version = kernel.rule_version()
-        version = rule_version, kernel.count_lost_packets(container), iptables, container.has_ipv6
-        if rule_version is None or version != self._status_version:
-            self._status, self._status_version = kernel.read_capture(container, iptables), version
+        return rule_version and (rule_version, kernel.count_lost_packets(container), iptables, container.has_ipv6)
+
+    def _read_status(self, container: Container, iptables: Iptables) -> CaptureStatus:
+        version = self._read_version(container, iptables)
+        self._status, self._status_version = self.context.kernel.read_capture(container, iptables), version
         return self._status
 
     async def adopt_or_bind(self) -> None:
@@ -214,7 +225,8 @@ class CapturedContainer:
                     return
                 keeper_scope = trio.CancelScope()
                 nursery.start_soon(self._keep_sidecar, keeper_scope)
-                nursery.start_soon(self._watch_ports)
+                nursery.start_soon(self._watch_start)
+                nursery.start_soon(self._wait_exit)
                 await self._ended.wait()
                 keeper_scope.cancel()
                 await self._remove_sidecar()
@@ -230,7 +242,7 @@ class CapturedContainer:
         """Without a sidecar, show the reason in the container's output, and later end its connections."""
         last_served, has_notice = trio.current_time(), False
         while True:
-            await _wait_tick(SIDECAR_CHECK_INTERVAL)
+            await wait_tick(SIDECAR_CHECK_INTERVAL)
             # An outdated sidecar tells only its first agent that it is ready.
             if self._link.is_serving or self._is_outdated:
                 last_served, has_notice = trio.current_time(), False
@@ -315,21 +327,35 @@ class CapturedContainer:
         self._sidecar = await proxies.create_proxy(self.context, name, plan, settings, workload.sidecar_user)
         await self.context.engine.request("POST", f"/containers/{self._sidecar}/start")
 
-    async def _watch_ports(self) -> None:
-        end_of_start = trio.current_time() + START_PERIOD
-        while True:
-            before = self._listening, self._is_new, self.is_stopping
-            await _wait_tick(START_SCAN_INTERVAL if self._is_new else SCAN_INTERVAL)
-            await self._read_ports()
-            self._is_new = trio.current_time() < end_of_start
-            if (self._listening, self._is_new, self.is_stopping) != before:
-                self.on_change()
+    async def _watch_start(self) -> None:
+        with trio.move_on_after(START_PERIOD):
+            while True:
+                await wait_tick(START_SCAN_INTERVAL)
+                await self.scan()
+        self._is_new = False
+
+    async def _wait_exit(self) -> None:
+        """The engine reports the end only after its cleanup, and Compose removes the network right after that."""
+        # Linux before 5.3 lacks this call.
+        with suppress(OSError), ExitStack() as files:
+            process = os.pidfd_open(self.container.pid)
+            files.callback(os.close, process)
+            await trio.lowlevel.wait_readable(process)
+            self.has_exited = True
+            self.on_change()
+
+    async def scan(self) -> None:
+        """Report a change of its ports, and the end of its start or its stop."""
+        await self._read_ports()
+        before, self._scanned = self._scanned, (self._listening, self._is_new, self.is_stopping)
+        if self._scanned != before:
+            self.on_change()
 
     async def _read_ports(self) -> None:
         self._has_listened |= not self._listening.isdisjoint(self._known_ports)
         if (listening := self._closed_ports.listening_ports()) is None:
             listening = await trio.to_thread.run_sync(self.context.kernel.listening_ports, self.container)
-        if listening != self._listening or self._is_new:
+        if listening != self._listening or not self._known_ports:
             ports = self.workload.with_listening(self._known_ports | listening)
             self._listening, self._known_ports = listening, frozenset(each.number for each in ports)
 
@@ -418,6 +444,6 @@ class CapturedContainer:
         )
 
 
-async def _wait_tick(interval: float) -> None:
+async def wait_tick(interval: float) -> None:
     """Sleep until the next multiple of an interval. The process then wakes once for all containers."""
     await trio.sleep_until((round(trio.current_time() / interval) + 1) * interval)

@@ -39,11 +39,11 @@ from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.lookups import LookupGate
 from meshd.app.docker.plan import EngineState, Failure, Interface, Plan, Repair
 from meshd.app.docker.problems import MachineState
-from meshd.app.docker.project import find_control_errors, find_missing_dependencies
+from meshd.app.docker.project import find_control_errors, find_missing_dependencies, find_other_meshes
 from meshd.app.docker.proxies import ProxyContext, wait_exit
 from meshd.app.docker.rules import Hold
 from meshd.app.docker.settings import DockerSettings
-from meshd.app.docker.sidecar import CapturedContainer
+from meshd.app.docker.sidecar import SCAN_INTERVAL, CapturedContainer, wait_tick
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.protocol.messages.docker import MAX_REPORTED_CONTAINERS, MAX_REPORTED_PROBLEMS, EngineReport
 from meshd.units import SECONDS
@@ -142,6 +142,7 @@ class EngineWatcher:
             nursery.start_soon(self._watch_events)
             nursery.start_soon(self._watch_interfaces)
             nursery.start_soon(self._keep_rules)
+            nursery.start_soon(self._scan_containers)
             nursery.start_soon(self._report_join)
             while True:
                 self._wake, before = trio.Event(), (self._hold, *self._find_health_errors())
@@ -225,6 +226,13 @@ class EngineWatcher:
                     await monitor.recv(1)
                 self._wake.set()
 
+    async def _scan_containers(self) -> None:
+        """A task for each container would cost more than the scans."""
+        while True:
+            await wait_tick(SCAN_INTERVAL)
+            for each in list(self._captured.values()):
+                await each.scan()
+
     async def _keep_rules(self) -> None:
         while True:
             await trio.sleep(REPAIR_INTERVAL)
@@ -286,6 +294,7 @@ class EngineWatcher:
             nursery.start_soon(self._gateway.run)
         self._hold = plan.wanted_hold(wanted, interfaces, list(self._failures.values()), self._hold)
         self._plan_warnings = (
+            *find_other_meshes(state),
             *problems.find_gaps(state, wanted, self._machine),
             *problems.find_unused_labels(state, wanted),
             *find_missing_dependencies(state),

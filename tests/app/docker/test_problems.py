@@ -8,6 +8,7 @@ import pytest
 from meshd.app.docker import problems
 from meshd.app.docker.containers import (
     COMPOSE_DEPENDENCIES,
+    COMPOSE_PROJECT,
     HOST,
     INJECT,
     INTERCEPTION_MODE,
@@ -36,6 +37,7 @@ def says(found, expected):
         ({}, {}, ""),
         ({"network": "back"}, {}, "docker compose down"),
         ({"network": "back", "labels": WAITING}, {}, ""),
+        ({"network": "back", "labels": {INJECT: "true", COMPOSE_PROJECT: "blog"}}, {}, ""),
         ({"network": "back", "labels": WAITING, "starts_at_boot": True}, {}, "the network back is open"),
         ({"network": "lan"}, {}, "use a bridge"),
         ({}, {"filters_ipv4": False}, "bridge-nf-call-iptables=1"),

@@ -3,7 +3,12 @@ import pytest
 from meshd.app.docker.containers import COMPOSE_DEPENDENCIES, COMPOSE_PROJECT, COMPOSE_SERVICE, INJECT, ROLE
 from meshd.app.docker.engine import refusal_of
 from meshd.app.docker.plan import EngineState
-from meshd.app.docker.project import COMPOSE_DIRECTORY, find_control_errors, find_missing_dependencies
+from meshd.app.docker.project import (
+    COMPOSE_DIRECTORY,
+    find_control_errors,
+    find_missing_dependencies,
+    find_other_meshes,
+)
 
 
 def service(name, labels, source="/store/mesh"):
@@ -48,6 +53,26 @@ def test_policies_that_a_short_include_loses_are_an_error():
 )
 def test_services_that_start_no_mesh_are_named(members, names):
     assert [each.partition(":")[0] for each in find_missing_dependencies(state_of(CONTROL, *members))] == names
+
+
+@pytest.mark.parametrize(
+    ("agents", "project", "other", "removed"),
+    [
+        (["blog", "store"], "store", "blog", "store"),
+        (["blog", "store"], "blog", "store", "store"),
+        (["blog", "meshd"], "blog", "meshd", "blog"),
+        (["blog"], None, "blog", "blog"),
+        (["store", "store", "stopped"], "store", "", ""),
+    ],
+)
+def test_a_second_mesh_is_named_with_the_one_to_remove(agents, project, other, removed):
+    summaries = [
+        service("mesh-agent", {ROLE: "agent", COMPOSE_PROJECT: each})
+        | {"State": each if each == "stopped" else "running"}
+        for each in agents
+    ]
+    text = "".join(find_other_meshes(EngineState(project=project, summaries=summaries)))
+    assert (f"the project {other}," in text and f"so in {removed}," in text) if other else not text
 
 
 def test_the_snap_package_is_refused_where_apparmor_confines_it():

@@ -12,14 +12,16 @@ from unittest.mock import AsyncMock
 import attrs
 import pytest
 import trio
+import trio.testing
 
 from meshd.app.docker.capture import container_rules
 from meshd.app.docker.containers import HOST, OWNER, PORTS, SERVICE_ACCOUNT, workload_of
 from meshd.app.docker.engine import EngineError
-from meshd.app.docker.gateway import remove_gateway
+from meshd.app.docker.gateway import DockerGateway, remove_gateway
 from meshd.app.docker.kernel import Kernel
 from meshd.app.docker.messages import ProxyPlan
 from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink, create_proxy
+from meshd.app.docker.settings import DockerSettings
 from meshd.app.docker.sidecar import ORIGINAL_SOURCE_LABEL, SIDECAR_TIMEOUT, CapturedContainer
 from meshd.errors import MeshdError
 from meshd.net.address import Address
@@ -75,6 +77,20 @@ def running_container(stderr):
     """Each list of control groups contains its ID."""
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stderr=stderr) as process:
         yield container("db", id=":/", pid=process.pid)
+
+
+async def test_the_gateway_leaves_the_network_before_the_engine_reports_the_end(nursery):
+    gateway, changed = DockerGateway("gateway", "", CONTEXT, DockerSettings(), lambda: None), trio.Event()
+    with running_container(None) as db:
+        workload = attrs.evolve(workload_of(db), sites=("db.test",))
+        captured = CapturedContainer(db, workload, CONTEXT, "", changed.set)
+        nursery.start_soon(captured._wait_exit)
+        await trio.testing.wait_all_tasks_blocked()
+        gateway.update([captured], is_needed=True)
+        assert gateway._networks == {"default"}
+    await changed.wait()
+    gateway.update([captured], is_needed=True)
+    assert gateway._networks == set()
 
 
 def test_the_agent_writes_to_no_file_that_a_container_chooses(tmp_path):
