@@ -104,13 +104,12 @@ class Site:
         config += resource("ServiceEntry", "shop", spec + ", resolution: STATIC, endpoints: [{address: 127.0.0.1}]}")
         return self._stack.enter_context(gateway(self._home, config, f"443=127.0.0.1:{self._port}", envoy=envoy))
 
-    def open(self, url, user=""):
+    def open(self, url, user):
         """A page of a new browser profile, after the login of a user."""
         page = self._browser.new_context(ignore_https_errors=True).new_page()
         page.set_default_timeout(PATIENCE * 1000)
         page.goto(url)
-        if user:
-            self.provider.log_in(page, user)
+        self.provider.log_in(page, user)
         return page
 
     def request(self, target, host="shop.example.com", **headers):
@@ -191,9 +190,8 @@ def test_login_with_oauth2_proxy(site, last_part, resources, envoy):
 def test_several_sites_and_a_refreshed_cookie(site, last_part):
     site.start_oauth2_proxy(lambda command: re.sub(r"--redirect-url \S+", "--cookie-refresh 1s", command))
     program = site.start_gateway(istio_resources(), envoy=False)
-    assert site.open(f"{GRAFANA}/a", "staff").url == f"{GRAFANA}/a"
-    page = site.open(SHOP)
-    site.provider.log_in(page, "staff")
+    assert site.open(f"{GRAFANA}/a", "sales").url == f"{GRAFANA}/a"
+    page = site.open(SHOP, "staff")
     cookie = cookies_of(page)
     until(lambda: page.reload().ok and cookies_of(page) != cookie)
     assert page.inner_text("body") == f"shop: GET / {USERS['staff']}"

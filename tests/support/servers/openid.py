@@ -22,7 +22,7 @@ SCHEMA = Path("/usr/share/dbconfig-common/data/glewlwyd/install/sqlite3")
 SHARED = Path("/usr/share/glewlwyd")
 PASSWORD = "password"
 """That of all users, and of the administrator in a new database."""
-USERS = {"staff": "staff@example.com", "guest": "guest@example.org"}
+USERS = {"staff": "staff@example.com", "sales": "sales@example.com", "guest": "guest@example.org"}
 SCOPES = ["openid", "email", "profile", "tools"]
 TYPES = {"html": "text/html", "css": "text/css", "js": "application/javascript", "json": "application/json"}
 
@@ -56,7 +56,7 @@ class Provider:
         )
 
     def log_in(self, page, user: str) -> None:
-        """Fill in the forms of the provider, which the browser shows."""
+        """Fill in the forms of the provider for the first login of a user at a client."""
         page.fill("#username", user)
         page.fill("#password", PASSWORD)
         page.keyboard.press("Enter")
