@@ -56,7 +56,7 @@ services:
     # So the agent stops last, and can tell `down` from `restart`.
     depends_on: [mesh-agent]
 
-  # The node agent. Only this container has privileges and the socket of the engine. It serves no port of the machine.
+  # The node agent. Only it and its cleaner have privileges and the socket of the engine. They serve no port of the machine.
   mesh-agent:
     image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.1.0}
     pull_policy: missing

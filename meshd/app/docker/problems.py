@@ -127,6 +127,9 @@ def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) 
             continue
         if name == "bridge":
             hint = "use the network of the project, or the agent of the Debian package"
+        elif not bridge.is_closed and COMPOSE_PROJECT not in bridge.labels:
+            options = f"--opt {containers.ICC_OPTION}=false --label {OPENED_BY_AGENT}"
+            hint = f"run `docker compose down`, remove it, and run `docker network create {options} {name}`"
         elif not bridge.is_closed:
             hint = (
                 f'declare it with the option {containers.ICC_OPTION}: "false" and the label {OPENED_BY_AGENT}, '
@@ -231,9 +234,9 @@ def find_port_problems(container: Container, workload: ContainerWorkload) -> Ite
     if udp := [each for each in closed if each.endswith("/udp")]:
         yield f"the published port {first_names(udp)} is closed, because it is not TCP: add it to {EXCLUDED_INBOUND}"
     if others := [each for each in closed if not each.endswith("/udp")]:
-        yield f"the published port {first_names(others)} is closed, because it is not TCP or UDP: remove it, or {INJECT}"
+        yield f"the published port {first_names(others)} is closed, because it is not TCP or UDP: remove it, or the label {INJECT}"
     if container.is_router:
-        yield f"its sidecar takes the TCP connections that it should forward: remove the sysctl for this, or {INJECT}"
+        yield f"its sidecar takes the TCP connections that it should forward: remove the sysctl, or the label {INJECT}"
     for address in container.link_local_addresses:
         yield f"calls to its link-local address {address} have no mutual TLS: remove it, and use the name of the service"
     for port in containers.labelled_ports(container.labels.get(PORTS, "")):

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -109,7 +109,7 @@ class EngineWatcher:
     _engine_problem: str = attrs.field(default="", init=False)
     _rules_problem: str = attrs.field(default="", init=False)
     _refusal: str = attrs.field(default="", init=False)
-    _engine_warnings: tuple[str, ...] = attrs.field(default=(), init=False)
+    _engine_notes: tuple[str, ...] = attrs.field(default=(), init=False)
     _plan_warnings: tuple[str, ...] = attrs.field(default=(), init=False)
     _notes: tuple[problems.Note, ...] = attrs.field(default=(), init=False)
     _next_full_pass: float = attrs.field(default=0.0, init=False)
@@ -329,7 +329,7 @@ class EngineWatcher:
             has_ipv6="global" in self._kernel.ipv6_scopes(),
         )
         untested = "Docker Desktop is not tested: check that a container without the label cannot get past STRICT"
-        self._engine_warnings = (untested,) if "Docker Desktop" in info.get("OperatingSystem", "") else ()
+        self._engine_notes = (untested,) if "Docker Desktop" in info.get("OperatingSystem", "") else ()
 
     async def _read_engine(self) -> EngineState:
         async def inspect(identifier: str, version: object) -> None:
@@ -466,7 +466,7 @@ class EngineWatcher:
 
     def _update_report(self) -> None:
         errors, warnings = _limited(self._find_errors()), _limited(self._find_warnings())
-        notes = _limited(each.text for each in self._notes if not each.is_warning)
+        notes = _limited((*self._engine_notes, *(each.text for each in self._notes if not each.is_warning)))
         report = EngineReport(len(self._captured), errors, warnings, notes=notes)
         names = sorted(each.name for each in self._plan.members.values() if each.pid)
         names += [self._gateway.name] if self._plan.needs_gateway else []
@@ -497,7 +497,7 @@ class EngineWatcher:
             yield from (f"{captured.container.name}: {each}" for each in captured.find_errors())
 
     def _find_warnings(self) -> Iterator[str]:
-        yield from (*self._engine_warnings, *self._plan_warnings)
+        yield from self._plan_warnings
         yield from (each.text for each in self._notes if each.is_warning)
         for summary in self._plan.undecided:
             yield f"{name_of(summary)}: new containers in its networks wait until it has started: remove it if it hangs"
@@ -532,5 +532,5 @@ def _write_health(file: Path, problem: str, until: float | None) -> None:
         draft.replace(file)
 
 
-def _limited(found: Iterator[str]) -> tuple[str, ...]:
+def _limited(found: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(each[:MAX_PROBLEM_LENGTH] for each in found))[:MAX_REPORTED_PROBLEMS]

@@ -158,3 +158,10 @@ def test_a_published_host_gets_the_port_for_http_or_a_warning(exposed, labels, l
 def test_a_setting_that_does_not_work_has_a_warning(fields, expected):
     web = container("web", **fields)
     assert says(problems.find_port_problems(web, workload_of(web)), expected)
+
+
+@pytest.mark.parametrize(("labels", "expected"), [({}, "docker network create"), (LABELLED, "declare it")])
+def test_the_hint_for_an_open_network_fits_its_creator(labels, expected):
+    network = {"Name": "back", "Id": "b0", "Driver": "bridge", "Labels": labels}
+    state = attrs.evolve(state_of(container("db", network="back")), networks=[network])
+    assert says(problems.find_gaps(state, make_plan(state), MACHINE), expected)

@@ -484,3 +484,9 @@ async def test_the_report_follows_the_policies_of_a_sidecar(engine, machine, aut
     assert (text in str(agent.report.warnings), text in str(agent.report.notes)) == (True, False)
     assert agent.report.errors[0].startswith("web: STRICT refuses")
     assert (is_healthy(machine), agent.holds_others.is_set()) == (True, True)
+
+
+async def test_an_untested_engine_is_a_note_because_its_user_cannot_change_that(engine, autojump_clock):
+    engine.info["OperatingSystem"] = "Docker Desktop"
+    report = (await engine.start_agent()).report
+    assert ("Desktop" in str(report.notes), "Desktop" in str(report.warnings)) == (True, False)
