@@ -195,6 +195,9 @@ class DisturbedMesh:
         await self._settle()
         await self._check_requests()
         self._check_snapshots(only_last=True)
+        if await self._read_report() != self._report:
+            # A restarted proxy reports a silent source only after its first timeout.
+            await self.mesh.sleep(SILENCE_TIME)
         assert await self._read_report() == self._report
         for check in self._part.final_checks:
             await check()
