@@ -2,28 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
-
 import pytest
 
-from tests.applications.image import PATH, root_archive
-from tests.applications.project import ADD_VISITOR, IMAGE, started_project
+from tests.applications.project import started_project
 from tests.applications.scenarios import SCENARIOS
-from tests.support.servers.docker import reason_against, started
-from tests.support.servers.node import RELEASE
 from tests.support.system.paths import DOCS
-
-REASON = reason_against(RELEASE) or ("" if shutil.which("mmdebstrap") else "needs mmdebstrap")
-
-
-@pytest.fixture(scope="module")
-def engine(request, tmp_path_factory):
-    needs_all = any(item.get_closest_marker("long") for item in request.session.items)
-    archive = root_archive(name for each in SCENARIOS if each.in_ci or needs_all for name in each.packages)
-    with started(tmp_path_factory.mktemp("applications"), RELEASE) as running:
-        running.run(f"docker import --change 'ENV PATH={PATH}' {archive} {IMAGE}")
-        running.run(ADD_VISITOR)
-        yield running
 
 
 def reports_of(scenario, engine, *, with_mesh):
@@ -34,7 +17,6 @@ def reports_of(scenario, engine, *, with_mesh):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(bool(REASON), reason=REASON)
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     "scenario", [pytest.param(each, id=each.name, marks=() if each.in_ci else pytest.mark.long) for each in SCENARIOS]
