@@ -238,8 +238,8 @@ def load_certificate(
     """
     certificates = load_certificates(material.certificate_pem)
     others = certificates + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
-    own = (item for item in certificates if spki(item) == public)
-    certificate = max(own, key=lambda item: is_valid(item, now), default=None)
+    matching = (item for item in certificates if spki(item) == public)
+    certificate = max(matching, key=lambda item: is_valid(item, now), default=None)
     if certificate is None:
         raise IdentityError(
             "the CA's key does not match its certificate: provide the key and the certificate of the same pair"
