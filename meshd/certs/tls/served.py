@@ -27,7 +27,7 @@ from meshd.caches import put_or_reset
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.tls.pinning import covers
 from meshd.certs.x509.crypto import extension, is_ca, issued_by, load_certificates, load_private_key, spki, to_der
-from meshd.certs.x509.parser import decode_certificates, leaf_first, read_certificate
+from meshd.certs.x509.parser import PEM_CERTIFICATE, decode_certificates, leaf_first, read_certificate
 from meshd.certs.x509.paths import first_expiry, is_necessary, leads_to, may_be_root, used_path
 from meshd.certs.x509.verifier import verify_chain
 from meshd.errors import IdentityError
@@ -290,7 +290,7 @@ def _read_chain(pem: str, now: float = 0.0) -> _Chain:
         issuer=None if top.issuer == top.subject else top.issuer,
         is_below_intermediate=_names_another_issuer(top) or (len(chain) == 1 and _is_below_intermediate(top)),
         length=len(chain),
-        has_others=pem.count(f"BEGIN {CERTIFICATE}") > len(chain),
+        has_others=len({*PEM_CERTIFICATE.findall(pem)}) > len(chain),
         refusal=_refusal(chain),
     )
 
@@ -321,7 +321,8 @@ def _time_problems(chain: _Chain, served: ServedCertificate, now: float) -> Iter
     yield from (chain.renewed if served.renewed else leaf).problems(now)
     for depth, lifetime in enumerate(above, 1):
         problems = [*lifetime.problems(now)]
-        if problems and leads_to([to_der(each) for each in _path(served.chain, now)[:depth]], _known_roots(served)):
+        # Many chains differ only in their leaf, and then share the result of OpenSSL.
+        if problems and leads_to(used_path(served.chain, now)[min(1, depth - 1) : depth], _known_roots(served)):
             return
         yield from problems
 
