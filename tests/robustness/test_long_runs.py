@@ -25,6 +25,8 @@ SECONDS_PER_CHANGE = 3.0
 CERTIFICATE_TTL = 120.0
 WARM_UP = 50
 """Changes until the stores are full, and each certificate has been renewed."""
+LONG_WARM_UP = 300
+"""Changes until each counter is above 256. Python allocates no block for smaller numbers."""
 SPARE_OBJECTS = 60
 """Connections, timers and results of the compiler are at different points of their lives in two counts."""
 SPARE_BLOCKS = 1000
@@ -85,8 +87,11 @@ def small_stores(monkeypatch):
 
 
 @pytest.mark.usefixtures("small_stores")
-@pytest.mark.parametrize("minutes", [4, pytest.param(85, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
-async def test_the_number_of_objects_stays_the_same(autojump_clock, minutes):
+@pytest.mark.parametrize(
+    ("minutes", "warm_up"),
+    [(4, WARM_UP), pytest.param(85, LONG_WARM_UP, marks=[pytest.mark.long, pytest.mark.timeout(1800)])],
+)
+async def test_the_number_of_objects_stays_the_same(autojump_clock, minutes, warm_up):
     async def change(numbers):
         for number in numbers:
             mesh.put(configuration(number), "reviews.yaml")
@@ -98,9 +103,9 @@ async def test_the_number_of_objects_stays_the_same(autojump_clock, minutes):
     async with open_mesh(certificate_ttl=CERTIFICATE_TTL, patience=1700) as mesh:
         await mesh.service("reviews", v1=200)
         await mesh.service("page")
-        await change(range(WARM_UP))
+        await change(range(warm_up))
         objects, blocks = count_objects()
-        await change(range(WARM_UP, WARM_UP + int(minutes * 60 / SECONDS_PER_CHANGE)))
+        await change(range(warm_up, warm_up + int(minutes * 60 / SECONDS_PER_CHANGE)))
         later_objects, later_blocks = count_objects()
     assert {kind: count for kind, count in (later_objects - objects).items() if count > SPARE_OBJECTS} == {}
     assert later_blocks - blocks < SPARE_BLOCKS
