@@ -221,6 +221,7 @@ def test_kubernetes_has_the_flags_of_the_page():
 
 
 @needs_mcp
+@pytest.mark.long
 @data_planes
 def test_an_mcp_client_logs_in(tmp_path, last_part, envoy):
     port, server_port = free_port(), free_port()
