@@ -75,10 +75,10 @@ class ComposeResolver:
     async def resolve(self, host: str) -> tuple[str, ...]:
         if self.project and "." not in host and ":" not in host:
             try:
-                members = await self.engine.list_containers(f"{COMPOSE_PROJECT}={self.project}")
+                members = await self.engine.list_containers(f"{COMPOSE_SERVICE}={host}")
             except MeshdError as error:
                 raise ConnectionLost(f"the engine does not respond: {error}") from error
-            if named := [each for each in members if each["Labels"].get(COMPOSE_SERVICE) == host]:
+            if named := [each for each in members if each["Labels"].get(COMPOSE_PROJECT) == self.project]:
                 if addresses := tuple(found[0] for each in named for found in networks_of(each).values() if found):
                     return addresses
                 raise ConnectionLost(f"the service {host} does not run: run `docker compose up -d {host}`")

@@ -24,6 +24,7 @@ from meshd.app.docker.syn_queue import Verdict
 from meshd.app.process.children import RestartBackoff
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
+from meshd.net.timers import next_tick
 from meshd.protocol.messages.problems import NEVER_LISTENED
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
@@ -242,7 +243,7 @@ class CapturedContainer:
         """Without a sidecar, show the reason in the container's output, and later end its connections."""
         last_served, has_notice = trio.current_time(), False
         while True:
-            await wait_tick(SIDECAR_CHECK_INTERVAL)
+            await trio.sleep_until(next_tick(SIDECAR_CHECK_INTERVAL))
             # An outdated sidecar tells only its first agent that it is ready.
             if self._link.is_serving or self._is_outdated:
                 last_served, has_notice = trio.current_time(), False
@@ -330,7 +331,7 @@ class CapturedContainer:
     async def _watch_start(self) -> None:
         with trio.move_on_after(START_PERIOD):
             while True:
-                await wait_tick(START_SCAN_INTERVAL)
+                await trio.sleep_until(next_tick(START_SCAN_INTERVAL))
                 await self.scan()
         self._is_new = False
 
@@ -442,8 +443,3 @@ class CapturedContainer:
             has_closed_ports=self._has_listened and self._listening.isdisjoint(ports),
             has_sidecar=self.is_ready,
         )
-
-
-async def wait_tick(interval: float) -> None:
-    """Sleep until the next multiple of an interval. The process then wakes once for all containers."""
-    await trio.sleep_until((round(trio.current_time() / interval) + 1) * interval)

@@ -43,8 +43,9 @@ from meshd.app.docker.project import find_control_errors, find_missing_dependenc
 from meshd.app.docker.proxies import ProxyContext, wait_exit
 from meshd.app.docker.rules import Hold
 from meshd.app.docker.settings import DockerSettings
-from meshd.app.docker.sidecar import SCAN_INTERVAL, CapturedContainer, wait_tick
+from meshd.app.docker.sidecar import SCAN_INTERVAL, CapturedContainer
 from meshd.errors import DeadlineExceeded, MeshdError
+from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import MAX_REPORTED_CONTAINERS, MAX_REPORTED_PROBLEMS, EngineReport
 from meshd.units import SECONDS
 
@@ -229,13 +230,13 @@ class EngineWatcher:
     async def _scan_containers(self) -> None:
         """A task for each container would cost more than the scans."""
         while True:
-            await wait_tick(SCAN_INTERVAL)
+            await trio.sleep_until(next_tick(SCAN_INTERVAL))
             for each in list(self._captured.values()):
                 await each.scan()
 
     async def _keep_rules(self) -> None:
         while True:
-            await trio.sleep(REPAIR_INTERVAL)
+            await trio.sleep_until(next_tick(REPAIR_INTERVAL))
             # A pass waits while the engine starts, but the containers of other programs need not.
             foreign = self._kernel.foreign_interfaces() - self._hold.released
             self._hold = attrs.evolve(self._hold, exempt=self._hold.exempt | foreign)
@@ -261,7 +262,8 @@ class EngineWatcher:
             if self.project is not None:
                 is_ready = self._has_read_engine and self.joined.is_set()
                 until = self.wall_clock() + rules.LEASE_TTL if is_ready else None
-                await trio.to_thread.run_sync(_write_health, self.health_file, problem, until)
+                # The file is in memory, so a thread would cost more than the work.
+                _write_health(self.health_file, problem, until)
         self._update_report()
 
     async def _try_pass(self, nursery: trio.Nursery) -> None:
