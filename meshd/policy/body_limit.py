@@ -28,8 +28,8 @@ class BodyLimiter:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         request, limit = exchange.request, self._limit
-        if request.length is not None and request.length > limit.max_size:
-            return self._refusal()
+        if reply := self.check_length(exchange):
+            return reply
         if request.length == 0 or request.upgrade or request.method == b"CONNECT":
             return await next(exchange)
         if limit.hold:
@@ -41,6 +41,10 @@ class BodyLimiter:
             except ProtocolError:
                 return self._refusal()
         return await next(exchange)
+
+    def check_length(self, exchange: Exchange) -> Reply | None:
+        """The refusal of a request that declares too many bytes."""
+        return self._refusal() if (exchange.request.length or 0) > self._limit.max_size else None
 
     def _refusal(self) -> Reply:
         return attrs.evolve(TOO_LARGE, reason=self._reason)
@@ -62,4 +66,4 @@ class BodyLimiter:
         limit = self._limit
         reason = f"the request body may have at most {limit.max_size} bytes"
         record(filter_step("body-limit", reason, limit.resource))
-        return self._refusal() if (exchange.request.length or 0) > limit.max_size else None
+        return self.check_length(exchange)

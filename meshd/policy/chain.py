@@ -188,7 +188,11 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("adapter", Adapter, (Lazy("adapters.filter", "make_adapter"),)),
     # Side 1 handles responses, and side 0 requests. Every script can call clearRouteCache().
     FilterRegistration("lua", LuaScript, (_script(side=1), _script(side=0)), reroutes=lambda _script: True),
-    FilterRegistration("body-limit", BodyLimit, (_plain_factory(Lazy("body_limit", "BodyLimiter")),)),
+    FilterRegistration(
+        "body-limit",
+        BodyLimit,
+        (_only_if(lambda limit: not limit.superseded, _plain_factory(Lazy("body_limit", "BodyLimiter"))),),
+    ),
     FilterRegistration("ingress-nginx", NginxLocation, (Lazy("nginx.filter", "LocationFilter"),)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain_factory(GrpcWebCalls),)),
     FilterRegistration("fault", Fault, (make_delay, make_abort)),

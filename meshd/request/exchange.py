@@ -357,7 +357,7 @@ class Exchange:
         """Select the route now, because a filter has set ``reroute``. Without a proxy, the caller of the filters does it."""
 
     def enter_new_route(self) -> Awaitable[Response]:
-        """Select the route again, and run its filters and its action. A filter of a route calls this instead of ``next``."""
+        """Run the filters and the action of the route from ``update_route``. A filter calls this instead of ``next``."""
         self.flags.append(ResponseFlag.NO_ROUTE)
         self.detail, self.reason = "route_not_found", _NO_PROXY
         return _ready(Response(ResponseHead(404, length=0), EMPTY_BODY, local=True))

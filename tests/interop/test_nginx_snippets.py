@@ -1,22 +1,13 @@
-"""A real nginx judges the snippets of Ingresses for ingress-nginx.
-
-Its configuration has the directives of the controller's template that concern these cases.
-"""
+"""A real nginx judges usual snippets of Ingresses for ingress-nginx, and the differences that users have reported."""
 
 from __future__ import annotations
 
-import http.client
-import json
-import re
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
 
 import pytest
 
-from meshd.testing import respond
-from tests.support.mesh.nginx import SETTING, config_map, ingress, without_sidecar
-from tests.support.servers.web import LOOPBACK, nginx
-from tests.support.system.http import Handler, ThreadedServer
+from tests.interop.nginx.comparison import Report, compare
+from tests.interop.nginx.sites import LOGIN, Cluster, Ingress, Request, Site
 
 pytestmark = pytest.mark.slow
 
@@ -31,29 +22,13 @@ SETTINGS = {
     "http-snippet": HTTP,
     "enable-real-ip": "true",
     "proxy-real-ip-cidr": "0.0.0.0/1,192.0.0.0/2",
+    "enable-underscores-in-headers": "true",
 }
-SERVER = """
-port_in_redirect off; root {home}/empty;
-real_ip_header x-forwarded-for; real_ip_recursive on; set_real_ip_from 0.0.0.0/1; set_real_ip_from 192.0.0.0/2;
-"""
-LOCATION = """
-proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-For $remote_addr;
-proxy_set_header X-Forwarded-Host $http_host; proxy_set_header X-Forwarded-Proto $scheme;
-proxy_set_header X-Original-Forwarded-For $http_x_forwarded_for; proxy_set_header Proxy "";
-"""
-AUTH = "auth_request /_auth; auth_request_set $cookie $upstream_http_set_cookie; add_header Set-Cookie $cookie;"
-COMPARED = (
-    "x-real-ip",
-    "x-forwarded-for",
-    "x-forwarded-proto",
-    "x-original-forwarded-for",
-    "forwarded",
-    "authorization",
-)
-RESPONSE = {"x-a": "app", "x-b": "app", "location": "http://inner/x", "set-cookie": "s=1; Path=/app/x; Domain=.inner"}
-CLIENT = {"x-forwarded-for": "130.0.0.1"}
+
+LONG = "0" * 8000
 
 # Each case has a server-snippet, the snippets of the paths, an auth-snippet, and requests as "METHOD TARGET NAME=VALUE".
+# In a value, ~ stands for a space.
 CASES = {
     "locations": (
         r"""
@@ -163,10 +138,10 @@ CASES = {
         "/.git|/a/.env|/.well-known/a|/b/b|/api/api|/b/c|/a.JS|/a.min.js|/a.js%0A|/a.js%0A%0A",
     ),
     "responses": (
-        "expires 1h; sub_filter PATH $arg_a; sub_filter x- y-; proxy_cookie_flags ~ secure samesite=lax;",
+        "expires 1h; sub_filter HELLO $arg_a; sub_filter world y-; proxy_cookie_flags ~ secure samesite=lax;",
         {
             "/": "",
-            "/all": "sub_filter x- ''; sub_filter_once off; expires -1;",
+            "/all": "sub_filter world ''; sub_filter_once off; expires -1;",
             "/off": "expires off; proxy_cookie_flags t httponly;",
         },
         None,
@@ -200,114 +175,58 @@ CASES = {
         'proxy_set_header X-Key $http_x_b; if ($http_user_agent ~ "Friend") { return 200; }',
         "/ x-a=admin|/ x-b=good x-a=admin|/ x-key=good|/ user-agent=Friend x-a=admin",
     ),
+    "methods with a login": (
+        "",
+        {"/": "satisfy any; allow 130.0.0.0/8; deny all; limit_except GET { deny all; }"},
+        "",
+        "/|POST /|POST / x-key=good|/ x-forwarded-for=131.0.0.1",
+    ),
+    "variables": (
+        "",
+        {
+            "/": """if ($arg_debug) { return 403; } if ($http_x_admin) { return 403; } if ($cookie_role = root) { return 403; }
+            if ($http_transfer_encoding) { return 403; } if ($http_content_length = 5) { return 403; }
+            if ($http_connection ~* upgrade) { return 403; } if ($http_expect) { return 403; }
+            set $stop 0; if ($http_x_stop) { set $Stop 1; } if ($stop) { return 403; } add_header X-C $http_api_key;"""
+        },
+        None,
+        """
+        /|/?DEBUG=1|/?debug&debug=1|/ X_Admin=1|/ x-admin=1 connection=x-admin|/ transfer-encoding=chunked|/ content-length=5
+        |/ connection=Upgrade upgrade=websocket|/ cookie=role~=~root|/ cookie=a=1,role=root|/ x-stop=1|/ api_key=a
+        |/ expect=100-continue
+        """,
+    ),
+    "long lines": (
+        r"location ~* .*/\.(?!well-known).* { deny all; }",
+        {
+            "/": """if ($request_uri ~* "(.*)/admin(?!/public)") { return 403; }
+            if ($http_cookie ~ "(?=.*beta)(?=.*staff)") { return 302 /beta; }"""
+        },
+        None,
+        f"/{LONG}.js|/{LONG}/.env|/a?state={LONG}|/a?{LONG}/admin|/ cookie=a={LONG}|/ cookie=staff={LONG};beta",
+    ),
 }
 
 
-def application(path: str, headers) -> tuple[int, str, dict[str, str]]:
-    """The backend and the login service. ``headers`` has lists of values."""
-    if path == "/check":
-        allowed = headers.get("x-key") == ["good"]
-        return (200, "", {"x-user": "ann", "set-cookie": "part=p; Path=/"}) if allowed else (401, "", {})
-    if path.startswith("/accel/"):
-        return 200, "", {"x-accel-redirect": path[6:], "x-a": "first", "set-cookie": "first=1"}
-    if found := re.match(r"(?:/plain)?/status/([0-9]+)", path):
-        return int(found[1]), "", {"x-a": "error"}
-    if path.startswith("/large/"):
-        return 200, "", {"large": "a" * int(path[7:])}
-    names = (name for name in headers if name in COMPARED or (name[0] == "x" and len(name) <= 5))
-    return (
-        200,
-        json.dumps({"path": path, **{name: headers[name] for name in names}}, sort_keys=True),
-        RESPONSE | {"content-type": "text/html"},
-    )
-
-
-def by_name(pairs) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {}
-    for name, value in pairs:
-        found.setdefault(name.lower(), []).append(value.strip())
-    return found
-
-
-def result(status: int, pairs, body: str):
-    """Only successful responses have comparable bodies."""
-    headers = {
-        name: values
-        for name, values in by_name(pairs).items()
-        if name in (*RESPONSE, "cache-control") or len(name) == 3
-    }
-    return status, headers, body if status in (200, 418) else ""
-
-
-def requests(text: str) -> Iterator[tuple[str, str, dict[str, str]]]:
+def requests(text: str) -> Iterator[Request]:
     for words in map(str.split, text.split("|")):
         method = "GET" if words[0].startswith("/") else words.pop(0)
-        yield method, words[0], {"host": "a.test", **CLIENT, **dict(each.split("=", 1) for each in words[1:])}
+        headers = {"x-forwarded-for": "130.0.0.1", **dict(each.replace("~", " ").split("=", 1) for each in words[1:])}
+        body = b"0\r\n\r\n" if "transfer-encoding" in headers else b"b" * int(headers.get("content-length", 0))
+        yield Request(method, words[0], tuple(map(": ".join, headers.items())), body)
 
 
-async def from_meshd(mesh, server: str, paths: dict[str, str], auth: str | None, text: str) -> dict:
-    def act(request):
-        status, body, headers = application(request.path, by_name(request.headers.all))
-        return respond(status, body, headers)
-
-    login = {} if auth is None else {"auth-url": "http://web.default.svc:9080/check", "auth-snippet": auth}
-    documents = (
-        ingress({"server-snippet": "" if at else server, "configuration-snippet": own, **login}, path, name=f"n{at}")
+def site(name: str, server: str, paths: dict[str, str], auth: str | None, text: str) -> Site:
+    login = {} if auth is None else {"auth-url": f"{LOGIN}/check", "auth-snippet": auth}
+    ingresses = (
+        Ingress({"server-snippet": "" if at else server, "configuration-snippet": own, **login}, (path,))
         for at, (path, own) in enumerate(paths.items())
     )
-    gateway = mesh.gateway()
-    await mesh.apply(SETTING, without_sidecar(mesh, act), config_map(SETTINGS), *documents)
-    found = {}
-    for method, target, headers in requests(text):
-        del headers["host"]
-        answer = await gateway.call(f"{method} http://a.test{target}", headers=headers)
-        found[method, target, str(headers)] = result(answer.status, answer.headers.all, answer.text)
-    return found
+    return Site(name.replace(" ", "-"), tuple(ingresses), tuple(requests(text)))
 
 
-@contextmanager
-def backend() -> Iterator[int]:
-    class Page(Handler):
-        def do_GET(self) -> None:
-            status, body, headers = application(self.requestline.split()[1], by_name(self.headers.items()))
-            self.send_response_only(status)
-            for pair in headers.items():
-                self.send_header(*pair)
-            self.end_headers()
-            self.wfile.write(body.encode())
-
-        do_POST = do_GET
-
-    with ThreadedServer(Page) as server:
-        yield server.server_port
-
-
-def from_nginx(home, server: str, paths: dict[str, str], auth: str | None, text: str) -> dict:
-    with backend() as port:
-        config, to = SERVER.format(home=home) + server, f"proxy_pass http://{LOOPBACK}:{port}"
-        if auth is not None:
-            config += f"location = /_auth {{ internal; {auth} set $target /check; {to}$target; }}"
-        for path, own in paths.items():
-            for location in (path,) if path == "/" else (f"{path}/", f"= {path}"):
-                config += f"location {location} {{ {'' if auth is None else AUTH} {LOCATION} {own}\n {to}; }}"
-        found = {}
-        with nginx(home, config, http=HTTP) as front:
-            for method, target, headers in requests(text):
-                with closing(http.client.HTTPConnection(LOOPBACK, front)) as connection:
-                    connection.request(method, target, headers=headers)
-                    response = connection.getresponse()
-                    del headers["host"]
-                    found[method, target, str(headers)] = result(
-                        response.status, response.getheaders(), response.read().decode()
-                    )
-        return found
-
-
-@pytest.mark.parametrize("case", CASES)
-async def test_the_client_and_the_backend_get_the_same(mesh, tmp_path, case: str) -> None:
-    expected = from_nginx(tmp_path, *CASES[case])
-    found = await from_meshd(mesh, *CASES[case])
-    differences = [
-        f"{key}\nmeshd {found[key]}\nnginx {value}" for key, value in expected.items() if found[key] != value
-    ]
-    assert not differences, "\n".join(differences)
+async def test_the_client_and_the_backend_get_the_same(tmp_path) -> None:
+    report = Report()
+    await compare(Cluster(SETTINGS, tuple(site(name, *case) for name, case in CASES.items())), tmp_path, report)
+    assert not report.differences, "\n".join(report.differences)
+    assert (report.compared, report.malformed) == (len(CASES), 0)

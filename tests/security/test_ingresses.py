@@ -149,7 +149,7 @@ class Secrets(dict):
     [
         (FORWARDED, ["SUCCESS", "SUCCESS", CLOSED, 400]),
         ({"auth-tls-match-cn": "CN=ann"}, ["SUCCESS", 403, CLOSED, 400]),
-        ({"auth-tls-match-cn": "CN=ann", "auth-tls-verify-client": "optional"}, ["SUCCESS", 403, CLOSED, 400]),
+        ({"auth-tls-match-cn": "CN=ann", "auth-tls-verify-client": "optional"}, ["SUCCESS", 403, CLOSED, 403]),
         pytest.param(
             {"auth-tls-verify-client": "optional_no_ca"}, ["SUCCESS", "SUCCESS", "FAILED", "NONE"], marks=needs_messages
         ),
@@ -177,7 +177,7 @@ async def test_client_certificates(
         b"SUCCESS",
         FORWARDED.items() <= annotations.items(),
     )
-    assert await proxy.status("/b") == (200 if results[-1] == "NONE" else 400)
+    assert await proxy.status("/b") == (200 if results[-1] == "NONE" else results[-1])
     proxy.load(SETTING + certificate("site", "a.test") + ingress(tls=TLS))
     assert await proxy.status(port=443, context=tls_client(), server_name="a.test") == 200
 
@@ -196,7 +196,7 @@ async def test_a_redirect_of_the_application_passes_the_checks(nursery, autojump
     proxy = await start_proxy(nursery, site(a={}, b=OUTSIDE), GATEWAY)
     proxy.app.script(answer(headers=[(b"x-accel-redirect", target)]))
     assert (await proxy.client.post(proxy.address(80), "/a", b"body", host="a.test")).status == status
-    assert [each.body for each in proxy.app.requests] == [b"body", b""][: 1 + (status == 200)]
+    assert [each.body for each in proxy.app.requests] == [b"body"] * (1 + (status == 200))
 
 
 @pytest.mark.parametrize("verify", ["on", "off"])

@@ -29,7 +29,8 @@ def _locations(hosts: Iterable[VirtualHost]) -> Iterator[NginxLocation]:
 
 def subrequest_clusters(hosts: Iterable[VirtualHost]) -> Iterator[str]:
     """The clusters to which the filters of Ingresses send requests."""
-    return (part.cluster for each in _locations(hosts) for part in (each.auth, each.errors) if part is not None)
+    blocks = (block for each in _locations(hosts) for block in (each, each.server) if block is not None)
+    return (part.cluster for each in blocks for part in (each.auth, each.errors) if part is not None)
 
 
 def with_server_settings(chain: FilterChain, additions: ServerAdditions) -> FilterChain:

@@ -284,6 +284,7 @@ class RequestHead:
         "headers",
         "length",
         "method",
+        "raw",
         "scheme",
         "secrets",
         "target",
@@ -320,6 +321,8 @@ class RequestHead:
         self.upgrade = upgrade
         self.dropped_upgrade = b""
         """The value of an Upgrade header that is not forwarded."""
+        self.raw = b""
+        """The received head of HTTP/1, with the headers of the connection. A proxy drops it before its filters."""
         self.expect_continue = expect_continue
         self.secrets = secrets
 

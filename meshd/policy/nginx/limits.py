@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.errors import ResponseFlag
-from meshd.policy.authz.attributes import remote_ip
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
+from meshd.policy.nginx.request import NginxRequest
 from meshd.protocol.snapshot.filters import RateLimit, RateLimits
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.request.exchange import Exchange, Reply, client_address_key
@@ -52,13 +52,15 @@ class ClientLimits:
         )
         self._rates = RateLimiter(RateLimits(tuple(limits)), context)
 
-    def __call__(self, exchange: Exchange) -> Reply | None:
-        address, max_requests = remote_ip(exchange), self._location.max_running
+    def __call__(self, request: NginxRequest) -> Reply | None:
+        exchange, address, passed = request.exchange, request.address, request.passed_limits
         if self._exempt(address):
             return None
-        reply = self._rates.request(exchange)
+        reply = None if "rates" in passed else self._rates.request(exchange)
+        max_requests = 0 if "running" in passed else self._location.max_running
+        passed.update(kind for kind, is_set in (("rates", self._location.rates), ("running", max_requests)) if is_set)
         if reply is not None:
-            reply.status = self._location.limit_statuses[0]
+            reply.status, reply.headers = self._location.limit_statuses[0], ()
         elif max_requests and not self._running.admit(client_address_key(address), exchange, max_requests):
             reason = (
                 f"{self._location.resource} allows {max_requests} running requests for each client (limit-connections)"

@@ -1,121 +1,146 @@
-"""Changes the responses of one location, and gets error pages from the default backend. Pure.
+"""Changes the headers of the responses of one location. Pure.
 
-The order is that of nginx: hidden headers and replacements, HSTS, ``more_set_headers``, CORS, and then ``add_header``.
+The order is that of nginx: hidden headers and replacements, HSTS, ``more_set_headers``, ``expires``, and ``add_header``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Sequence
 from email.utils import formatdate
 from typing import Final
 
-from meshd.errors import ResponseFlag
-from meshd.net.http.headers import Headers, NameGroups, RequestHead
+from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.nginx.request import NginxRequest
+from meshd.policy.nginx.script import absolute_url
 from meshd.policy.nginx.variables import Names, Template, compile_header
-from meshd.protocol.snapshot.nginx import HeaderChange, NginxLocation
+from meshd.protocol.snapshot.nginx import ADDED_STATUSES, Branch, HeaderChange, NginxLocation, Replacement
 from meshd.protocol.snapshot.pcre import find_groups
-from meshd.protocol.snapshot.regex import full_match
-from meshd.request.exchange import Reply, Response, Subrequest
-
-ERROR_PAGE_TIMEOUT: Final = 60.0
-"""Seconds (nginx's ``proxy_read_timeout``)."""
 
 _HIDDEN: Final = NameGroups(
     rb"x-(?:pad|accel-(?:expires|redirect|limit-rate|buffering|charset)|envoy-upstream-service-time)"
 )
-_BAD_GATEWAY: Final = frozenset((ResponseFlag.UPSTREAM_CONNECTION_FAILURE, ResponseFlag.UPSTREAM_TERMINATION))
-_FOR_ERROR_PAGE: Final = {
-    b"x-format": "$http_accept",
-    b"x-original-uri": "$request_uri",
-    b"x-namespace": "$namespace",
-    b"x-ingress-name": "$ingress_name",
-    b"x-service-name": "$service_name",
-    b"x-service-port": "$service_port",
-    b"x-request-id": "$req_id",
-    b"x-forwarded-for": "$remote_addr",
-}
+_SINGLE: Final = (b"etag", b"last-modified")
+"""``add_header`` replaces these."""
+_CHARSET: Final = re.compile(rb"; *charset=", re.IGNORECASE)
+_REFRESH_URL: Final = re.compile(rb"(.*?url=)(.*)", re.IGNORECASE)
 
 _Changes = tuple[tuple[HeaderChange, Template], ...]
 
 
+class _Replacer:
+    """One ``Replacement``."""
+
+    def __init__(self, replacement: Replacement, names: Names) -> None:
+        self.series = replacement.series or self
+        self._replacement = replacement
+        self._find = find_groups(replacement.pattern)
+        parts = re.split(r"\$\{([1-9])\}", replacement.value)
+        self._parts = [int(each) - 1 if index % 2 else compile_header(each, names) for index, each in enumerate(parts)]
+
+    def __call__(self, request: NginxRequest, value: bytes) -> bytes | None:
+        if (groups := self._find(value)) is None:
+            return None
+        # Older control planes mark nothing.
+        if self._replacement.sets_groups or not self._replacement.series:
+            request.groups = groups if self._replacement.header == "location" else ()
+        return b"".join(
+            b"".join(groups[each : each + 1]) if isinstance(each, int) else each(request) for each in self._parts
+        )
+
+
+def _replace(replacers: Sequence[_Replacer], request: NginxRequest, value: bytes) -> bytes | None:
+    """None if no replacement matches."""
+    done: set[object] = set()
+    for each in replacers:
+        if each.series not in done and (replaced := each(request, value)) is not None:
+            value = replaced
+            done.add(each.series)
+    return value if done else None
+
+
 class ResponseHeaders:
-    """The changes of one location.
+    """The changes of one location, whose script has these ``branches``.
 
     Raises (when created):
         ConfigError: a pattern or a template is invalid.
     """
 
-    def __init__(self, location: NginxLocation, names: Names) -> None:
+    def __init__(self, location: NginxLocation, branches: Iterable[Branch], names: Names) -> None:
         def compile_changes(changes: Iterable[HeaderChange]) -> _Changes:
             return tuple((each, compile_header(each.value, names)) for each in changes)
 
         self._location = location
-        self._origins = full_match(location.cors_origins) if location.cors_origins not in ("", "*") else None
         self._hidden = tuple(name.encode() for name in location.hidden_headers)
         self._changes = compile_changes(location.response_headers)
-        self._branch_changes = tuple(compile_changes(each.response_headers) for each in location.script)
-        self._replacements = tuple(
-            (each.header.encode(), find_groups(each.pattern), compile_header(each.value, names))
-            for each in location.replacements
+        self._branch_changes = tuple(compile_changes(each.response_headers) for each in branches)
+        self._of_urls, self._of_cookies = (
+            [_Replacer(each, names) for each in location.replacements if each.header == name]
+            for name in ("location", "set-cookie")
         )
 
-    def allows(self, origin: bytes) -> bool:
-        """Whether CORS is enabled for this origin."""
-        return self._location.cors_origins == "*" or (self._origins is not None and bool(self._origins(origin)))
-
-    def edit_upstream(self, request: NginxRequest, response: Response) -> None:
-        """The changes for a response of the application, or for the failure to get one."""
-        head, headers = response.head, response.head.headers
-        if response.local and head.status == 503 and not _BAD_GATEWAY.isdisjoint(request.exchange.flags):
-            head.status = 502
-        if self._changes or self._branch_changes or self._location.error_redirects:
-            request.variables["upstream_status"] = b"%d" % head.status
-            request.upstream_headers = headers.copy()
+    def edit_upstream(self, request: NginxRequest, headers: Headers) -> None:
+        """The changes for a response of the application."""
         headers.cut(_HIDDEN)
         for name in self._hidden:
             headers.remove(name)
-        for name, find, template in self._replacements:
-            values = headers.get_all(name)
-            headers.remove(name)
-            for value in values:
-                groups = find(value)
-                request.groups = groups or ()
-                headers.add(name, value if groups is None else template(request))
+        self.edit_cookies(request, headers)
+        url = headers.get(b"location") if self._of_urls else None
+        if url is not None and (url := _replace(self._of_urls, request, url)):
+            headers.set(b"location", url if self._location.relative_redirects else absolute_url(request, url))
+        refresh = _REFRESH_URL.fullmatch(headers.get(b"refresh") or b"") if self._of_urls else None
+        if refresh and (url := _replace(self._of_urls, request, refresh[2])):
+            headers.set(b"refresh", refresh[1] + url)
+
+    def edit_cookies(self, request: NginxRequest, headers: Headers) -> None:
+        """A cookie that a directive has matched gets the usual spaces."""
+        cookies = headers.get_all(b"set-cookie") if self._of_cookies else ()
+        if cookies:
+            headers.remove(b"set-cookie")
+        for cookie in cookies:
+            pairs = (b"=".join(part.strip(b" ") for part in each.split(b"=", 1)) for each in cookie.split(b";"))
+            headers.add(b"set-cookie", _replace(self._of_cookies, request, b"; ".join(pairs)) or cookie)
         if self._location.cookie is not None:
             _set_attributes(headers, *self._location.cookie, secure=request.exchange.request.scheme == b"https")
 
-    def edit_reply(self, request: NginxRequest, reply: Reply, origin: bytes, branch: int) -> Reply:
-        """The same as ``edit``, for a response of the gateway."""
-        headers = Headers.of(reply.headers)
-        self.edit(request, reply.status, headers, origin, branch)
-        reply.headers = tuple(headers.items())
-        return reply
+    def edit(self, request: NginxRequest, status: int, headers: Headers, branch: int, *, keeps_type: bool) -> bytes:
+        """The changes for every response. ``branch`` is that of the script's ``Outcome``.
 
-    def edit(self, request: NginxRequest, status: int, headers: Headers, origin: bytes, branch: int) -> None:
-        """The changes for every response. ``branch`` is that of the script's ``Outcome``."""
-        location = self._location
-        edits = self._branch_changes[branch] if branch >= 0 else ()
+        Returns:
+            The content type by which nginx selects the filters of the body.
+        """
+        location, of_branch = self._location, self._branch_changes[branch] if branch >= 0 else ()
         if location.hsts and request.exchange.connection.tls:
             headers.set(b"strict-transport-security", location.hsts.encode())
-        _apply((*self._changes, *edits), "set", request, status, headers)
-        if self._origins is not None:
+        _apply([each for each in (*self._changes, *of_branch) if _is_setting(each[0])], request, status, headers)
+        # A block inherits expires and add_header only if it has none of its own.
+        expiry = [each for each in of_branch if each[0].is_expiry] or [
+            each for each in self._changes if each[0].is_expiry
+        ]
+        _apply(expiry, request, status, headers)
+        content_type = _CHARSET.split(headers.get(b"content-type") or b"")[0].lower()
+        if status == 204 and not keeps_type:
+            headers.remove(b"content-type")
+        if location.cors_origins not in ("", "*"):
             headers.add(b"vary", b"origin")
-        if self.allows(origin):
-            headers.set(b"access-control-allow-origin", b"*" if self._origins is None else origin)
-            for name, value in location.cors_headers:
-                headers.set(name.encode(), value.encode())
-        if location.auth is not None and (status < 400 or location.auth.always_set_cookie):
+        additions = [each for each in of_branch if each[0].action == "add"]
+        auth = location.auth
+        if not additions and auth and auth.sets_cookies and (status in ADDED_STATUSES or auth.always_set_cookie):
             for cookie in request.auth_cookies:
                 headers.add(b"set-cookie", cookie)
-        # A block inherits add_header only if it has none of its own.
-        additions = edits if any(each.action == "add" for each, _ in edits) else self._changes
-        _apply(additions, "add", request, status, headers)
+        _apply(additions or [each for each in self._changes if each[0].action == "add"], request, status, headers)
+        return content_type
 
 
-def _apply(changes: _Changes, action: str, request: NginxRequest, status: int, headers: Headers) -> None:
+def _is_setting(change: HeaderChange) -> bool:
+    return change.action == "set" and not change.is_expiry
+
+
+def _apply(
+    changes: Iterable[tuple[HeaderChange, Template]], request: NginxRequest, status: int, headers: Headers
+) -> None:
     for change, template in changes:
-        if change.action != action or (change.statuses and status not in change.statuses):
+        if change.action not in ("set", "add") or (change.statuses and status not in change.statuses):
             continue
         name, value = change.name.encode(), template(request)
         if change.date_offset is not None:
@@ -124,10 +149,13 @@ def _apply(changes: _Changes, action: str, request: NginxRequest, status: int, h
             for each in {each for each in headers.names if each.startswith(name[:-1])}:
                 headers.remove(each)
             continue
-        if action == "set":
+        if change.action == "set" and name == b"content-type" and value and not _CHARSET.search(value):
+            # nginx keeps the character set of the application apart from the type.
+            value = b"; charset=".join((value, *_CHARSET.split(headers.get(name) or b"")[1:2]))
+        if change.action == "set" or name in _SINGLE:
             headers.remove(name)
         if value:
-            headers.add(name, value)
+            headers.add(name, value.strip(b" \t"))
 
 
 def _set_attributes(headers: Headers, name: str, attributes: str, *, secure: bool) -> None:
@@ -139,34 +167,3 @@ def _set_attributes(headers: Headers, name: str, attributes: str, *, secure: boo
     headers.remove(b"set-cookie")
     for cookie in (*cookies[:-1], cookies[-1].partition(b";")[0] + attributes.encode() + ending):
         headers.add(b"set-cookie", cookie)
-
-
-class ErrorPages:
-    """The default backend of a location with ``custom-http-errors``."""
-
-    def __init__(self, cluster: str, resource: str, names: Names) -> None:
-        self._cluster = cluster
-        self._resource = resource
-        self._headers = tuple((name, compile_header(value, names)) for name, value in _FOR_ERROR_PAGE.items())
-
-    async def fetch(self, request: NginxRequest, status: int) -> Reply | None:
-        """The response that replaces one with this status. None if the backend fails, so that the status remains."""
-        if not self._cluster:
-            reason = (
-                f"{self._resource} replaces the status {status} (custom-http-errors): set ingressNginx.defaultBackend"
-            )
-            return Reply(404, b"Not Found", detail="error_page", reason=reason)
-        headers = request.exchange.request.headers.copy()
-        headers.set(b"x-code", b"%d" % status)
-        for name, template in self._headers:
-            headers.set(name, template(request))
-        head = RequestHead(b"GET", b"/", request.host, headers, length=0)
-        result = await request.exchange.send_subrequest(Subrequest(self._cluster, head, timeout=ERROR_PAGE_TIMEOUT))
-        if result.head is None:
-            return None
-        result.head.headers.cut(_HIDDEN)
-        result.head.headers.remove(b"server")
-        reason = f"{self._resource} replaces the status {status} by a page of its default backend (custom-http-errors)"
-        return Reply(
-            result.head.status, result.body, tuple(result.head.headers.items()), detail="error_page", reason=reason
-        )

@@ -5,6 +5,7 @@ Source: https://nginx.org/en/docs/http/ngx_http_rewrite_module.html
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import itemgetter
@@ -15,32 +16,25 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.net.address import is_ip_literal
 from meshd.policy.cidr import compile_blocks
+from meshd.policy.nginx.content_types import content_type_of
 from meshd.policy.nginx.request import NginxRequest
-from meshd.policy.nginx.variables import ABSOLUTE, Names, Template, compile_target, compile_text, compile_url
-from meshd.protocol.snapshot.matching import decoded_path, host_of
+from meshd.policy.nginx.variables import ABSOLUTE, Names, Template, compile_text, encode_controls
+from meshd.protocol.snapshot.matching import host_of
 from meshd.protocol.snapshot.nginx import Branch, Lookup, Statement
 from meshd.protocol.snapshot.pcre import find_groups
 from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.request.exchange import Reply
 
 REDIRECTS: Final = frozenset((301, 302, 303, 307, 308))
-CLOSE: Final = 444
-"""With this status, nginx closes the connection without a response."""
+CLOSING: Final = frozenset((408, 444, 499))
+"""With these statuses, nginx closes the connection without a response."""
 MAX_VALUE_SIZE: Final = 64 * 1024
 """Bytes of a variable or a new path. Each statement could double them."""
 _NO_ADDRESS: Final = "255.255.255.255"
 """``geo`` looks this up for a text that is no address."""
 _CANCEL: Final = 8
 """The error code of HTTP/2."""
-_TYPES: Final = {
-    b"css": b"text/css",
-    b"html": b"text/html",
-    b"js": b"application/javascript",
-    b"json": b"application/json",
-    b"txt": b"text/plain",
-    b"xml": b"text/xml",
-}
-"""The extensions in nginx's ``mime.types`` for which snippets return a text."""
+_IN_REDIRECT: Final = re.compile(rb"\?.*|%3F(.*)|%([0-9A-F]{2})|%[0-9A-F].?|%(.?)", re.IGNORECASE | re.DOTALL)
 
 
 @attrs.define
@@ -58,8 +52,9 @@ class Outcome:
     """No error page replaces the reply."""
     has_content: bool = False
     """The reply has the content that ``return`` names, and is no error or redirect of nginx itself."""
-    of_server: bool = False
-    """The reply comes from the ``server`` block, before the location runs."""
+    has_rewritten: bool = False
+    is_deferred: bool = False
+    """The script runs only after the checks of access (``limit_except``)."""
 
 
 Action = Callable[[NginxRequest, Outcome], None]
@@ -85,7 +80,7 @@ class Script:
         outcome = Outcome()
         for index, (holds, actions) in enumerate(self._branches):
             if holds is not None:
-                if not holds(request):
+                if not holds(request, outcome):
                     continue
                 outcome.branch = index
             for action in actions:
@@ -102,15 +97,17 @@ class Script:
                 return self._return(statement)
             case "rewrite":
                 return self._rewrite(statement)
+            case "preflight":
+                return self._preflight
             case "break":
                 return _break
         raise ConfigError(f"the directive {statement.action} is not supported")
 
     def _set(self, statement: Statement) -> Action:
-        template = compile_text(statement.value, self._names)
+        template = _compile_value(statement.value, self._names)
 
         def assign(request: NginxRequest, outcome: Outcome) -> None:
-            value = request.variables[statement.subject] = template(request)
+            value = request.variables[statement.subject] = template(request, outcome)
             if len(value) > MAX_VALUE_SIZE:
                 outcome.reply = self._too_long()
 
@@ -119,79 +116,108 @@ class Script:
     def _return(self, statement: Statement) -> Action:
         status = int(statement.subject)
         redirects = status in REDIRECTS or statement.action == "redirect"
-        template = (compile_url if redirects else compile_text)(statement.value, self._names)
+        template = compile_text(statement.value, self._names)
         default_type = statement.flag.encode() or b"text/html"
         reason = statement.refusal or f"a snippet of {self._resource} sends this response (return)"
         is_exempt = compile_blocks(statement.exempt)
 
         def respond(request: NginxRequest, outcome: Outcome) -> None:
-            if (statement.exempt and is_exempt(request.address)) or (statement.external_only and request.rewrites):
+            if (statement.exempt and is_exempt(request.address)) or (statement.external_only and request.is_internal):
                 return
             if redirects:
                 outcome.reply = self.redirect(request, status, template(request))
                 return
             body = b"" if status in (204, 304) else template(request)
-            reset = _CANCEL if status == CLOSE and not statement.value else -1
-            headers = ((b"content-type", _content_type(request) or default_type),) if body else ()
-            outcome.reply = Reply(status, body, headers, detail="direct_response", reason=reason, reset=reset)
-            outcome.is_final = bool(statement.value) or status == CLOSE
+            reset = _CANCEL if status in CLOSING and not statement.value else -1
+            outcome.is_final = bool(statement.refusal) or reset >= 0
             outcome.has_content = (bool(statement.value) or status < 400) and not statement.refusal
+            content_type = request.response_headers.get(b"content-type") or content_type_of(request.uri) or default_type
+            headers = ((b"content-type", content_type),) if outcome.has_content else ()
+            outcome.reply = Reply(status, body, headers, detail="direct_response", reason=reason, reset=reset)
 
         return respond
+
+    def _preflight(self, _request: NginxRequest, outcome: Outcome) -> None:
+        reason = f"{self._resource} answers OPTIONS (enable-cors)"
+        outcome.reply, outcome.has_content = Reply(204, detail="cors_response", reason=reason), True
 
     def _rewrite(self, statement: Statement) -> Action:
         find, flag = find_groups(statement.subject), statement.flag
         redirects = flag in ("redirect", "permanent") or statement.value.startswith(ABSOLUTE)
-        template = compile_target(statement.value, self._names, redirects=redirects)
+        text, keeps_args = statement.value.removesuffix("?"), not statement.value.endswith("?")
+        path, has_args, args = (text, "?" in text, "") if redirects else text.partition("?")
+        new_path = compile_text(path, self._names, encodes_groups=redirects)
+        new_args = compile_text(args, self._names, encodes_groups=True)
 
         def rewrite(request: NginxRequest, outcome: Outcome) -> None:
-            exchange = request.exchange
-            groups = find(decoded_path(exchange.request.path))
+            groups = find(request.uri)
             request.groups = groups or ()
             if groups is None:
                 return
-            target = template(request)
-            if len(target) > MAX_VALUE_SIZE:
+            uri, old_args = new_path(request), request.args if keeps_args else b""
+            query = new_args(request) + (b"&" if has_args and old_args else b"") + old_args
+            request.is_internal = outcome.has_rewritten = True
+            if len(uri) + len(query) > MAX_VALUE_SIZE:
                 outcome.reply = self._too_long()
             elif redirects:
-                outcome.reply = self.redirect(request, 301 if flag == "permanent" else 302, target)
+                url = _IN_REDIRECT.sub(_decode_in_redirect, uri) + (b"?" if query and not has_args else b"") + query
+                outcome.reply = self.redirect(request, 301 if flag == "permanent" else 302, url)
             else:
-                exchange.original_path = exchange.original_path or exchange.request.target
-                exchange.request.target = (target if target.startswith(b"/") else b"/" + target).replace(b"#", b"%23")
+                request.uri, request.args = uri, query
                 outcome.reroutes, outcome.stopped = flag != "break", bool(flag)
+                if not uri:
+                    reason = f"a rewrite of {self._resource} has created an empty path"
+                    outcome.reply = Reply(500, b"Internal Server Error", detail="invalid_path", reason=reason)
 
         return rewrite
 
     def redirect(self, request: NginxRequest, status: int, url: bytes) -> Reply:
-        """The response with this URL. A path gets the scheme and the host of the request."""
-        if url.startswith(b"/") and not self._relative:
-            url = b"%b://%b%b" % (request.exchange.request.scheme, host_of(request.http_host), url)
+        """The response with this URL."""
+        location = encode_controls(url if self._relative else absolute_url(request, url)).strip(b" \t")
         reason = f"{self._resource} redirects this request"
-        return Reply(status, headers=((b"location", url),), detail="direct_response", reason=reason)
+        return Reply(status, headers=((b"location", location),), detail="direct_response", reason=reason)
 
     def _too_long(self) -> Reply:
         reason = f"a snippet of {self._resource} has created a value of more than {MAX_VALUE_SIZE} bytes"
         return Reply(500, b"Internal Server Error", detail="value_too_long", reason=reason)
 
 
-def _content_type(request: NginxRequest) -> bytes | None:
-    return _TYPES.get(request.exchange.request.path.rpartition(b".")[2].lower())
+def absolute_url(request: NginxRequest, url: bytes) -> bytes:
+    """A path gets the scheme and the host of the request."""
+    return b"%b://%b%b" % (request.exchange.request.scheme, host_of(request.http_host), url) if url[:1] == b"/" else url
+
+
+def _decode_in_redirect(match: re.Match[bytes]) -> bytes:
+    """Up to the query, nginx decodes the visible characters after ``%``, and drops invalid codes."""
+    if match[1] is not None:
+        return b"?" + match[1]
+    if match[2] is not None:
+        code = int(match[2], 16)
+        return bytes((code,)) if ord("%") < code < 0x7F else match[0]
+    return match[0] if match[0].startswith(b"?") else match[3] or b""
+
+
+def _compile_value(text: str, names: Names) -> Callable[[NginxRequest, Outcome], bytes]:
+    """In ``set`` and ``if``, nginx encodes the groups until the first rewrite of the script."""
+    plain = compile_text(text, names)
+    encoded = compile_text(text, names, encodes_groups=True) if re.search(r"\$\{?[1-9]", text) else plain
+    return lambda request, outcome: (plain if outcome.has_rewritten else encoded)(request)
 
 
 def _break(_request: NginxRequest, outcome: Outcome) -> None:
     outcome.reroutes, outcome.stopped = False, True
 
 
-def _condition(branch: Branch, names: Names) -> Callable[[NginxRequest], bool]:
+def _condition(branch: Branch, names: Names) -> Callable[[NginxRequest, Outcome], bool]:
     value, negated = compile_text(branch.value, names), branch.negated
     if not branch.operator:
-        return lambda request: value(request) not in (b"", b"0")
+        return lambda request, _outcome: value(request) not in (b"", b"0")
     if branch.operator == "=":
-        operand = compile_text(branch.operand, names)
-        return lambda request: (value(request) == operand(request)) != negated
+        operand = _compile_value(branch.operand, names)
+        return lambda request, outcome: (value(request) == operand(request, outcome)) != negated
     find = find_groups(branch.operand)
 
-    def matches(request: NginxRequest) -> bool:
+    def matches(request: NginxRequest, _outcome: Outcome) -> bool:
         groups = find(value(request))
         request.groups = groups or ()
         return (groups is not None) != negated
@@ -210,7 +236,8 @@ def compile_lookup(lookup: Lookup, names: Names) -> Template:
     ]
 
     def look_up(request: NginxRequest) -> bytes:
-        key = source(request)
+        # Without a source, geo reads the current address, and not the first value of $remote_addr.
+        key = request.address.encode() if blocks and lookup.source == "$remote_addr" else source(request)
         if len(key) > MAX_VALUE_SIZE:
             raise MatchLimitError(f"the key for ${lookup.name} has more than {MAX_VALUE_SIZE} bytes")
         if template := texts.get(key.lower()):

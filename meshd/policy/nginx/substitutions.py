@@ -6,13 +6,14 @@ Source: https://nginx.org/en/docs/http/ngx_http_sub_module.html
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable
 from typing import Final
 
 import trio
 
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
+from meshd.policy.nginx.compression import weaken_tag
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.variables import Names, compile_text
 from meshd.protocol.snapshot.nginx import Substitutions
@@ -23,11 +24,11 @@ MAX_PART_SIZE: Final = 64 * 1024
 
 
 class SubstitutedBody:
-    """Another body with replaced texts (``Body``). The keys of ``replacements`` are in lower case, and not empty."""
+    """Another body with replaced texts (``Body``). The searched texts are in lower case, and not empty."""
 
-    def __init__(self, body: Body, replacements: Mapping[bytes, bytes], *, once: bool) -> None:
+    def __init__(self, body: Body, replacements: Iterable[tuple[bytes, bytes]], *, once: bool) -> None:
         self._body = body
-        self._replacements = dict(replacements)
+        self._replacements = list(replacements)
         self._once = once
         self._rest = b""
         self._needs_data = True
@@ -63,10 +64,11 @@ class SubstitutedBody:
             match = search(lower, position)
             if match is None or match.start() >= end:
                 break
-            part += data[position : match.start()] + self._replacements[match[0]]
+            pair = next(each for each in self._replacements if each[0] == match[0])
+            part += data[position : match.start()] + pair[1]
             position = match.end()
             if self._once:
-                del self._replacements[match[0]]
+                self._replacements.remove(pair)
                 search = self._pattern().search
         self._needs_data = len(part) < MAX_PART_SIZE
         end = max(position, end) if self._needs_data else position
@@ -74,13 +76,13 @@ class SubstitutedBody:
         return bytes(part) + data[position:end]
 
     def _pattern(self) -> re.Pattern[bytes]:
-        return re.compile(b"|".join(map(re.escape, self._replacements)))
+        return re.compile(b"|".join(re.escape(text) for text, _ in self._replacements))
 
     def _undecided(self, data: bytes) -> int:
         """The position from which the data could be the beginning of a text."""
         starts = (
             start
-            for text in self._replacements
+            for text, _ in self._replacements
             for start in range(max(0, len(data) - len(text) + 1), len(data))
             if text.startswith(data[start:])
         )
@@ -95,21 +97,23 @@ class BodyEditor:
         self._pairs = [(compile_text(old, names), compile_text(new, names)) for old, new in substitutions.pairs]
         self._types = {each.encode() for each in substitutions.content_types}
 
-    def __call__(self, request: NginxRequest, response: Response) -> None:
+    def __call__(self, request: NginxRequest, response: Response, content_type: bytes) -> None:
         head, headers = response.head, response.head.headers
-        content_type = (headers.get(b"content-type") or b"").partition(b";")[0].strip().lower()
-        has_text = head.length != 0 and head.status not in (101, 204, 304) and b"content-encoding" not in headers
-        if not has_text or self._types.isdisjoint((b"*", content_type)):
+        if (
+            (head.length == 0 and head.status != 204)
+            or head.status == 101
+            or self._types.isdisjoint((b"*", content_type))
+        ):
             return
-        replacements: dict[bytes, bytes] = {}
-        for old, new in self._pairs:
-            if text := old(request).lower():
-                replacements.setdefault(text, new(request))
-        response.body = SubstitutedBody(response.body, replacements, once=self._substitutions.once)
-        head.length = None
-        headers.remove(b"accept-ranges")
+        replacements = [(text, new(request)) for old, new in self._pairs if (text := old(request).lower())]
+        if not replacements:
+            return
+        # nginx also searches in compressed bytes, and would damage them.
+        if head.status not in (204, 304) and b"content-encoding" not in headers:
+            response.body = SubstitutedBody(response.body, replacements, once=self._substitutions.once)
+            head.length = None
         if not self._substitutions.keeps_last_modified:
             headers.remove(b"last-modified")
             headers.remove(b"etag")
-        elif (tag := headers.get(b"etag")) and tag.startswith(b'"'):
-            headers.set(b"etag", b"W/" + tag)
+        else:
+            weaken_tag(headers)

@@ -342,8 +342,9 @@ def hints_of(kind: type) -> dict[str, typing.Any]:
     return typing.get_type_hints(kind, localns=names)
 
 
-_RARE_TYPES: typing.Final = ("EnvoyPatches", "FilterSpec", "MixerReports")
-"""The names that ``hints_of`` imports. Most snapshots have no such value, and their 60 classes need time and memory."""
+_RARE_TYPES: typing.Final = ("EnvoyPatches", "FilterSpec", "MixerReports", "NginxLocation")
+"""The names that ``hints_of`` imports, and a class that contains itself. Most snapshots have no such value, and their 60
+classes need time and memory."""
 
 
 @cache

@@ -391,6 +391,8 @@ class BodyLimit:
     max_size: int = attrs.field(metadata={"key": "most"})
     hold: bool = False
     """The request continues only when its body is complete, so the body must fit into memory."""
+    superseded: bool = False
+    """It is only for proxies that do not know ``NginxLocation.max_body``."""
 
 
 @attrs.frozen

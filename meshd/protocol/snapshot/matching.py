@@ -109,14 +109,20 @@ def headers_for(name: str) -> Callable[[Request], HeaderList]:
     return lambda request: _SingleValue(read(request))
 
 
+DECODED: Final = b"\0"
+"""Marks a path whose dot segments and repeated slashes count. No client can send it."""
+
+
 @lru_cache(maxsize=1)
 def decoded_path(path: bytes) -> bytes:
     """The path without percent-codes, dot segments and repeated slashes. All routes of a request need the same one."""
     if b"%" not in path and b"//" not in path and b"/." not in path:
-        return path
+        return path.removeprefix(DECODED)
     # Few proxies need this module.
     from urllib.parse import unquote_to_bytes
 
+    if path.startswith(DECODED):
+        return unquote_to_bytes(path[1:])
     segments = unquote_to_bytes(path).split(b"/")
     resolved: list[bytes] = []
     for segment in segments:

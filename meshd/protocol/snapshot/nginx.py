@@ -15,6 +15,18 @@ HASH_HEADER: Final = "x-meshd-hash"
 HSTS: Final = "max-age=31536000; includeSubDomains"
 ALLOW: Final = "allow"
 DENY: Final = "deny"
+ADDED_STATUSES: Final = (200, 201, 204, 206, 301, 302, 303, 304, 307, 308)
+"""The statuses for ``add_header`` without ``always``."""
+CONSTANTS: Final = ("namespace", "ingress_name", "service_name", "service_port", "location_path")
+"""The variables that the controller sets at the beginning of a location."""
+# The values of ``NginxLocation.content``.
+BACKEND: Final = "backend"
+DEFAULT_BACKEND: Final = "default backend"
+"""The controller's own one, which always responds with 404."""
+FILES: Final = "files"
+"""The block has no ``proxy_pass``, and the controller has no files."""
+INNER: Final = "inner"
+"""The same as ``FILES``, inside a location with a backend."""
 
 
 @attrs.frozen
@@ -48,15 +60,21 @@ class HeaderChange:
     """Empty for all statuses."""
     date_offset: int | None = None
     """The value is the date this many seconds after the response."""
+    is_expiry: bool = False
+    """It comes from ``expires``. Those of a branch replace those of its location."""
 
 
 @attrs.frozen
 class Replacement:
-    """Replaces the first match of a pattern in a header of the application's response by a template."""
+    """Replaces a header of the application's response by a template, in which ``${1}`` is a group of the pattern."""
 
     header: str
     pattern: str
     value: str
+    series: str = ""
+    """Of the replacements with the same value here, only the first that matches applies."""
+    sets_groups: bool = False
+    """The directive has a regular expression, so a match also changes ``$1``."""
 
 
 @attrs.frozen
@@ -92,6 +110,27 @@ class Branch:
     negated: bool = False
     response_headers: tuple[HeaderChange, ...] = ()
     """Only those of the last branch with a fulfilled condition apply."""
+    superseded: bool = False
+    """It is only for proxies that know neither ``NginxLocation.inner`` nor ``method_rules``."""
+
+
+@attrs.frozen
+class MethodRules:
+    """The address rules for all methods except these (``limit_except``)."""
+
+    methods: tuple[str, ...]
+    address_rules: tuple[tuple[str, str], ...] = ()
+    """Empty for those of the location."""
+
+
+@attrs.frozen
+class Coding:
+    """The responses that are compressed with ``gzip`` or ``br``."""
+
+    name: str
+    content_types: tuple[str, ...]
+    """In lower case; ``*`` for all."""
+    min_length: int
 
 
 @attrs.frozen
@@ -130,7 +169,7 @@ class ErrorRedirect:
     """The new status: 0 for that of the target, and None for the original one."""
     script: tuple[Branch, ...] = ()
     response_headers: tuple[HeaderChange, ...] = ()
-    """The two parts of the location ``@NAME``."""
+    """Two parts of the location ``@NAME``, for proxies that do not know ``NginxLocation.named``."""
 
 
 @attrs.frozen
@@ -165,6 +204,10 @@ class AuthRequest:
     """Names and templates of further headers for the service."""
     variables: tuple[tuple[str, str], ...] = ()
     """Names and templates that are evaluated with the response of the service."""
+    path: str = ""
+    """The value of ``$uri`` during the request, which also passes ``NginxLocation.server_script``."""
+    sets_cookies: bool = True
+    """The client gets the cookies of the service."""
 
 
 @attrs.frozen
@@ -262,3 +305,20 @@ class NginxLocation:
     """Whether ``error_redirects`` also replace the responses of the application."""
     extended_syntax: bool = False
     """The location or its route has a pattern for PCRE2, or a variable that format 5 lacks. Older proxies must not get it."""
+    content: str = ""
+    """The source of its responses; "" for the action of the route."""
+    server: NginxLocation | None = None
+    """The settings of the block ``server``. They apply to its own responses, to ``auth-signin`` and to ``errors``."""
+    named: tuple[tuple[str, NginxLocation], ...] = ()
+    """The locations ``@NAME`` of its error pages."""
+    inner: tuple[tuple[str, NginxLocation], ...] = ()
+    """The locations inside this one, each with a pattern for its paths. The first match gets the request."""
+    method_rules: MethodRules | None = None
+    max_body: int = 0
+    """Bytes; 0 for no limit."""
+    holds_body: bool = False
+    """The request continues only when its body is complete."""
+    max_request_line: int = 0
+    """Bytes; 0 for ``max_line``. nginx reads this line before it knows the server."""
+    codings: tuple[Coding, ...] = ()
+    """In the order of preference."""

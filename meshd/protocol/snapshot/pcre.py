@@ -7,19 +7,23 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.regex import MatchLimitError, captures, full_match
 
+MAX_STEPS_PER_BYTE: Final = 4
+"""For each position at which a match can begin. An expression such as ``(?=.*a)(?=.*b)`` reads the whole text there."""
 MAX_MATCH_STEPS: Final = 200_000
-"""This is about 25 steps for each byte of the longest usual path."""
+"""For all positions together, if one of them needs more. This is about 25 steps for each byte of the longest usual path."""
 MAX_MATCH_MEMORY: Final = 8 * 1024 * 1024
 """Bytes."""
 
-# PCRE2 does not count the work of the repetitions that it has made possessive.
-_OPTIONS: Final = f"(*LIMIT_MATCH={MAX_MATCH_STEPS})(*LIMIT_HEAP={MAX_MATCH_MEMORY // 1024})(*NO_AUTO_POSSESS)"
+_ANYTHING: Final = "(?s:.*)"
+_SIZE_CLASS: Final = 8 * 1024
+"""The limit of steps is a part of the compiled pattern, so texts of similar sizes share one."""
 _UNSUPPORTED: Final = re.compile(r"(\(\*|\(\?[R0]\)|\\g[<']0|\\x(?![0-9A-Fa-f]{2}))|\\.", re.DOTALL)
 """Verbs and the recursion of the whole pattern change their meaning in a group. The binding reads only codes with two digits."""
 
@@ -39,34 +43,50 @@ def needs_pcre(pattern: str) -> bool:
 @lru_cache(maxsize=1024)
 def find_groups(pattern: str) -> Finder:
     """The same as ``regex.captures``. The function can raise ``MatchLimitError``."""
-    # In a search, the count of steps would begin again at each position.
-    return _compile(pattern, "(?s:.*?)", "") if needs_pcre(pattern) else captures(pattern)
+    return _compile(pattern) if needs_pcre(pattern) else captures(pattern)
 
 
 def match_path(pattern: str) -> Callable[[bytes], object]:
     """The same as ``regex.full_match``. The function can raise ``MatchLimitError``."""
     if not needs_pcre(pattern):
         return full_match(pattern)
-    find = _compile(pattern, "", r"\z")
+    # The control plane surrounds a group with these. A search does the same, and PCRE2 can optimize it.
+    start, end = (
+        "" if has(_ANYTHING) else anchor for has, anchor in ((pattern.startswith, r"\A"), (pattern.endswith, r"\z"))
+    )
+    find = _compile(f"{start}(?:{pattern.removeprefix(_ANYTHING).removesuffix(_ANYTHING)}){end}")
     return lambda text: find(text) is not None
 
 
-def _compile(pattern: str, before: str, after: str) -> Finder:
+def _compile(pattern: str) -> Finder:
     import pcre2
+
+    @lru_cache
+    def with_limit(steps: int, before: str = "") -> pcre2.Pattern:
+        # PCRE2 does not count the work of the repetitions that it has made possessive.
+        options = f"(*LIMIT_MATCH={steps})(*LIMIT_HEAP={MAX_MATCH_MEMORY // 1024})(*NO_AUTO_POSSESS)"
+        compiled = pcre2.compile(f"{options}{before}(?:{pattern})".encode(), jit=False)
+        # Some systems forbid the JIT compiler. Its stack is too small for the second attempt.
+        with suppress(pcre2.LibraryError):
+            if not before:
+                compiled.jit_compile()
+        return compiled
 
     if found := next(filter(None, _UNSUPPORTED.findall(pattern)), None):
         raise ConfigError(f"{found} in a regular expression is not supported")
     try:
         # A pattern with unbalanced parentheses could be valid inside the group.
         pcre2.compile(pattern.encode(), jit=False)
-        # The stack of the JIT compiler is too small for long paths.
-        compiled = pcre2.compile(f"{_OPTIONS}{before}(?:{pattern}){after}".encode(), jit=False)
+        as_one_position = with_limit(MAX_MATCH_STEPS, "(?s:.*?)")
     except pcre2.LibraryError as error:
         raise ConfigError(f"{pattern!r} is not a valid regular expression ({error})") from error
 
     def find(text: bytes) -> tuple[bytes, ...] | None:
         try:
-            match = compiled.match(text)
+            try:
+                match = with_limit(MAX_STEPS_PER_BYTE * _SIZE_CLASS * (len(text) // _SIZE_CLASS + 1)).search(text)
+            except pcre2.LibraryError:
+                match = as_one_position.match(text)
         except pcre2.LibraryError as error:
             message = f"the regular expression {pattern[:100]!r} needs too much work for this request: simplify it"
             raise MatchLimitError(message) from error

@@ -41,6 +41,7 @@ from meshd.net.http.headers import (
     KEY_SIZE,
     WEBSOCKET,
     Headers,
+    RequestHead,
     ResponseHead,
     add_websocket_key,
     read_grpc_status,
@@ -249,7 +250,8 @@ class HttpConnection:
             exchange.grpc = (
                 content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
             )
-        received = headers.copy() if manager.http.records_headers else None
+        received = _received_headers(head) if manager.http.records_headers else None
+        head.raw = b""
         metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)
         if metadata:
             self._update_peer(metadata)
@@ -332,9 +334,15 @@ def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
         ServerHeader(exchange.manager.http).response(exchange, response.head)
 
 
+def _received_headers(head: RequestHead) -> Headers:
+    """The headers of a request, with those that concern only its connection."""
+    return Headers(head.raw.partition(b"\r\n")[2].removesuffix(b"\r\n")) if head.raw else head.headers.copy()
+
+
 def _record_removed_headers(exchange: ProxyExchange, received: Headers) -> None:
     head = exchange.request
-    removed = [each for each in received.items() if each[0] in REPLACED_HEADERS or not head.headers.has(each[0])]
+    kept = set(head.headers.items())
+    removed = [each for each in received.items() if each[0] in REPLACED_HEADERS or each not in kept]
     exchange.set_state(RemovedHeaders(head.target, Headers.of(removed)))
 
 

@@ -175,7 +175,6 @@ class ProxyExchange(Exchange):
         return reply if rewriter is None else rewriter.rewrite(self, reply)
 
     def enter_new_route(self) -> Awaitable[Response]:
-        self.reroute = True
         return self.manager.enter_route(self)
 
     def discard_response(self) -> bool:

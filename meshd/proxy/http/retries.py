@@ -185,6 +185,9 @@ class RetryPlan:
             return self.any_reset and (not sent or method in IDEMPOTENT)
         if not isinstance(error, UpstreamError) or error.flag in _FINAL_FLAGS:
             return False
+        if self.read_timeout and error.flag is ResponseFlag.UPSTREAM_PROTOCOL_ERROR:
+            # The policy is that of nginx, which does not repeat a request for an invalid response.
+            return False
         if error.is_refused_stream:
             return self.refused_stream or self.before_request or self.any_reset
         if error.flag in _CONNECT_FLAGS:

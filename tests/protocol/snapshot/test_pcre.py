@@ -18,10 +18,18 @@ def test_groups_and_long_paths() -> None:
     assert not match_path("/((?!b).)*")(b"/ab")
 
 
-@pytest.mark.parametrize("pattern", ["(?!x)a*[bc]", "(?!x)(?:a|b)*[cd]"])
-def test_the_limit_counts_all_positions_and_repetitions(pattern: str) -> None:
+@pytest.mark.parametrize("pattern", ["(?!x)(a+)+[bc]", "(?!x)a*a*a*[bc]", "(?!x)(?:a|a)*[cd]"])
+def test_the_limit_counts_all_repetitions(pattern: str) -> None:
     with pytest.raises(MatchLimitError):
         find_groups(pattern)(b"a" * 1000)
+
+
+@pytest.mark.parametrize("size", [1000, 8192, 30_000])
+def test_usual_patterns_fit_the_longest_lines(size: int) -> None:
+    text = b"/" + b"a" * size
+    assert not match_path(r"(?s:.*)(?:(?i).*/\.(?!well-known).*)(?s:.*)")(text)
+    assert find_groups("(.*)/admin(?!/public)")(text + b"/admin/public") is None
+    assert find_groups("(?=.*beta)(?=.*staff)")(text[:8192]) is None
 
 
 @pytest.mark.parametrize("pattern", ["(*LIMIT_MATCH=999999999)a", "a(*ACCEPT)", "a)|(b", "a(?R)?", r"(?!\x{41})"])

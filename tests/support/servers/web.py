@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,7 +18,9 @@ from tests.support.mesh.sidecars import LOOPBACK
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, until
 
+NGINX_MODULES = Path("/usr/lib/nginx/modules")
 NGINX = """
+{modules}
 daemon off; master_process off; pid {home}/pid; error_log {home}/errors;
 events {{}}
 http {{
@@ -62,11 +64,15 @@ def listening(command: list[str], port: int) -> Iterator[int]:
 
 
 @contextmanager
-def nginx(home: Path, server: str, *, listen: str = "", http: str = "") -> Iterator[int]:
+def nginx(home: Path, server: str, *, listen: str = "", http: str = "", modules: Sequence[str] = ()) -> Iterator[int]:
     """nginx with the directives of one server and of ``http``; ``listen``: what its ``listen`` says beside the address."""
     port = free_port()
     config = home / "nginx.conf"
-    config.write_text(NGINX.format(home=home, http=http, server=f"listen {LOOPBACK}:{port} {listen}; {server}"))
+    files = [NGINX_MODULES / f"{each}.so" for each in modules]
+    if missing := [each.name for each in files if not each.exists()]:
+        pytest.skip(f"needs {missing[0]} for nginx")
+    loads, server = "".join(f"load_module {each};" for each in files), f"listen {LOOPBACK}:{port} {listen}; {server}"
+    config.write_text(NGINX.format(home=home, modules=loads, http=http, server=server))
     with listening([find("nginx"), "-p", str(home), "-c", str(config)], port):
         yield port
 

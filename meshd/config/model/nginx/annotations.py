@@ -19,7 +19,7 @@ from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.policy.cidr import read_block
-from meshd.policy.nginx.variables import compile_text
+from meshd.policy.nginx.variables import compile_text, normalize_variables
 
 NAME_FORM: Final = r"[A-Za-z0-9_.-]{1,253}"
 """The name of a header or a cookie."""
@@ -28,10 +28,10 @@ CIPHERS: Final = r"[A-Za-z0-9!:+@=_., -]+"
 SIZE: Final = r"[0-9]{1,12}[bkmgBKMG]?"
 INHERITED_ANNOTATIONS: Final = frozenset(
     """
-    custom-http-errors denylist-source-range disable-proxy-intercept-errors enable-modsecurity force-ssl-redirect
+    denylist-source-range enable-modsecurity force-ssl-redirect
     load-balance preserve-trailing-slash proxy-body-size proxy-buffer-size proxy-connect-timeout proxy-cookie-domain
     proxy-cookie-path proxy-http-version proxy-next-upstream proxy-next-upstream-tries proxy-read-timeout
-    proxy-redirect-from proxy-redirect-to proxy-request-buffering proxy-send-timeout relative-redirects ssl-redirect
+    proxy-redirect-from proxy-redirect-to proxy-request-buffering proxy-send-timeout ssl-redirect
     whitelist-source-range
     """.split()  # noqa: SIM905 - a list would need a line for each
 )
@@ -153,7 +153,8 @@ class Annotations:
     ) -> str:
         """A text with nginx's variables. With ``service``, the caller replaces those of ``SERVICE_VARIABLE``."""
         variables = {"namespace": self.document.namespace, "ingress_name": self.document.name}
-        value = _INGRESS_VARIABLE.sub(lambda found: variables[found[1] or found[2]], self.text(name, form, scope=scope))
+        value = normalize_variables(self.text(name, form, scope=scope))
+        value = _INGRESS_VARIABLE.sub(lambda found: variables[found[1] or found[2]], value)
         try:
             compile_text(SERVICE_VARIABLE.sub("", value) if service else value, self.variables)
         except ConfigError as error:

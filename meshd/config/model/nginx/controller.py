@@ -19,7 +19,6 @@ from meshd.config.model.nginx.annotations import CIPHERS, NAME_FORM, SIZE, Annot
 from meshd.config.model.nginx.classes import ControllerMaps
 from meshd.config.model.nginx.lookups import Lookups, known_variables, read_lookups
 from meshd.config.model.nginx.snippets import (
-    CONSTANTS,
     Level,
     Snippet,
     declared_variables,
@@ -36,9 +35,8 @@ from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenfo
 from meshd.config.validation.fields import MAX_REGEX_SIZE
 from meshd.config.yaml.document import Document
 from meshd.net.http.limits import HttpLimits
-from meshd.protocol.snapshot.filters import Compression
 from meshd.protocol.snapshot.listener import HttpOverrides
-from meshd.protocol.snapshot.nginx import DENY, Branch, Forwarding, NginxLocation, Statement
+from meshd.protocol.snapshot.nginx import CONSTANTS, DENY, Branch, Coding, Forwarding, NginxLocation, Statement
 from meshd.protocol.snapshot.pcre import needs_pcre
 
 ACME_CHALLENGE_PATH: Final = "/.well-known/acme-challenge"
@@ -74,8 +72,9 @@ class Controller:
     lookups: Lookups
     blocked_clients: tuple[Branch, ...]
     server_snippet: Snippet
+    request_headers: Snippet
     location_snippet: Snippet
-    compression: Compression | None
+    codings: tuple[Coding, ...]
     without_auth: tuple[str, ...]
     without_redirect: tuple[str, ...]
     rejects_handshakes: bool
@@ -128,7 +127,7 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
     )
     settings = Annotations.of_controller(document)
     declared = declared_variables(map(settings.peek, _SNIPPETS))
-    lookups = read_lookups(settings.peek("http-snippet"), (*CONSTANTS, *declared))
+    lookups = read_lookups(settings.peek("http-snippet"), (*CONSTANTS, "server_name", *declared))
     settings.variables = known_variables(declared, lookups)
     version = _version(spec, document)
     if version >= _STRICT_DEFAULTS:
@@ -148,11 +147,9 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
             *_blocked_clients(settings, "block-referers", "$http_referer"),
         ),
         server_snippet=read_snippet(settings, "server-snippet", Level.SERVER),
-        location_snippet=join_snippets(
-            headers_of_map(settings, "proxy-set-headers", maps.by_name),
-            read_snippet(settings, "location-snippet", Level.LOCATION),
-        ),
-        compression=_compression(settings),
+        request_headers=headers_of_map(settings, "proxy-set-headers", maps.by_name),
+        location_snippet=read_snippet(settings, "location-snippet", Level.LOCATION),
+        codings=_codings(settings),
         without_auth=_paths(settings, "no-auth-locations"),
         without_redirect=_paths(settings, "no-tls-redirect-locations"),
         rejects_handshakes=settings.flag("ssl-reject-handshake"),
@@ -196,6 +193,7 @@ def _location(settings: Annotations) -> NginxLocation:
         hidden_headers=() if passes_server else ("server",),
         hsts=hsts if settings.flag("hsts", default=True) else "",
         https_status=int(settings.text("http-redirect-code", "30[1278]", "308")),
+        relative_redirects=settings.flag("relative-redirects"),
         limit_statuses=(_status(settings, "limit-req-status-code"), _status(settings, "limit-conn-status-code")),
         max_line=_header_buffers(settings)[1],
         keeps_underscores=settings.flag("enable-underscores-in-headers"),
@@ -295,7 +293,8 @@ def headers_of_map(annotations: Annotations, name: str, maps: Mapping[str, Docum
         else Directive("more_set_headers", (f"{key}: {value}",))
         for key, value in pairs
     ]
-    return translate(annotations, name, directives, Level.LOCATION, scope)
+    snippet = translate(annotations, name, directives, Level.LOCATION, scope)
+    return attrs.evolve(snippet, grpc_headers=snippet.request_headers)
 
 
 def _blocked_clients(settings: Annotations, name: str, variable: str) -> Iterator[Branch]:
@@ -315,33 +314,13 @@ def _blocked_clients(settings: Annotations, name: str, variable: str) -> Iterato
     return (Branch((Statement("return", "403"),), variable, "~", each) for each in patterns)
 
 
-def _compression(settings: Annotations) -> Compression | None:
-    enabled = {
-        coding: (
-            settings.text(f"{name}-types", r"[\s!-~]+", COMPRESSED_TYPES),
+def _codings(settings: Annotations) -> tuple[Coding, ...]:
+    return tuple(
+        Coding(
+            coding,
+            ("text/html", *settings.text(f"{name}-types", r"[\s!-~]+", COMPRESSED_TYPES).lower().split()),
             settings.number(f"{name}-min-length", size),
         )
         for coding, name, key, size in (("br", "brotli", "enable-brotli", 20), ("gzip", "gzip", "use-gzip", 256))
         if settings.flag(key)
-    }
-    if not enabled:
-        return None
-    types, sizes = zip(*enabled.values(), strict=True)
-    return _with_types(tuple(enabled), " ".join(types), min(sizes))
-
-
-def compression_of(default: Compression | None, snippet: Snippet) -> Compression | None:
-    """The compression of a location after the directives of its snippets."""
-    default = default or _with_types((), "", 20)
-    gzip = snippet.option("gzip", "on" if "gzip" in default.algorithms else "off") == "on"
-    algorithms = (*(each for each in default.algorithms if each != "gzip"), *(("gzip",) if gzip else ()))
-    types = snippet.option("gzip_types", " ".join(default.content_types))
-    min_length = int(snippet.option("gzip_min_length") or default.min_length)
-    return _with_types(algorithms, types, min_length) if algorithms else None
-
-
-def _with_types(algorithms: tuple[str, ...], listed: str, min_length: int) -> Compression:
-    types = {"text/html", *listed.lower().split()}
-    if "*" in types:
-        types = {f"{each}/*" for each in ("application", "font", "image", "text")}
-    return Compression(algorithms, tuple(sorted(each for each in types if "/" in each)), min_length)
+    )

@@ -11,6 +11,7 @@ ingress-nginx.
 from __future__ import annotations
 
 import re
+from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Any, Final
@@ -91,9 +92,9 @@ class Host:
         return "*" not in self.name and any(each.passthrough for each in self.ingresses)
 
     @cached_property
-    def satisfies_all(self) -> bool:
-        """An annotation has priority over the directive of a server, so that all its checks apply."""
-        return any(each.annotations.peek("satisfy") == "all" for each in self.ingresses)
+    def is_regex(self) -> bool:
+        """Whether all its paths are regular expressions."""
+        return any(each.is_regex for each in self.locations.values())
 
     @cached_property
     def client_certificate(self) -> ClientCertificate | None:
@@ -204,8 +205,16 @@ class Match:
 
     uri: StringMatch
     location: Location | SnippetLocation
+    key: tuple[str, bool] = ("/", False)
+    """The path in nginx's configuration, and whether it is exact."""
     adds_slash: bool = False
     """The route is nginx's redirect from ``/a`` to the location ``/a/``."""
+
+    @property
+    def auth_path(self) -> str:
+        """The location that sends the request of ``auth-url``."""
+        name = urlsafe_b64encode(self.key[0].encode()).decode().rstrip("=")
+        return f"/_external-auth-{name}-{'Exact' if self.key[1] else 'Prefix'}"
 
 
 def ordered_matches(host: Host, of_snippets: Iterable[SnippetLocation]) -> list[Match]:
@@ -214,7 +223,7 @@ def ordered_matches(host: Host, of_snippets: Iterable[SnippetLocation]) -> list[
     others = _ingress_matches(host)
     paths = {each.uri.exact or each.uri.prefix for each in snippet_matches}
     matches = [*snippet_matches, *(each for each in others if not (each.adds_slash and each.uri.exact in paths))]
-    is_regex = any(each.is_regex for each in host.locations.values())
+    is_regex = host.is_regex
     patterns = [*(each for each in snippet_matches if each.uri.regex is not None), *(others if is_regex else ())]
     prefixes = [each for each in (snippet_matches if is_regex else matches) if each.uri.prefix is not None]
     prefixes.sort(key=lambda each: -len(each.uri.prefix or ""))
@@ -226,7 +235,8 @@ def ordered_matches(host: Host, of_snippets: Iterable[SnippetLocation]) -> list[
         owner.annotations.report_unsupported(
             "server-snippet", "(nginx refuses a second location for the same path)", RefusalScope.HOSTS
         )
-    return [*exact, *(_exclude_longer_prefixes(each, late) for each in early), *patterns, *late]
+    # Among regular expressions, the one for / matches all other paths.
+    return [*exact, *(_exclude_longer_prefixes(each, late) for each in early), *patterns, *(() if is_regex else late)]
 
 
 def _exclude_longer_prefixes(match: Match, others: Iterable[Match]) -> Match:
@@ -258,27 +268,36 @@ def _snippet_condition(location: SnippetLocation) -> StringMatch:
 
 def _ingress_matches(host: Host) -> list[Match]:
     """The conditions of the Ingresses' paths, in nginx's order."""
-    locations: dict[tuple[str, bool], Location] = {key: each for key, each in host.locations.items() if key[1]}
-    for (path, exact), location in host.locations.items():
+    locations: dict[tuple[str, bool], Location] = {}
+    # The controller sorts the paths before it adds a second location for a prefix.
+    for location in sorted(
+        host.locations.values(), key=lambda each: (len(each.path.encode()), each.path), reverse=True
+    ):
+        path, exact = location.key
         # The controller replaces the type ImplementationSpecific by Prefix.
-        if not exact and path != "/" and not location.is_regex:
-            locations.setdefault((path.removesuffix("/") + "/", False), location)
-            locations.setdefault((path, True), location)
-        elif not exact:
-            locations.setdefault((path, False), location)
-    if any(each.is_regex for each in host.locations.values()):
-        by_text = sorted(locations.items(), key=lambda each: (len(each[0][0].encode()), each[0][0]), reverse=True)
-        matches = ((_regex(path, location), location) for (path, _), location in by_text)
-        return [Match(match, location) for match, location in matches if match is not None]
+        if exact or path == "/" or location.is_regex:
+            locations.setdefault(location.key, location)
+            continue
+        locations.setdefault((path.removesuffix("/") + "/", False), location)
+        if (path, True) not in host.locations:
+            locations[path, True] = location
+    if host.is_regex:
+        matches = ((_regex(key[0], location), location, key) for key, location in locations.items())
+        return [Match(match, location, key) for match, location, key in matches if match is not None]
     paths = {path for path, _ in locations}
+    exact_keys = [key for key in locations if key[1]]
+    prefixes = sorted((key for key in locations if not key[1]), key=lambda key: -len(key[0]))
     slashes = {
-        path[:-1]: each for (path, _), each in locations.items() if path.endswith("/") and path[:-1] not in paths
+        key[0][:-1]: key for key in (*prefixes, *exact_keys) if key[0].endswith("/") and key[0][:-1] not in paths
     }
-    prefixes = sorted((path for path, exact in locations if not exact), key=len, reverse=True)
     return [
-        *(Match(StringMatch(exact=path), each) for (path, exact), each in locations.items() if exact),
-        *(Match(StringMatch(exact=path), each, adds_slash=True) for path, each in slashes.items() if path),
-        *(Match(StringMatch(prefix=path), locations[path, False]) for path in prefixes),
+        *(Match(StringMatch(exact=key[0]), locations[key], key) for key in exact_keys),
+        *(
+            Match(StringMatch(exact=path), locations[key], key, adds_slash=True)
+            for path, key in slashes.items()
+            if path
+        ),
+        *(Match(StringMatch(prefix=key[0]), locations[key], key) for key in prefixes),
     ]
 
 

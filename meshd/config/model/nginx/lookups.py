@@ -15,7 +15,7 @@ from typing import Final
 from meshd.config.model.nginx.syntax import Directive, parse_directives, read_pattern
 from meshd.errors import ConfigError
 from meshd.policy.cidr import read_block
-from meshd.policy.nginx.variables import compile_text, is_builtin
+from meshd.policy.nginx.variables import compile_text, is_builtin, normalize_variables
 from meshd.protocol.snapshot.nginx import Lookup
 
 DEFINITIONS: Final = ("map", "geo", "split_clients")
@@ -45,7 +45,7 @@ def read_lookups(snippet: str, variables: Iterable[str]) -> Lookups:
 
 def defined_variable(directive: Directive) -> str:
     """The name of the variable that one of the ``DEFINITIONS`` defines."""
-    return "".join(directive.arguments[-1:]).removeprefix("$")
+    return "".join(directive.arguments[-1:]).removeprefix("$").lower()
 
 
 def known_variables(declared: Iterable[str], lookups: Lookups) -> tuple[str, ...]:
@@ -66,10 +66,11 @@ def _lookup(directive: Directive, resolved: set[str]) -> Lookup:
     lines, name = directive.block or (), defined_variable(directive)
     if any(len(each.arguments) != 1 or each.name == "include" for each in lines):
         raise ConfigError("this form is not supported")
-    default = next((each.arguments[0] for each in lines if each.name == "default"), "")
-    pairs = [(each.name, each.arguments[0]) for each in lines if each.name != "default"]
+    entries = [(each.name, normalize_variables(each.arguments[0])) for each in lines]
+    default = next((value for key, value in entries if key == "default"), "")
+    pairs = [each for each in entries if each[0] != "default"]
     values = [default, *(value for _, value in pairs)]
-    match directive.name, *directive.arguments[:-1]:
+    match directive.name, *map(normalize_variables, directive.arguments[:-1]):
         case "map", source:
             texts = tuple((key.removeprefix("\\").lower(), value) for key, value in pairs if not key.startswith("~"))
             patterns = tuple(

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Final, NamedTuple
+from urllib.parse import quote
 
 import attrs
 
-from meshd.config.kinds.fields import Map, StringMatch, look_up, look_up_list
+from meshd.config.kinds.fields import Map, StringMatch, grouped, look_up, look_up_list
 from meshd.config.kinds.gateway_api.references import SessionPersistence
 from meshd.config.kinds.networking.virtual_service import (
     Destination,
@@ -21,22 +23,33 @@ from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.nginx.annotations import SERVICE_VARIABLE
 from meshd.config.model.nginx.backends import Services
-from meshd.config.model.nginx.controller import ACME_CHALLENGE_PATH, Controller, compression_of
+from meshd.config.model.nginx.conflicts import find_conflicts, find_server_conflicts
+from meshd.config.model.nginx.controller import ACME_CHALLENGE_PATH, Controller
 from meshd.config.model.nginx.hosts import Host, Location, Match, ordered_matches, wildcard_of
 from meshd.config.model.nginx.inheritance import Blocks, inherit
 from meshd.config.model.nginx.result import Backend
-from meshd.config.model.nginx.settings import BackendTls, Canary, Settings, with_directives
+from meshd.config.model.nginx.settings import BackendTls, Canary, Settings, error_statuses, with_directives
 from meshd.config.model.nginx.snippets import Snippet, SnippetLocation, join_snippets
-from meshd.config.model.nginx.syntax import is_pattern
+from meshd.config.model.nginx.syntax import is_pattern, to_re2
 from meshd.config.model.resource import LAST_ROUTE, RuleAdditions
 from meshd.config.model.secrets import CA_SUFFIX
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.protocol.snapshot.filters import FilterSpec, ResponseCompression
+from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import outbound_cluster
-from meshd.protocol.snapshot.nginx import AuthRequest, ErrorBackend, NginxLocation
+from meshd.protocol.snapshot.nginx import (
+    BACKEND,
+    DEFAULT_BACKEND,
+    FILES,
+    AuthRequest,
+    Branch,
+    ErrorBackend,
+    ErrorRedirect,
+    NginxLocation,
+    Statement,
+)
 from meshd.protocol.snapshot.pcre import match_path, needs_pcre
 from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.protocol.snapshot.route import WeightedCluster
@@ -49,6 +62,8 @@ _NO_BACKEND: Final = HTTPDirectResponse(503)
 _NOT_FOUND: Final = HTTPDirectResponse(404, reason="no Ingress has this path: correct the URL, or add the path")
 _NO_FILES: Final = HTTPDirectResponse(404, reason="this location of a server-snippet has no backend")
 _ROOT: Final = StringMatch(prefix="/")
+_DEFAULT_PATH: Final = ("spec",)
+"""The ``field_path`` of the location that the controller adds."""
 _NO_CERTIFICATE: Final = (
     ("ssl-client-verify", "NONE"),
     *((f"ssl-client-{each}", "") for each in ("subject-dn", "issuer-dn", "cert")),
@@ -112,7 +127,14 @@ class HostRules:
         server_snippet = owner.server_snippet if owner is not None else None
         is_off = not host.client_certificate and any(each.annotations.peek("auth-tls-secret") for each in host.members)
         template = Snippet(script=controller.blocked_clients, input_headers=_NO_CERTIFICATE if is_off else ())
-        return join_snippets(template, server_snippet or Snippet(), controller.server_snippet)
+        if host.client_certificate and host.client_certificate.error_page:
+            # This error_page of the template hides those of the block http.
+            template = attrs.evolve(template, error_redirects=(ErrorRedirect((495, 496)),))
+        app_root = Snippet()
+        if host is self._hosts.get(host.name) and (root := host.root_owner):
+            redirect = Statement("redirect", "302", f"$scheme://$http_host{root.app_root}")
+            app_root = Snippet(root.annotations.variables, script=(Branch((redirect,), "$uri", "=", "/"),))
+        return join_snippets(template, server_snippet or Snippet(), app_root, controller.server_snippet)
 
     def ciphers(self, host: Host) -> str:
         """The cipher suites of a host; "" for the default ones."""
@@ -134,10 +156,31 @@ class HostRules:
             if each.target.startswith("@") and all(one.path != each.target for one in server.named_locations):
                 what = f"an error_page with the missing or unsupported location {printable(each.target)}"
                 settings.annotations.add(UnsupportedPart(("spec",), what, protects=False))
-        if settings.error_statuses and self._errors(settings) is None:
-            annotations = settings.annotations
-            source = annotations if annotations.declared.get("custom-http-errors") else self._controller.settings
-            source.report_unsupported("custom-http-errors", "without the Service of its default backend")
+        for source, errors in (
+            (settings.annotations, self._errors(settings)),
+            (self._controller.settings, self._global_errors),
+        ):
+            if errors is None and error_statuses(source):
+                source.report_unsupported("custom-http-errors", "without the Service of its default backend")
+        conflicts = find_conflicts(
+            Blocks(settings.snippet, server, self._controller, self._global_errors, settings),
+            self._auth_paths.get((host.name, settings.annotations.resource), ()) if settings.location.auth else (),
+            is_regex=host.is_regex,
+            https_only=settings.location.https_only or (settings.ssl_redirect and self._has_tls(host)),
+        )
+        is_owner = settings is (host.snippet_owner or host.ingresses[0])
+        for what, scope in (*conflicts, *(find_server_conflicts(server) if is_owner else ())):
+            settings.annotations.add(UnsupportedPart(("spec",), what, scope is not RefusalScope.NOTHING), scope)
+
+    @cached_property
+    def _auth_paths(self) -> Mapping[tuple[str, str], Sequence[str]]:
+        """The values of ``Match.auth_path`` by the host and the Ingress."""
+        return grouped(
+            ((name, match.location.settings.annotations.resource), match.auth_path)
+            for name, host in self._hosts.items()
+            for match in (*self._matches[name], *self._default_match(host))
+            if isinstance(match.location, Location)
+        )
 
     def _find_conflicts(self, host: Host, settings: Settings) -> None:
         """Record the problems with the annotations that apply to the whole host."""
@@ -167,13 +210,10 @@ class HostRules:
         if refusal := self.host_refusal(host):
             yield refusal
             return
-        if root := host.root_owner:
-            yield self.redirect(host, root, StringMatch(exact="/"), (302, f"$scheme://$http_host{root.app_root}"))
         for match in self._matches[host.name]:
             rules = self._of_match(host, match)
             yield from map(_with_extended_syntax, rules) if match.uri.regex and needs_pcre(match.uri.regex) else rules
-        if ("/", False) not in host.locations:
-            yield self._other_paths(host)
+        yield from (self._other_paths(host, each) for each in self._default_match(host))
 
     def _of_match(self, host: Host, match: Match) -> Iterator[Rule]:
         uri, location = match.uri, match.location
@@ -181,25 +221,43 @@ class HostRules:
             yield self._of_snippet(host, uri, location)
             return
         resource = location.settings.annotations.resource
-        if match.adds_slash:
-            redirect = (301, "$scheme://$http_host$uri/$is_args$args")
-            yield attrs.evolve(self.redirect(host, location.settings, uri, redirect), origin=(resource, location.rule))
-        elif resource in self.refusals:
+        if resource in self.refusals:
             http = attrs.evolve(self.refusals[resource].http, match=(HTTPMatchRequest(uri=uri),))
             yield Rule(http, RuleAdditions((NginxLocation(resource),)), (resource, location.rule))
+        elif match.adds_slash:
+            yield self._with_slash(host, match, location)
         elif not (location.is_regex and not is_pattern(location.path)):
-            yield from self._forwarding(host, uri, location)
+            yield from self._forwarding(host, match, location)
 
-    def _other_paths(self, host: Host) -> Rule:
-        """The rule for all other paths. They get the annotations of the oldest Ingress, and the default backend."""
+    def _with_slash(self, host: Host, match: Match, location: Location) -> Rule:
+        """The redirect has the settings of the location that it names, but comes before its script."""
+        redirect = Statement("redirect", "301", quote(match.key[0], "!&'()*+,/:;=@[]") + "$is_args$args")
+        found = attrs.evolve(
+            self._specification(host, match, self._with_directives(host, location)),
+            content=FILES,
+            script=(Branch((redirect,)),),
+            cors_origins="",
+            method_rules=None,
+            inner=(),
+        )
+        http = HTTPRoute(match=(HTTPMatchRequest(uri=match.uri),), directResponse=_NO_BACKEND)
+        return Rule(http, RuleAdditions((found,)), (found.resource, location.rule))
+
+    def _default_match(self, host: Host) -> tuple[Match, ...]:
+        """The other paths of a host without ``/`` get the annotations of the oldest Ingress, and the default backend."""
+        if ("/", False) in host.locations:
+            return ()
+        return (Match(_ROOT, Location(host.ingresses[0], 0, _DEFAULT_PATH, "/", "Prefix", None)),)
+
+    def _other_paths(self, host: Host, match: Match) -> Rule:
         settings = host.ingresses[0]
         if settings.annotations.resource in self.refusals:
             location = attrs.evolve(self._controller.location, resource=settings.annotations.resource)
             settings, backend = Settings(settings.annotations, location), None
         else:
             backend = self._destination(self._controller.default_backend)
-        settings = attrs.evolve(settings, backend=Backend(), error_statuses=(), default_backend="")
-        [rule] = self._forwarding(host, _ROOT, Location(settings, 0, ("spec",), "/", "Prefix", backend))
+        settings = attrs.evolve(settings, backend=Backend())
+        [rule] = self._forwarding(host, match, Location(settings, 0, _DEFAULT_PATH, "/", "Prefix", backend))
         response = None if backend is not None else _NOT_FOUND
         return attrs.evolve(rule, http=attrs.evolve(rule.http, name=LAST_ROUTE, directResponse=response))
 
@@ -238,22 +296,21 @@ class HostRules:
             pattern=snippet_location.path if snippet_location.modifier == "~" else "",
             client_certificate=host.client_certificate,
             hsts="",
+            content=FILES,
         )
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_FILES)
         return Rule(http, RuleAdditions((self._inherit(location, host, snippet_location.snippet),)), (resource, 0))
 
-    def _forwarding(self, host: Host, uri: StringMatch, location: Location) -> Iterator[Rule]:
+    def _with_directives(self, host: Host, location: Location) -> Location:
         outer = join_snippets(self._controller.http_snippet, self._servers[host.name])
-        location = attrs.evolve(location, settings=with_directives(location.settings, outer))
+        return attrs.evolve(location, settings=with_directives(location.settings, outer))
+
+    def _forwarding(self, host: Host, match: Match, location: Location) -> Iterator[Rule]:
+        uri, location = match.uri, self._with_directives(host, location)
         settings, canary = location.settings, location.canary
-        specification = self._specification(host, location)
-        snippets = join_snippets(outer, settings.snippet)
-        compression = compression_of(self._controller.compression, snippets)
-        filters: tuple[FilterSpec | None, ...] = (
-            settings.body_limit,
-            specification,
-            ResponseCompression(self._controller.settings.resource, compression) if compression else None,
-        )
+        specification = self._specification(host, match, location)
+        limit = settings.body_limit and attrs.evolve(settings.body_limit, superseded=True)
+        filters: tuple[FilterSpec | None, ...] = (limit, specification)
         subset = self._subset(self._backend(host, settings))
         additions = RuleAdditions(tuple(filter(None, filters)), subset, self._fallback(location))
         origin = (specification.resource, location.rule)
@@ -268,9 +325,9 @@ class HostRules:
             canary_origin = (canary.settings.annotations.resource, canary.rule)
             with_canary = attrs.evolve(additions, fallback=WeightedCluster(_cluster(location.destination, subset)))
             for header, condition, chosen in _canary_conditions(rules):
-                match = HTTPMatchRequest(uri=uri, headers=Map({header: condition}))
+                request = HTTPMatchRequest(uri=uri, headers=Map({header: condition}))
                 destinations = (HTTPRouteDestination(canary.destination),) if chosen else route
-                rule = attrs.evolve(http, match=(match,), route=destinations)
+                rule = attrs.evolve(http, match=(request,), route=destinations)
                 yield Rule(rule, with_canary, canary_origin) if chosen else Rule(rule, additions, origin)
             additions = with_canary if rules.weight or session else additions
             route = (
@@ -284,10 +341,10 @@ class HostRules:
 
     def _backend_tls(self, host: Host, settings: Settings) -> BackendTls:
         """A path inherits what its own annotations lack. nginx has other directives for gRPC."""
-        own, shared = settings.backend_tls, self._shared_tls(host)
-        if own.has_annotation:
-            return attrs.evolve(own, name=own.name or shared.name)
-        return shared if shared.has_annotation and not settings.backend.http2 else own
+        of_block, shared = settings.backend_tls, self._shared_tls(host)
+        if of_block.has_annotation:
+            return attrs.evolve(of_block, name=of_block.name or shared.name)
+        return shared if shared.has_annotation and not settings.backend.http2 else of_block
 
     def _upstream_tls(self, tls: BackendTls, shared: BackendTls) -> UpstreamTls:
         # A proxy-ssl-secret may have only the authorities for the backend.
@@ -312,17 +369,22 @@ class HostRules:
                 tls = attrs.evolve(tls, sni=options.option(f"{module}_ssl_name"))
         return attrs.evolve(backend, tls=tls)
 
-    def _specification(self, host: Host, location: Location) -> NginxLocation:
+    def _specification(self, host: Host, match: Match, location: Location) -> NginxLocation:
         settings, annotated, controller = location.settings, location.settings.location, self._controller
+        path, limit = match.key[0], settings.body_limit
+        is_default = location.field_path == _DEFAULT_PATH and location.destination is None
         cookie_path = settings.cookie_path or ("/" if location.is_regex else location.path)
         cookie_path = cookie_path if re.fullmatch(r"[!-:<-~]+", cookie_path) else "/"
         found = attrs.evolve(
             annotated,
-            pattern=f"(?i){location.path}" if location.is_regex else "",
+            content=DEFAULT_BACKEND if is_default else BACKEND,
+            pattern=f"(?i){to_re2(location.path)}" if host.is_regex and is_pattern(location.path) else "",
             rewrite=annotated.rewrite if location.rewrites else "",
             client_certificate=host.client_certificate,
             https_only=annotated.https_only or (settings.ssl_redirect and self._has_tls(host)),
-            auth=self._auth(host, settings),
+            auth=(auth := self._auth(host, settings)) and attrs.evolve(auth, path=match.auth_path),
+            max_body=limit.max_size if limit else 0,
+            holds_body=bool(limit and limit.hold),
             request_headers=tuple(
                 (name, _with_service(value, location))
                 for name, value in annotated.request_headers
@@ -331,15 +393,15 @@ class HostRules:
             cookie=annotated.cookie and (annotated.cookie[0], f"; Path={cookie_path}{annotated.cookie[1]}"),
             errors=self._errors(settings),
         )
-        if location.path.startswith(controller.without_redirect):
+        if path.startswith(controller.without_redirect):
             found = attrs.evolve(found, https_only=False)
-        if location.path.startswith(controller.without_auth):
+        if path.startswith(controller.without_auth):
             found = attrs.evolve(found, passwords="", auth=None)
-        if location.path.startswith(ACME_CHALLENGE_PATH):
-            found = attrs.evolve(found, client_certificate=None)
         self.secrets.update(filter(None, (found.passwords,)))
         snippet = attrs.evolve(settings.snippet, variables=settings.annotations.variables)
-        return self._inherit(found, host, snippet, location)
+        found = self._inherit(found, host, snippet, location)
+        # Plain HTTP stays open for certificate authorities. With TLS, the rules of ``server`` still apply.
+        return attrs.evolve(found, client_certificate=None) if path.startswith(ACME_CHALLENGE_PATH) else found
 
     def _has_tls(self, host: Host) -> bool:
         """The controller also redirects a host for which a wildcard has a certificate."""
@@ -351,11 +413,8 @@ class HostRules:
     ) -> NginxLocation:
         """A location with the directives of its own block, of its server and of the controller."""
         server = self._servers.get(host.name) or self._server_snippet(host)
-        blocks = Blocks(inner, server, self._controller, path.settings if path else None)
-        found = inherit(location, blocks, {"server_name": host.name, **(_constants(path) if path else {})})
-        return (
-            attrs.evolve(found, satisfy_any=location.satisfy_any) if found.satisfy_any and host.satisfies_all else found
-        )
+        blocks = Blocks(inner, server, self._controller, self._global_errors, path.settings if path else None)
+        return inherit(location, blocks, {"server_name": host.name, **(_constants(path) if path else {})})
 
     def _subset(self, backend: Backend) -> str:
         if backend.tls is not None:
@@ -369,12 +428,23 @@ class HostRules:
         return self._services.first_port(service_host(name, namespace)) if namespace else None
 
     def _errors(self, settings: Settings) -> ErrorBackend | None:
-        backend = self._destination(settings.default_backend) or self._destination(self._controller.default_backend)
-        is_named = settings.default_backend or self._controller.spec.defaultBackend
-        if (backend is None and is_named) or not settings.error_statuses:
+        return self._error_backend(
+            settings.error_statuses, settings.default_backend, intercepts=settings.intercepts_errors
+        )
+
+    @cached_property
+    def _global_errors(self) -> ErrorBackend | None:
+        settings = self._controller.settings
+        intercepts = not settings.flag("disable-proxy-intercept-errors")
+        return self._error_backend(error_statuses(settings), "", intercepts=intercepts)
+
+    def _error_backend(self, statuses: tuple[int, ...], service: str, *, intercepts: bool) -> ErrorBackend | None:
+        if not statuses:
             return None
-        cluster = "" if backend is None else _cluster(backend, self._subset(Backend()))
-        return ErrorBackend(cluster, settings.error_statuses, settings.intercepts_errors)
+        backend = self._destination(service) or self._destination(self._controller.default_backend)
+        if backend is None and (service or self._controller.spec.defaultBackend):
+            return None
+        return ErrorBackend("" if backend is None else _cluster(backend, self._subset(Backend())), statuses, intercepts)
 
     def _fallback(self, location: Location) -> WeightedCluster | None:
         """The annotation ``default-backend`` names the Service for the time without endpoints."""
@@ -470,7 +540,10 @@ def _cluster(destination: Destination, subset: str) -> str:
 
 
 def _constants(location: Location) -> dict[str, str]:
-    destination, document = location.destination or Destination(""), location.settings.annotations.document
+    document = location.settings.annotations.document
+    destination = (
+        location.destination if location.destination and location.field_path != _DEFAULT_PATH else Destination("")
+    )
     return {
         "namespace": document.namespace,
         "ingress_name": document.name,

@@ -165,7 +165,7 @@ def read_settings(document: Document, controller: Controller) -> Settings:
         ssl_redirect=annotations.flag("ssl-redirect", default=True),
         cookie_path=annotations.text("session-cookie-path", r"/[!-:<-~]*"),
         snippet=_location_snippet(annotations, controller),
-        error_statuses=tuple(map(int, annotations.items("custom-http-errors", "[3-5][0-9][0-9]"))),
+        error_statuses=error_statuses(annotations),
         intercepts_errors=not annotations.flag("disable-proxy-intercept-errors"),
         default_backend=service and f"{document.namespace}/{service}",
         server_snippet=read_snippet(annotations, "server-snippet", Level.SERVER)
@@ -199,6 +199,11 @@ def _without_redirects(settings: Settings) -> Settings:
     """The controller ignores the redirects and rewrites of an Ingress that has only a ``defaultBackend``."""
     location = attrs.evolve(settings.location, redirect=None, rewrite="", https_only=False)
     return attrs.evolve(settings, location=location, use_regex=False, app_root="", www_redirect=False)
+
+
+def error_statuses(annotations: Annotations) -> tuple[int, ...]:
+    """The statuses in ``custom-http-errors`` of an Ingress or of the controller."""
+    return tuple(map(int, annotations.items("custom-http-errors", "[3-5][0-9][0-9]")))
 
 
 def with_directives(settings: Settings, outer: Snippet) -> Settings:
@@ -249,7 +254,8 @@ def _check_admission(annotations: Annotations, controller: Controller) -> None:
 
 def _location_snippet(annotations: Annotations, controller: Controller) -> Snippet:
     """The snippets of a location, and the annotations that stand for directives, in the order of the template."""
-    parts = [read_snippet(annotations, "configuration-snippet", Level.LOCATION), controller.location_snippet]
+    of_ingress = read_snippet(annotations, "configuration-snippet", Level.LOCATION)
+    parts = [controller.request_headers, of_ingress, controller.location_snippet]
     headers = headers_of_map(annotations, "custom-headers", controller.maps)
     allowed = {each.lower() for each in controller.settings.items("global-allowed-response-headers", NAME_FORM)}
     if any(each.name not in allowed for each in headers.response_headers):
@@ -264,7 +270,7 @@ def _location_snippet(annotations: Annotations, controller: Controller) -> Snipp
         try:
             if annotations.peek(name) not in ("", "off"):
                 directives = parse_directives(f"{name.replace('-', '_')} {annotations.peek(name)};")[:1]
-                parts.append(translate(annotations, name, directives, Level.LOCATION, RefusalScope.NOTHING))
+                parts.insert(0, translate(annotations, name, directives, Level.LOCATION, RefusalScope.NOTHING))
         except ConfigError:
             annotations.report_unsupported(name, "with this value")
     return join_snippets(*parts, headers)
@@ -435,7 +441,7 @@ def _cors(annotations: Annotations) -> tuple[str, tuple[tuple[str, str], ...]]:
 def _redirect(annotations: Annotations) -> tuple[int, str] | None:
     found = [
         (
-            int(annotations.text(f"{kind}-redirect-code", "30[0-8]", status)),
+            int(annotations.text(f"{kind}-redirect-code", "30[12378]", status)),
             annotations.template(f"{kind}-redirect", URL, RefusalScope.PATHS),
         )
         for kind, status in (("temporal", "302"), ("permanent", "301"))

@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
+from itertools import chain
+from operator import attrgetter
 from typing import Any, Final
 
 import attrs
@@ -25,19 +27,24 @@ from meshd.config.model.unsupported.parts import REFUSAL_BODY, REFUSAL_STATUS, a
 from meshd.errors import ConfigError
 from meshd.policy.cidr import read_block
 from meshd.policy.headers.edits import FRAMING
-from meshd.policy.nginx.variables import ABSOLUTE, compile_text, is_builtin
-from meshd.protocol.snapshot.nginx import Branch, ErrorRedirect, HeaderChange, Replacement, Statement
+from meshd.policy.nginx.variables import ABSOLUTE, compile_text, is_builtin, normalize_variables
+from meshd.protocol.snapshot.nginx import (
+    ADDED_STATUSES,
+    CONSTANTS,
+    Branch,
+    ErrorRedirect,
+    HeaderChange,
+    MethodRules,
+    Replacement,
+    Statement,
+)
 from meshd.text import printable
 
-CONSTANTS: Final = ("namespace", "ingress_name", "service_name", "service_port", "location_path", "server_name")
-"""The variables that the controller sets for each location."""
-ADDED_STATUSES: Final = (200, 201, 204, 206, 301, 302, 303, 304, 307, 308)
-"""The statuses for ``add_header`` without ``always``."""
 MAX_SUBSTITUTED_SIZE: Final = 4096
 """Characters of the text that ``sub_filter`` searches (nginx's limit for a parameter)."""
 
 _OVERRIDDEN_DIRECTIVE: Final = re.compile(
-    r"(?:proxy|grpc)_set_header|proxy_(?:connect|send|read)_timeout|client_max_body_size|proxy_http_version"
+    r"(?:proxy|grpc)_set_header|proxy_(?:connect|send|read)_timeout|proxy_http_version"
     r"|proxy_next_upstream\w*|proxy_cookie_(?:path|domain)|port_in_redirect"
 )
 """Each location of the controller has these, so it inherits none from its server. Other locations have no backend."""
@@ -66,6 +73,8 @@ _COOKIE_COPY: Final = re.compile(
     r""" \.\. ngx\.var\.auth_cookie:match\("\(; \.\*\)"\)\s+end)++\s*"""
 )
 """The guide of oauth2-proxy copies the parts of a large cookie. The gateway passes all cookies of the service."""
+_COOKIE_FLAG: Final = re.compile(r"(no)?(secure|httponly|samesite)(?:=(strict|lax|none))?")
+_NAMED_GROUP: Final = re.compile(r"\(\?P?[<'](\w+)[>']")
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,253}")
 _SWITCHES: Final = (
     "absolute_redirect",
@@ -108,6 +117,7 @@ class Snippet:
     request_headers: tuple[tuple[str, str], ...] = ()
     grpc_headers: tuple[tuple[str, str], ...] = ()
     hidden_headers: tuple[str, ...] = ()
+    grpc_hidden_headers: tuple[str, ...] = ()
     response_headers: tuple[HeaderChange, ...] = ()
     replacements: tuple[Replacement, ...] = ()
     cookie_flags: tuple[Replacement, ...] = ()
@@ -119,6 +129,8 @@ class Snippet:
     """Directives with one value."""
     locations: tuple[SnippetLocation, ...] = ()
     named_locations: tuple[SnippetLocation, ...] = ()
+    inner_locations: tuple[SnippetLocation, ...] = ()
+    method_rules: tuple[MethodRules, ...] = ()
 
     def option(self, name: str, default: str = "") -> str:
         """The value of a directive in ``options``."""
@@ -134,27 +146,43 @@ class SnippetLocation:
     path: str
     snippet: Snippet
 
+    @property
+    def pattern(self) -> str:
+        """The pattern for its paths."""
+        end = r"\z" if self.modifier == "=" else ""
+        return self.path if self.modifier == "~" else f"^{re.escape(self.path)}{end}"
+
+
+_FIELDS: Final = attrgetter(*attrs.fields_dict(Snippet))
+
 
 def join_snippets(*snippets: Snippet) -> Snippet:
     """The directives of several snippets in one block."""
-    parts: dict[str, Any] = {
-        field.name: tuple(item for each in snippets for item in getattr(each, field.name))
-        for field in attrs.fields(Snippet)
-    }
-    return Snippet(**parts)
+    parts: Iterable[Any] = (tuple(chain.from_iterable(each)) for each in zip(*map(_FIELDS, snippets), strict=True))
+    snippet = Snippet(*parts)
+    if len(snippet.method_rules) < 2:
+        return snippet
+    # nginx refuses a second limit_except. Their guards enforce all of them.
+    guards = (
+        attrs.evolve(each, superseded=False) if each.value == "$request_method" else each for each in snippet.guards
+    )
+    return attrs.evolve(snippet, guards=tuple(guards), method_rules=())
 
 
 def declared_variables(texts: Iterable[str]) -> tuple[str, ...]:
     """The variables that these snippets set."""
     found: set[str] = set()
+    groups: set[str] = set()
     for text in texts:
+        groups.update(map(str.lower, _NAMED_GROUP.findall(text)))
         try:
             directives = parse_directives(text)
         except ConfigError:
             continue
         setters = (each for each in walk(directives) if each.name in ("set", "auth_request_set") and each.arguments)
-        found.update(each.arguments[0].removeprefix("$") for each in setters)
-    return tuple(sorted(name for name in found if not is_builtin(name)))
+        found.update(each.arguments[0].removeprefix("$").lower() for each in setters)
+    # A named group also sets its variable, but not in the gateway.
+    return tuple(sorted(name for name in found - groups if not is_builtin(name)))
 
 
 def read_snippet(annotations: Annotations, name: str, level: Level) -> Snippet:
@@ -185,9 +213,8 @@ class _Translator:
         """``scope`` has the requests that an unsupported protection closes."""
         self._annotations = annotations
         self._name = name
-        self._names = frozenset((*CONSTANTS, *annotations.variables))
+        self._names = frozenset((*CONSTANTS, "server_name", *annotations.variables))
         self._scope = scope
-        self._has_cookie_flags = False
 
     def block(self, directives: Sequence[Directive], level: Level) -> Snippet:
         parts: list[Snippet] = []
@@ -202,9 +229,10 @@ class _Translator:
                     parts.append(Snippet(guards=(Branch(refusal),)))
         snippet = join_snippets(*parts)
         if level in (Level.LOCATION, Level.SNIPPET_LOCATION):
-            nested = map(self._inner()._nested_branch, ordered_locations(snippet.locations))
-            snippet = attrs.evolve(snippet, guards=(*snippet.guards, *nested), locations=())
-        return _with_content_type(snippet)
+            nested = map(self._inner()._nested_location, ordered_locations(snippet.locations))
+            snippet = join_snippets(attrs.evolve(snippet, locations=()), *nested)
+        content_type = snippet.option("default_type")
+        return attrs.evolve(snippet, script=with_content_type(snippet.script, content_type))
 
     def _inner(self) -> _Translator:
         """The translator for a block that refuses only its own requests."""
@@ -228,7 +256,7 @@ class _Translator:
         name, arguments = directive.name, directive.arguments
         if _needs_no_translation(directive, level):
             return Snippet()
-        if level is Level.AUTH and name in ("if", "set") and any(map(_SUBREQUEST_VARIABLE.search, arguments)):
+        if level is Level.AUTH and name in ("if", "set") and _SUBREQUEST_VARIABLE.search(" ".join(arguments).lower()):
             raise ConfigError("$uri and $args are those of nginx's own request here: use $request_uri")
         if directive.block is not None:
             if name == "if" and level not in (Level.HTTP, Level.IF):
@@ -261,23 +289,26 @@ class _Translator:
             case ("more_set_input_headers" | "more_clear_input_headers", *items) if level is not Level.AUTH:
                 pairs = (each.partition(":") for each in items)
                 return Snippet(
-                    input_headers=tuple((_editable_header(key), self._value(text)) for key, _, text in pairs)
+                    input_headers=tuple((_editable_header(key), self._value(text.lstrip())) for key, _, text in pairs)
                 )
-            case "proxy_hide_header" | "grpc_hide_header", header:
+            case "proxy_hide_header", header:
                 return Snippet(hidden_headers=(_header_name(header),))
+            case "grpc_hide_header", header:
+                return Snippet(grpc_hidden_headers=(_header_name(header),))
             case "auth_request_set", variable, value:
                 return Snippet(auth_variables=((_variable_name(variable), self._text(value)),))
             case "proxy_redirect" | "proxy_cookie_path" | "proxy_cookie_domain", old, new:
                 return Snippet(replacements=(self._replacement(name, old, new),))
-            case ("proxy_redirect", "off" | "default") | ("proxy_cookie_flags", "off"):
+            case "proxy_redirect", "off" | "default":
                 return Snippet()
+            case "proxy_cookie_flags", "off":
+                return Snippet(options=((name, "off"),))
             case ("access_by_lua_block", code) if _COOKIE_COPY.fullmatch(code):
                 return Snippet()
             case ("internal",) if level is Level.SNIPPET_LOCATION:
                 return Snippet(guards=(Branch((Statement("return", "404", external_only=True),)),))
-            case ("proxy_cookie_flags", cookie, *flags) if not self._has_cookie_flags:
-                self._has_cookie_flags = True
-                return Snippet(cookie_flags=tuple(each for flag in flags for each in _cookie_flag(cookie, flag)))
+            case "proxy_cookie_flags", cookie, *flags:
+                return Snippet(cookie_flags=tuple(_cookie_flags(cookie, flags)))
             case ("sub_filter", old, new) if len(old) <= MAX_SUBSTITUTED_SIZE:
                 return Snippet(substitutions=((self._text(old), self._text(new)),))
             case ("error_page", *codes, target) if level is not Level.AUTH:
@@ -285,16 +316,19 @@ class _Translator:
         return Snippet(options=((name, _option(name, arguments)),))
 
     def _error_redirect(self, codes: Sequence[str], target: str) -> ErrorRedirect:
-        found = re.fullmatch(r"((?:[3-5][0-9][0-9] )+)(?:=([2-5][0-9][0-9]|) )?", "".join(f"{each} " for each in codes))
+        found = re.fullmatch(r"((?:[45][0-9][0-9] )+)(?:=([2-5][0-9][0-9]|) )?", "".join(f"{each} " for each in codes))
         if found is None:
-            raise ConfigError("the arguments are invalid")
+            raise ConfigError("only the statuses from 400 to 599 are supported")
         statuses = tuple(map(int, found[1].split()))
         if early := _EARLY_STATUSES.intersection(statuses):
             self._warn(f"error_page: the gateway's own status {min(early)} keeps its response")
         return ErrorRedirect(statuses, self._text(target), None if found[2] is None else int(found[2] or 0))
 
     def _limit_except(self, methods: Sequence[str], block: Sequence[Directive]) -> Snippet:
-        """Unlike in nginx, the address rules of the location also apply to the other methods."""
+        allowed = tuple(
+            name for each in methods for name in (("GET", "HEAD") if each.upper() == "GET" else (each.upper(),))
+        )
+        method_rules: tuple[MethodRules, ...] = ()
         try:
             if other := next((each for each in block if each.name not in ("allow", "deny")), None):
                 statements = self._refuse(f"limit_except: {other.name} is not supported here")
@@ -302,15 +336,15 @@ class _Translator:
                 rules = join_snippets(
                     *(self._setting(each.name, each.arguments, Level.SNIPPET_LOCATION) for each in block)
                 )
-                statements = _denial(rules.address_rules)
+                statements, method_rules = _denial(rules.address_rules), (MethodRules(allowed, rules.address_rules),)
         except ConfigError as error:
             statements = self._refuse(f"limit_except: {error.message}")
-        names = "|".join("GET|HEAD" if each.upper() == "GET" else re.escape(each.upper()) for each in methods)
-        return Snippet(
-            guards=(Branch(statements, "$request_method", "~", read_pattern(f"^(?:{names})$"), negated=True),)
-        )
+        pattern = read_pattern(f"^(?:{'|'.join(map(re.escape, allowed))})$")
+        guard = Branch(statements, "$request_method", "~", pattern, negated=True, superseded=bool(method_rules))
+        return Snippet(guards=(guard,), method_rules=method_rules)
 
     def _request_header(self, name: str, value: str) -> Snippet:
+        value = normalize_variables(value)
         if value.lower() in _USUAL_HEADERS.get(name, ()):
             return Snippet()
         if name == "host":
@@ -334,26 +368,31 @@ class _Translator:
             case _:
                 changes = [self._header_line(name, each, ()) for each in arguments]
         # The gateway writes the headers for the message format itself.
-        return tuple(each for each in changes if each.name not in FRAMING)
+        # An add_header without effect still ends the inheritance.
+        changes = [attrs.evolve(each, value="") if each.name in FRAMING else each for each in changes]
+        return tuple(each for each in changes if each.name not in FRAMING or each.action == "add")
 
     def _header_line(self, directive: str, line: str, statuses: tuple[int, ...]) -> HeaderChange:
         name, _, value = line.partition(":")
-        value = self._value(value) if directive == "more_set_headers" else ""
+        value = self._value(value.lstrip()) if directive == "more_set_headers" else ""
         wildcard = "*" if name.endswith("*") and not value else ""
         return HeaderChange("set", _header_name(name.removesuffix(wildcard)) + wildcard, value, statuses)
 
     def _replacement(self, directive: str, old: str, new: str) -> Replacement:
         value = self._value(new)
         if directive == "proxy_redirect" and old.startswith("~"):
-            return Replacement("location", read_pattern(old.lstrip("~*"), ignores_case=old.startswith("~*")), value)
+            pattern = read_pattern(old.lstrip("~*"), ignores_case=old.startswith("~*"))
+            return Replacement("location", pattern, value, directive, sets_groups=True)
         if "$" in old or old.startswith("~"):
             raise ConfigError("the first argument must be a plain text")
         if directive == "proxy_redirect":
-            return Replacement("location", f"^{re.escape(old)}(.*)", value + "${1}")
+            return Replacement("location", f"^{re.escape(old)}(.*)", value + "${1}", directive)
         if directive == "proxy_cookie_path":
-            return Replacement("set-cookie", rf"^(.*?; *(?i:path)=){re.escape(old)}(.*)", "${1}" + value + "${2}")
+            return Replacement(
+                "set-cookie", rf"^(.*?; *(?i:path)=){re.escape(old)}(.*)", "${1}" + value + "${2}", directive
+            )
         pattern = rf"(?i)^(.*?; *domain=\.?){re.escape(old.removeprefix('.'))}(;.*|$)"
-        return Replacement("set-cookie", pattern, "${1}" + value.removeprefix(".") + "${2}")
+        return Replacement("set-cookie", pattern, "${1}" + value.removeprefix(".") + "${2}", directive)
 
     def _statement(self, name: str, arguments: tuple[str, ...]) -> Statement:
         match name, *arguments:
@@ -363,7 +402,7 @@ class _Translator:
                 return Statement(name, _variable_name(variable), self._text(value))
             case ("return", url) if url.startswith(ABSOLUTE):
                 return Statement(name, "302", self._text(url))
-            case ("return", status, *value) if re.fullmatch(r"[2-5][0-9][0-9]", status) and len(value) < 2:
+            case ("return", status, *value) if re.fullmatch(r"(?!49[4-7])[2-5][0-9][0-9]", status) and len(value) < 2:
                 return Statement(name, status, self._text("".join(value)))
             case ("rewrite", pattern, target, *flag) if flag in ([], ["last"], ["break"], ["redirect"], ["permanent"]):
                 return Statement(name, read_pattern(pattern), self._text(target), "".join(flag))
@@ -387,7 +426,9 @@ class _Translator:
                 raise ConfigError("this condition is not supported")
         inner = self._inner().block(block, Level.IF)
         statements = tuple(statement for each in (*inner.guards, *inner.script) for statement in each.statements)
-        headers = (*expiry_headers(inner.option("expires")), *inner.response_headers)
+        expires = inner.option("expires")
+        expiry = (HeaderChange("off", "expires", is_expiry=True),) if expires == "off" else expiry_headers(expires)
+        headers = (*expiry, *inner.response_headers)
         return Snippet(script=(attrs.evolve(branch, statements=statements, response_headers=headers),))
 
     def _named_location(self, name: str, block: tuple[Directive, ...]) -> Snippet:
@@ -410,31 +451,34 @@ class _Translator:
             read_pattern(whole_path_regex(path))
         return Snippet(locations=(SnippetLocation(modifier, path, self._inner().block(block, Level.SNIPPET_LOCATION)),))
 
-    def _nested_branch(self, location: SnippetLocation) -> Branch:
+    def _nested_location(self, location: SnippetLocation) -> Snippet:
         """A location inside another one. It inherits no backend, so it responds to all its requests."""
         snippet = location.snippet
         branches = (*snippet.guards, *snippet.script)
         statements = tuple(statement for each in branches for statement in each.statements)
         try:
             if any(each.value for each in branches) or any(each.action != "return" for each in statements):
-                statements = self._refuse(
-                    "location: inside another location, only return, allow and deny are supported"
-                )
-            else:
-                statements += (*_denial(snippet.address_rules), Statement("return", "404"))
+                raise ConfigError("inside another location, only return, allow and deny are supported")  # noqa: TRY301
+            statements += (*_denial(snippet.address_rules), Statement("return", "404"))
         except ConfigError as error:
             statements = self._refuse(f"location: {error.message}")
-        end = r"\z" if location.modifier == "=" else ""
-        pattern = location.path if location.modifier == "~" else f"^{re.escape(location.path)}{end}"
-        return Branch(statements, "$uri", "~", pattern, response_headers=snippet.response_headers)
+            snippet = Snippet(guards=(Branch(statements),))
+        guard = Branch(
+            statements, "$uri", "~", location.pattern, response_headers=snippet.response_headers, superseded=True
+        )
+        # If the owner accepts the loss, the outer location gets the requests.
+        return Snippet(
+            guards=(guard,), inner_locations=(attrs.evolve(location, snippet=snippet),) if statements else ()
+        )
 
     def _text(self, text: str) -> str:
+        text = normalize_variables(text)
         compile_text(text, self._names)
         return text
 
     def _value(self, text: str) -> str:
         """The value of a header. People write long ones in several lines."""
-        return self._text(re.sub(r"\s*\n\s*", " ", text.strip()))
+        return self._text(re.sub(r"\s*\n\s*", " ", text))
 
 
 def whole_path_regex(pattern: str) -> str:
@@ -467,8 +511,8 @@ def expiry_headers(value: str) -> tuple[HeaderChange, ...]:
         case _:
             offset = -parse_time(value[1:]) if value.startswith("-") else parse_time(value.removeprefix("+"))
             date, control = "", "no-cache" if offset < 0 else f"max-age={offset}"
-    expires = HeaderChange("set", "expires", date, ADDED_STATUSES, offset)
-    return expires, HeaderChange("set", "cache-control", control, ADDED_STATUSES)
+    expires = HeaderChange("set", "expires", date, ADDED_STATUSES, offset, is_expiry=True)
+    return expires, HeaderChange("set", "cache-control", control, ADDED_STATUSES, is_expiry=True)
 
 
 def _needs_no_translation(directive: Directive, level: Level) -> bool:
@@ -506,32 +550,40 @@ def _denial(address_rules: Sequence[tuple[str, str]]) -> tuple[Statement, ...]:
     return ()
 
 
-def _cookie_flag(cookie: str, flag: str) -> Iterator[Replacement]:
-    """Removes the attribute, and then appends its new form."""
-    found = re.fullmatch(r"(no)?(secure|httponly|samesite)(?:=(strict|lax|none))?", flag.lower())
-    if found is None or not (cookie in ("~", "~.*") or _NAME.fullmatch(cookie)):
+def _cookie_flags(cookie: str, flags: Sequence[str]) -> Iterator[Replacement]:
+    """A flag changes its attribute in place, or else appends it. Only the first directive for a cookie applies."""
+    parsed = [_COOKIE_FLAG.fullmatch(each.lower()) for each in flags]
+    values = {found[2]: None if found[1] else found[3] or "" for found in parsed if found}
+    if not flags or not all(parsed) or not (cookie in ("~", "~.*") or _NAME.fullmatch(cookie)):
         raise ConfigError("only fixed flags for one name or for ~ are supported")
-    start = "" if cookie.startswith("~") else f"{re.escape(cookie)}="
-    yield Replacement("set-cookie", f"(?i)^({start}.*?); *{found[2]}(?:=[^;]*)?(;.*|$)", "${1}${2}")
-    if not found[1]:
-        attribute = {"secure": "Secure", "httponly": "HttpOnly"}.get(found[2]) or f"SameSite={(found[3] or '').title()}"
-        yield Replacement("set-cookie", f"(?i)^({start}.*)", f"${{1}}; {attribute}")
+    is_regex = cookie.startswith("~")
+    start = "(?i)^(" + ("[^;=]*=" if is_regex else f"{re.escape(cookie)}=")
+    for name, spelling in {"secure": "Secure", "httponly": "HttpOnly", "samesite": "SameSite"}.items():
+        value = values.get(name, "")
+        attribute = f"; {spelling}={value.title()}" if value else f"; {spelling}"
+        removal = (f"{start}.*?); {name}(?:=[^;]*)?(;.*|$)", "${1}${2}")
+        unchanged = (f"{start}.*)", "${1}")
+        if name not in values:
+            rules = [unchanged]
+        elif value is None:
+            rules = [removal, unchanged]
+        else:
+            present = (f"{start}.*{attribute}(?:;.*|$))", "${1}")
+            rules = [present, (removal[0], f"${{1}}{attribute}${{2}}"), (unchanged[0], f"${{1}}{attribute}")]
+        yield from (Replacement("set-cookie", *each, name, is_regex) for each in rules)
 
 
-def _with_content_type(snippet: Snippet) -> Snippet:
-    content_type = snippet.option("default_type")
-    if not content_type:
-        return snippet
+def with_content_type(branches: tuple[Branch, ...], content_type: str) -> tuple[Branch, ...]:
+    """The branches with this ``default_type`` for each ``return`` that has none."""
 
     def typed(statement: Statement) -> Statement:
         return (
             attrs.evolve(statement, flag=statement.flag or content_type) if statement.action == "return" else statement
         )
 
-    def all_typed(branches: Iterable[Branch]) -> tuple[Branch, ...]:
-        return tuple(attrs.evolve(each, statements=tuple(map(typed, each.statements))) for each in branches)
-
-    return attrs.evolve(snippet, guards=all_typed(snippet.guards), script=all_typed(snippet.script))
+    if not content_type:
+        return branches
+    return tuple(attrs.evolve(each, statements=tuple(map(typed, each.statements))) for each in branches)
 
 
 def _option(name: str, arguments: tuple[str, ...]) -> str:
@@ -582,7 +634,7 @@ def _editable_header(name: str) -> str:
 
 
 def _variable_name(variable: str) -> str:
-    name = variable.removeprefix("$")
+    name = variable.removeprefix("$").lower()
     if not re.fullmatch(r"\$\w+", variable, re.ASCII) or is_builtin(name) or _TEMPLATE_VARIABLE.fullmatch(name):
         raise ConfigError(f"the variable {variable[:100]} cannot be changed")
     return name

@@ -454,9 +454,10 @@ class H1ServerConnection:
         if parsed is None or len(parsed[0].target) > self._max_uri:
             return None
         self._transport.buffer = data[size:]
-        return self._begin(parsed[0], keep_alive=parsed[1])
+        return self._begin(parsed[0], raw, keep_alive=parsed[1])
 
-    def _begin(self, request: RequestHead, *, keep_alive: bool) -> H1ServerStream:
+    def _begin(self, request: RequestHead, raw: bytes, *, keep_alive: bool) -> H1ServerStream:
+        request.raw = raw
         self._requests += 1
         transport = self._transport
         stream = self._stream = H1ServerStream(transport, request)
@@ -497,7 +498,7 @@ class H1ServerConnection:
         else:
             if takeover is not None and _would_change(raw, request) and await takeover(raw + transport.buffer, request):
                 return None
-            return self._begin(request, keep_alive=keep_alive)
+            return self._begin(request, raw, keep_alive=keep_alive)
         if takeover is None or invalid.status == 408 or not await takeover(raw + transport.buffer, None):
             raise invalid
         return None

@@ -1,0 +1,109 @@
+"""The checks of a block that decide who gets in. ``tests/interop`` compares many more cases with the real nginx."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
+from meshd.protocol.snapshot.route import RouteTable
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import authorization_policy
+from tests.support.fakes.backends import answer
+from tests.support.fakes.connections import receive_until_closed
+from tests.support.mesh.nginx import SETTING, config_map, ingress
+from tests.support.mesh.proxies import CLIENT, GATEWAY, SERVICES, start_proxy
+
+LOGIN = {"auth-url": "http://login.default.svc/"}
+
+
+def location(text: str, **more: str) -> str:
+    return ingress({"configuration-snippet": text, **more})
+
+
+async def send(proxy, target: str, lines: str = "", body: str = "") -> int:
+    """The status for a request with exactly these header lines."""
+    connection = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(80))
+    await connection.send(f"GET {target} HTTP/1.1\r\nHost: a.test\r\n{lines}Connection: close\r\n\r\n{body}".encode())
+    return int((await receive_until_closed(connection, 5)).split()[1])
+
+
+@pytest.mark.parametrize(
+    ("condition", "target", "lines", "body"),
+    [
+        ("$arg_debug", "/?DEBUG=1", "", ""),
+        ("$ARG_debug", "/?debug&debug=1", "", ""),
+        ("$http_x_admin", "/", "X_Admin: 1\r\n", ""),
+        ("$http_x_admin", "/", "X-Admin: 1\r\nConnection: x-admin\r\n", ""),
+        ("$http_transfer_encoding", "/", "Transfer-Encoding: chunked\r\n", "0\r\n\r\n"),
+        ("$http_content_length = 5", "/", "Content-Length: 5\r\n", "12345"),
+        ("$http_upgrade", "/", "Upgrade: websocket\r\n", ""),
+        ("$http_proxy", "/", "Proxy: a\r\n", ""),
+        ("$http_x_envoy_a", "/", "X-Envoy-A: a\r\n", ""),
+        ("$cookie_role = root", "/", "Cookie: a=1, role = root\r\n", ""),
+    ],
+)
+async def test_a_condition_sees_what_nginx_sees(nursery, autojump_clock, condition, target, lines, body) -> None:
+    settings = config_map({"allow-snippet-annotations": "true", "enable-underscores-in-headers": "true"})
+    proxy = await start_proxy(nursery, SETTING + settings + location(f"if ({condition}) {{ return 410; }}"), GATEWAY)
+    assert (await send(proxy, "/"), await send(proxy, target, lines, body)) == (200, 410)
+
+
+async def test_no_header_passes_a_policy_behind_connection(nursery, autojump_clock) -> None:
+    rule = '{action: DENY, rules: [{when: [{key: "request.headers[x-admin]", values: ["1"]}]}]}'
+    text = location("proxy_set_header X-Copy $http_x_admin;") + authorization_policy(rule, "admin", "istio-system")
+    proxy = await start_proxy(nursery, SETTING + text, GATEWAY)
+    assert await send(proxy, "/", "X-Admin: 1\r\nConnection: x-admin\r\n") == 200
+    assert (proxy.received("x-admin"), proxy.received("x-copy")) == (None, None)
+
+
+CASES = {
+    "login below limit_except": (
+        location(f"satisfy any; allow {CLIENT}; deny all; limit_except GET {{ deny all; }}", **LOGIN),
+        {"GET /": 200, "POST /": 401},
+    ),
+    "script below limit_except": (location("limit_except GET { allow all; } return 410;"), {"PUT /": 410}),
+    "two limit_except": (
+        location("limit_except GET PUT { allow all; } limit_except GET { deny all; }"),
+        {"PUT /": 403},
+    ),
+    "the server's script for the login": (
+        ingress({"server-snippet": "if ($args = '') { return 200; }", **LOGIN}),
+        {"GET /?a": 401},
+    ),
+    "path without a slash": (location("rewrite ^/a(.*) $1 break;"), {"GET /ab": 400, "GET /a": 500, "GET /a/b": 200}),
+    "invalid codes": (ingress(), {"GET /%00": 400, "GET /%z": 400, "GET /?%z": 200}),
+    "inside an internal location": (
+        ingress({"server-snippet": "location /a { internal; location /a/b { return 204; } }"}),
+        {"GET /a/b": 404},
+    ),
+}
+OF_OLDER_CONTROL_PLANES = {
+    "limit_except": (location("limit_except GET { deny all; }"), {"GET /": 200, "PUT /": 403}),
+    "inner location": (location("location /a { deny all; }"), {"GET /a": 403, "GET /b": 200}),
+    "login": (ingress({"auth-signin": "https://b.test/", **LOGIN}), {"GET /": 302}),
+    "body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),
+    "server": (
+        ingress({"server-snippet": "error_page 410 = @a; if ($arg_a) { return 410; } location @a { return 204; }"}),
+        {"GET /?a=1": 204, "GET /": 200},
+    ),
+}
+
+
+@pytest.mark.parametrize(
+    ("case", "reader"), [*((each, 7) for each in CASES), *((each, 6) for each in OF_OLDER_CONTROL_PLANES)]
+)
+async def test_statuses(nursery, autojump_clock, case: str, reader: int) -> None:
+    text, expected = (CASES | OF_OLDER_CONTROL_PLANES)[case]
+    proxy = await start_proxy(nursery, "", GATEWAY)
+    snapshot = compile_snapshot(Mesh.of((*SERVICES, *documents(SETTING + text))), GATEWAY)
+    codec = Codecs(reader, features=SNAPSHOT_FEATURES).of(RouteTable)
+    tables = tuple(codec.read(codec.write(each), "") for each in snapshot.route_tables)
+    proxy.running.apply(attrs.evolve(snapshot, route_tables=tables))
+    proxy.login.default = answer(401)
+    for request, status in expected.items():
+        method, target = request.split()
+        assert await proxy.status(target, method=method, body=b"body" * (method == "POST")) == status, request
