@@ -10,6 +10,7 @@ import attrs
 import pytest
 
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
+from meshd.config.model.nginx.hosts import MAX_ENDING_SIZE
 from meshd.control.registry.proxies import TooManyNodes
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.client import open_lease_client
@@ -51,6 +52,13 @@ async def test_a_client_behind_too_many_proxies_does_not_get_the_address_of_one(
     ):
         answer = await client.call("GET http://a.test/", to=gateway, headers={"x-forwarded-for": ",".join(addresses)})
         assert answer.status == status
+
+
+@pytest.mark.parametrize(("size", "status"), [(MAX_ENDING_SIZE - 1, 404), (MAX_ENDING_SIZE + 1, 403)])
+async def test_a_long_path_opens_no_way_around_a_prefix_location(mesh, size, status):
+    snippet = {"server-snippet": "location ^~ /admin/ { return 404; }"}
+    gateway = await serve(mesh, ingress(snippet, "/", "~/admin/" + "a" * size))
+    assert (await gateway.call(f"GET http://a.test/admin/{'a' * (size - 1)}b")).status == status
 
 
 async def test_a_full_memory_of_services_forgets_none_and_refuses_new_ones(mesh, monkeypatch):

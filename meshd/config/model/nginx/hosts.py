@@ -32,7 +32,7 @@ from meshd.protocol.snapshot.nginx import ClientCertificate
 
 ANY_HOST: Final = "*"
 MAX_ENDING_SIZE: Final = 256
-"""The bytes of a longer prefix that the expression for ``^~`` compares."""
+"""The bytes of a longer prefix that the expression for ``^~`` compares. A host that needs more is refused."""
 
 
 @attrs.frozen
@@ -236,18 +236,23 @@ def ordered_matches(host: Host, of_snippets: Iterable[SnippetLocation]) -> list[
             "server-snippet", "(nginx refuses a second location for the same path)", RefusalScope.HOSTS
         )
     # Among regular expressions, the one for / matches all other paths.
-    return [*exact, *(_exclude_longer_prefixes(each, late) for each in early), *patterns, *(() if is_regex else late)]
+    return [
+        *exact,
+        *(_exclude_longer_prefixes(each, late, host) for each in early),
+        *patterns,
+        *(() if is_regex else late),
+    ]
 
 
-def _exclude_longer_prefixes(match: Match, others: Iterable[Match]) -> Match:
+def _exclude_longer_prefixes(match: Match, others: Iterable[Match], host: Host) -> Match:
     """A prefix with ``^~`` has priority over patterns, but only for the paths that have no longer prefix."""
     prefix = match.uri.prefix or ""
     longer = (each.uri.prefix or "" for each in others)
-    endings = [
-        each.removeprefix(prefix).encode()[:MAX_ENDING_SIZE]
-        for each in longer
-        if each.startswith(prefix) and each != prefix
-    ]
+    endings = [each.removeprefix(prefix).encode() for each in longer if each.startswith(prefix) and each != prefix]
+    if (owner := host.snippet_owner) and any(len(each) > MAX_ENDING_SIZE for each in endings):
+        detail = f"(a path continues the location ^~ {prefix} with more than {MAX_ENDING_SIZE} bytes)"
+        owner.annotations.report_unsupported("server-snippet", detail, RefusalScope.HOSTS)
+        endings = [each[:MAX_ENDING_SIZE] for each in endings]
     if not endings:
         return match
     return attrs.evolve(match, uri=StringMatch(regex=f"(?s){re.escape(prefix)}{_regex_without_prefixes(endings)}"))
