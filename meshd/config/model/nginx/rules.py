@@ -138,10 +138,10 @@ class HostRules:
 
     def ciphers(self, host: Host) -> str:
         """The cipher suites of a host; "" for the default ones."""
-        of_snippets = join_snippets(self._controller.http_snippet, self._server_snippet(host)).option("ssl_ciphers")
-        return next(
-            (each.ciphers for each in host.ingresses if each.ciphers), of_snippets or self._controller.server.ciphers
-        )
+        controller, owner = self._controller, host.snippet_owner
+        snippets = (owner.server_snippet if owner else None, controller.server_snippet, controller.http_snippet)
+        lists = (*(each.ciphers for each in host.ingresses), *(each.option("ssl_ciphers") for each in snippets if each))
+        return next(filter(None, lists), controller.server.ciphers)
 
     def find_unsupported(self, host: Host, settings: Settings) -> None:
         """Record the unsupported parts of an Ingress that depend on other resources."""

@@ -185,6 +185,8 @@ def read_settings(document: Document, controller: Controller) -> Settings:
 def _with_certificates(settings: Settings) -> Settings:
     """The controller also gives a host these annotations of a canary, which has no other settings of its own."""
     annotations = settings.annotations
+    if not any(name.startswith(("auth-tls-", "proxy-ssl-")) for name in annotations.declared):
+        return settings
     authorities, certificate = _client_certificate(annotations)
     return attrs.evolve(
         settings,

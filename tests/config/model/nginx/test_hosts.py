@@ -116,3 +116,13 @@ def test_ciphers_of_snippets(annotations: dict[str, str], key: str, expected: se
     chains = [each for listener in compile_snapshot(mesh, GATEWAY).listeners for each in listener.every_chain]
     assert {each.tls.cipher_suites[0] for each in chains if each.tls} == expected
     assert not any((*mesh.nginx.unsupported.values(), *mesh.nginx.controller_unsupported.values()))
+
+
+async def test_no_client_chooses_or_predicts_the_request_id(nursery, autojump_clock) -> None:
+    snippet = {"configuration-snippet": "proxy_set_header x-nonce $request_id;"}
+    proxy, nonces = await start_proxy(nursery, SETTING + ingress(snippet), GATEWAY), []
+    for sent in ("", "", "chosen"):
+        await proxy.status("/", {"x-request-id": sent} if sent else {})
+        nonces.append(proxy.received("x-nonce"))
+        assert proxy.received("x-request-id") == (sent or nonces[-1])
+    assert len({each[16:] for each in nonces if len(each) == 32}) == 3
