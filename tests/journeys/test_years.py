@@ -57,6 +57,9 @@ async def test_a_clock_that_is_an_hour_off(mesh: Mesh) -> None:
     answer = await mesh.call("productpage", "GET", REVIEWS_URL)
     assert answer.status == 503
     assert "certificate is not yet valid: check the clocks of the machines" in answer.reason
+    mesh.clocks.off[page.ip] = 0
+    await pass_by(mesh, 400)
+    await call_reviews(mesh)
 
 
 async def test_another_root_while_a_machine_was_off(mesh: Mesh) -> None:

@@ -62,6 +62,9 @@ class Terminal:
     def __init__(self, command: str, environment: dict[str, str], home: Path, log: Path) -> None:
         self.command, self.environment, self.home, self._log = command, environment, home, log
         self.arguments = tuple(command.split()[1:]) if command.startswith("meshd ") else ()
+        if self.arguments[:1] == ("control",):
+            # Another test could take a default port during a restart.
+            self.environment = {"MESHD_CONTROL_LISTEN": f":{free_port()}"} | environment
         self.start()
 
     def start(self) -> None:
