@@ -248,6 +248,9 @@ class LocationFilter:
         self, request: NginxRequest, block: Block, outcome: Outcome, page: _ErrorPage, error: Reply
     ) -> Response | Reply:
         if page.named is not None:
+            if not request.uri:
+                # nginx enters no named location after a rewrite to an empty path.
+                return block.respond(request, error, outcome)
             if reply := count_change(request, block.location.resource):
                 return block.respond(request, reply, outcome)
             request.is_internal = True

@@ -101,8 +101,8 @@ class BodyEditor:
         head, headers = response.head, response.head.headers
         if (
             (head.length == 0 and head.status != 204)
-            # For the gRPC module of nginx, the response to HEAD has the length 0.
-            or (head.version == "HTTP/2" and request.exchange.request.method == b"HEAD")
+            # For the gRPC module of nginx, a response without a body has the length 0.
+            or (head.version == "HTTP/2" and (request.exchange.request.method == b"HEAD" or head.status in (204, 304)))
             or head.status == 101
             or self._types.isdisjoint((b"*", content_type))
         ):

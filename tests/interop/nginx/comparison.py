@@ -270,6 +270,9 @@ def _differences(expected: Result, found: Result, request: Request, *, has_findi
         reached = [any(call[0] in APPLICATIONS for call in each.calls) for each in (expected, found)]
         is_open = expected.status in (401, 403) and reached == [False, True]
         return [f"nginx refuses the request with {expected.status}, but meshd forwards it"] if is_open else []
+    if (expected.status, found.status) == (414, 400) and "%00" in request.target and not found.calls:
+        # The gateway refuses this code before it selects the Ingress with the limit.
+        return []
     ours, theirs = _comparable(found, expected, request), _comparable(expected, expected, request)
     return [
         f"{name}: nginx {theirs.get(name)!r:.200}, meshd {ours.get(name)!r:.200}"

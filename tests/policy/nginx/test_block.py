@@ -75,6 +75,10 @@ CASES = {
         {"GET /?a": 401},
     ),
     "path without a slash": (location("rewrite ^/a(.*) $1 break;"), {"GET /ab": 400, "GET /a": 500, "GET /a/b": 200}),
+    "named location for an empty path": (
+        ingress({"server-snippet": "rewrite ^/a(.*) $1; error_page 500 = @a; location @a { return 204; }"}),
+        {"GET /a": 500},
+    ),
     "invalid codes": (ingress(), {"GET /%00": 400, "GET /%z": 400, "GET /?%z": 200}),
     "inside an internal location": (
         ingress({"server-snippet": "location /a { internal; location /a/b { return 204; } }"}),

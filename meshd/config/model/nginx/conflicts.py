@@ -13,13 +13,16 @@ from meshd.config.model.nginx.inheritance import Blocks
 from meshd.config.model.nginx.snippets import Snippet
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.policy.nginx.variables import is_builtin
-from meshd.protocol.snapshot.nginx import DENY, Branch, Statement
+from meshd.protocol.snapshot.nginx import CONSTANTS, DENY, Branch, Statement
 from meshd.protocol.snapshot.pcre import find_groups
 
 Conflict = tuple[str, RefusalScope]
 """The text completes "meshd cannot carry out"."""
 
 _OF_SUBREQUEST: Final = re.compile(r"(?:document_)?uri|(?:is_)?args|query_string|arg_\w+|upstream_\w+")
+_CONSTANT: Final = re.compile(rf"\$\{{?(?:{'|'.join(CONSTANTS)})\b")
+_TEMPLATES: Final = ("auth-url", "auth-request-redirect", "upstream-vhost")
+"""The annotations with variables that reach a service without a script."""
 
 
 def find_conflicts(
@@ -37,10 +40,11 @@ def find_conflicts(
     assert settings is not None
     location, warnings = settings.location, []
     has_login = blocks.satisfies_any() and bool(location.auth or location.passwords)
-    has_script = https_only or location.cors_origins or location.rewrite or location.redirect
-    if _skips_script(
-        snippet, has_script=bool(has_script or (location.auth and location.auth.signin)), has_login=has_login
-    ):
+    # The script of the template sets the constants.
+    texts = (settings.annotations.peek(each).lower() for each in _TEMPLATES)
+    has_script = any(_CONSTANT.search(each) for each in texts) or (location.auth and location.auth.signin)
+    has_script = has_script or https_only or location.cors_origins or location.rewrite or location.redirect
+    if _skips_script(snippet, has_script=bool(has_script), has_login=has_login):
         warnings.append(
             "limit_except without the script of its location, whose checks and rewrites apply to all methods"
         )

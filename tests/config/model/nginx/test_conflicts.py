@@ -22,6 +22,8 @@ def findings(text: str) -> list[bool]:
         ("", "limit_except GET { allow all; } set $a b;", {}, [False]),
         ("", "limit_except GET { deny all; } set $a b;", {}, []),
         ("", "limit_except GET { deny all; } set $a b; satisfy any;", LOGIN, [False]),
+        ("", "limit_except GET { allow all; }", {"auth-url": "http://login.test/$ingress_name"}, [False]),
+        ("", "limit_except GET { allow all; }", LOGIN, []),
         ("rewrite ^/(.*) /app/$1;", "", LOGIN, [False]),
         ("rewrite ^/old /new; if ($http_a) { return 403; }", "", LOGIN, []),
         ("if ($uri !~ ^/app) { return 200; }", "", LOGIN, [False]),
