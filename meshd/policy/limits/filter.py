@@ -13,16 +13,8 @@ from typing import Final
 from meshd.errors import ResponseFlag
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext
-from meshd.policy.limits.rules import (
-    CompiledLimit,
-    Limits,
-    compile_limits,
-    dry_run_log_metadata,
-    dry_run_requests_counter,
-    policy_name,
-    rate_limited_requests_counter,
-    seconds_to_wait,
-)
+from meshd.policy.limits.metrics import dry_run_requests_counter, policy_name, rate_limited_requests_counter
+from meshd.policy.limits.rules import CompiledLimit, Limits, compile_limits, dry_run_log_metadata, seconds_to_wait
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Reply

@@ -20,13 +20,8 @@ from meshd.policy.headers.edits import compile_request, compile_response
 from meshd.policy.headers.mutations import compile_mutations, mutated_headers
 from meshd.policy.limits.actions import ActionDescriptor, Entries, describe_entries
 from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
-from meshd.policy.limits.rules import (
-    LimitCounter,
-    counter_for,
-    policy_name,
-    rate_limited_requests_counter,
-    seconds_to_wait,
-)
+from meshd.policy.limits.metrics import policy_name, rate_limited_requests_counter
+from meshd.policy.limits.rules import LimitCounter, counter_for, seconds_to_wait
 from meshd.protocol.snapshot.filters import LocalRateLimit, RateLimit, TokenBucket
 from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Reply

@@ -17,7 +17,7 @@ from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.leases.client import Demand, LeaseClient, open_lease_client, wait_for_leases
 from meshd.policy.limits.leases.ledger import HeldLease
-from meshd.policy.limits.rules import policy_name
+from meshd.policy.limits.metrics import policy_name
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.matches import Recorder

@@ -14,50 +14,19 @@ from meshd.policy.authz.rules import Rule, compile_rule
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.buckets import Buckets
+from meshd.policy.limits.metrics import eviction_counter
 from meshd.protocol.snapshot.filters import AuthorizationRule, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.request.exchange import Exchange
-from meshd.telemetry.metrics.prometheus import Counter, Family, Registry
 
 RESULT: Final = "dry_run_result"
 POLICY: Final = "dry_run_policy"
 """The name for results of a dry run in the access log, below Envoy's name for the filter."""
 
 
-def rate_limited_requests_counter(registry: Registry) -> Family[Counter]:
-    """The counter of refused requests by policy."""
-    return registry.counter(
-        "meshd_rate_limited_requests_total", "Requests refused because a rate limit was reached (429).", ("policy",)
-    )
-
-
-def eviction_counter(resource: str, registry: Registry) -> Callable[[], None]:
-    """A function that reports one count that a full table has lost while it still limited a client."""
-    family = registry.counter(
-        "meshd_limit_evictions_total",
-        "Counts of clients that were lost because a limit had too many values.",
-        ("policy",),
-    )
-    return lambda: family.labels(policy_name(resource)).inc()
-
-
-def dry_run_requests_counter(registry: Registry) -> Family[Counter]:
-    """The counter for limits in dry run, by policy and result."""
-    return registry.counter(
-        "meshd_rate_limit_dry_run_requests_total",
-        "Requests that a RateLimit in dry run would have allowed or denied.",
-        ("policy", "result"),
-    )
-
-
 def dry_run_log_metadata(refusing: Collection[str]) -> Mapping[str, str]:
     """The data for the access log if these policies would have refused the request."""
     return {RESULT: "denied", POLICY: ",".join(refusing)} if refusing else {RESULT: "allowed"}
-
-
-def policy_name(resource: str) -> str:
-    """The name ``default/reviews`` in ``RateLimit default/reviews``."""
-    return resource.partition(" ")[2]
 
 
 class LimitCounter(Protocol):

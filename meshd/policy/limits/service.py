@@ -25,12 +25,8 @@ from meshd.policy.grpc import grpc_request, response_message
 from meshd.policy.limits.actions import Entries
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
-from meshd.policy.limits.rules import (
-    dry_run_log_metadata,
-    dry_run_requests_counter,
-    policy_name,
-    rate_limited_requests_counter,
-)
+from meshd.policy.limits.metrics import dry_run_requests_counter, policy_name, rate_limited_requests_counter
+from meshd.policy.limits.rules import dry_run_log_metadata
 from meshd.protocol.snapshot.filters import RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import first_cluster

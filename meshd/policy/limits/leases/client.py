@@ -18,7 +18,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.ledger import CHECK_INTERVAL, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
-from meshd.policy.limits.rules import eviction_counter
+from meshd.policy.limits.metrics import eviction_counter
 from meshd.protocol.snapshot.filters import RateLimit
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance
 from meshd.request.exchange import Exchange
