@@ -247,6 +247,8 @@ class Block:
         """The result with the changes for the client."""
         has_content = outcome.has_content or self.is_of_backend(result)
         head = result.head if isinstance(result, Response) else ResponseHead(result.status, Headers.of(result.headers))
+        # For the gRPC module of nginx, a response without a body has the length 0.
+        has_no_body = request.exchange.request.method == b"HEAD" or head.status in (204, 304)
         if isinstance(result, Response):
             self.responses.edit_upstream(request, head.headers)
         if sets_status := bool(has_content and request.error_status):
@@ -264,7 +266,7 @@ class Block:
             exchange.detail, exchange.reason, head.length = result.detail, result.reason, len(result.body)
             result = Response(head, whole_body(result.body), local=True)
         for edit_body in self._body_filters if has_content else ():
-            edit_body(request, result, content_type)
+            edit_body(request, result, content_type, is_empty=has_no_body and head.version == "HTTP/2")
         if sets_status and is_empty:
             head.length, head.has_length, result.body = 0, False, whole_body(b"")
         return result

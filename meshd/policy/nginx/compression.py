@@ -40,15 +40,16 @@ class Compressor:
             each.name: context.kept.find(("compressed-responses", each.name), WeakSet) for each in self._codings
         }
 
-    def __call__(self, request: NginxRequest, response: Response, content_type: bytes) -> None:
+    def __call__(self, request: NginxRequest, response: Response, content_type: bytes, *, is_empty: bool) -> None:
         head, headers, client = response.head, response.head.headers, request.exchange.request
         if head.status not in _STATUSES or b"content-encoding" in headers:
             return
+        length = 0 if is_empty else head.length
         names = [
             each.name
             for each in self._codings
             if not {"*", content_type.decode("latin-1")}.isdisjoint(each.content_types)
-            and (head.length is None or head.length >= each.min_length)
+            and (length is None or length >= each.min_length)
         ]
         if not names or request.exchange.grpc:
             return

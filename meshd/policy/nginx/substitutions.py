@@ -97,12 +97,11 @@ class BodyEditor:
         self._pairs = [(compile_text(old, names), compile_text(new, names)) for old, new in substitutions.pairs]
         self._types = {each.encode() for each in substitutions.content_types}
 
-    def __call__(self, request: NginxRequest, response: Response, content_type: bytes) -> None:
+    def __call__(self, request: NginxRequest, response: Response, content_type: bytes, *, is_empty: bool) -> None:
         head, headers = response.head, response.head.headers
         if (
             (head.length == 0 and head.status != 204)
-            # For the gRPC module of nginx, a response without a body has the length 0.
-            or (head.version == "HTTP/2" and (request.exchange.request.method == b"HEAD" or head.status in (204, 304)))
+            or is_empty
             or head.status == 101
             or self._types.isdisjoint((b"*", content_type))
         ):

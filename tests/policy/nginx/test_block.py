@@ -111,3 +111,16 @@ async def test_statuses(nursery, autojump_clock, case: str, reader: int) -> None
     for request, status in expected.items():
         method, target = request.split()
         assert await proxy.status(target, method=method, body=b"body" * (method == "POST")) == status, request
+
+
+@pytest.mark.parametrize(("protocol", "tag"), [("HTTP", None), ("GRPC", '"1"')])
+@pytest.mark.parametrize(("method", "status"), [("HEAD", 200), ("GET", 204)])
+async def test_the_filters_of_a_missing_body(nursery, autojump_clock, protocol, tag, method, status) -> None:
+    text = location("sub_filter a b; gzip on;", **{"backend-protocol": protocol})
+    proxy = await start_proxy(nursery, SETTING + text, GATEWAY)
+    proxy.app.default = answer(
+        status, b"a" * 30 * (status == 200), [(b"content-type", b"text/html"), (b"etag", b'"1"')]
+    )
+    accepts = [(b"accept-encoding", b"gzip")]
+    response = await proxy.client.request(proxy.address(80), method, "/", headers=accepts, host="a.test")
+    assert (response.status, response.header("etag")) == (status, tag)

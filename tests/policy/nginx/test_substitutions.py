@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
-from meshd.net.http.body import whole_body
-from meshd.net.http.headers import Headers, ResponseHead
-from meshd.policy.nginx.substitutions import MAX_PART_SIZE, BodyEditor, SubstitutedBody
-from meshd.protocol.snapshot.nginx import Substitutions
-from meshd.request.exchange import Response
+from meshd.policy.nginx.substitutions import MAX_PART_SIZE, SubstitutedBody
 
 
 class Pieces:
@@ -42,12 +36,3 @@ async def test_long_replacements_leave_in_parts() -> None:
     found = await parts(SubstitutedBody(Pieces(b"a" * 500, 500), [(b"a", b"b" * 1000)], once=False))
     assert sum(map(len, found)) == 500_000
     assert max(map(len, found)) <= MAX_PART_SIZE + 1000
-
-
-@pytest.mark.parametrize(("version", "keeps_tag"), [("HTTP/1.1", False), ("HTTP/2", True)])
-def test_the_tag_of_a_response_without_content(version: str, keeps_tag: bool) -> None:
-    head = ResponseHead(204, Headers.of([(b"etag", b'"1"')]), length=0)
-    head.version = version
-    request = SimpleNamespace(exchange=SimpleNamespace(request=SimpleNamespace(method=b"GET")))
-    BodyEditor(Substitutions((("a", "b"),)), ())(request, Response(head, whole_body(b"")), b"text/html")
-    assert (b"etag" in head.headers) == keeps_tag
