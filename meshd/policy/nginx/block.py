@@ -135,17 +135,20 @@ class Block:
     def run_script(self, request: NginxRequest) -> Outcome:
         """The directives of the rewrite module, and then the redirect to HTTPS."""
         location, forwarded = self.location, request.forwarded_variables
-        if not self.has_backend:
-            return self.script.run(request)
-        request.variables.update(self._constants | (request.connection_variables() if location.content else forwarded))
+        if self.has_backend:
+            passed = request.connection_variables() if location.content else forwarded
+            request.variables.update(self._constants | passed)
+            request.last_location = location
         outcome = self.script.run(request)
-        if outcome.reply is None and not outcome.reroutes:
+        if outcome.reply is None and not outcome.reroutes and location.content != FILES:
             request.variables.update(forwarded)
-            if location.https_only and forwarded["pass_access_scheme"] == b"http":
+            # An inner location inherits the Lua code, which reads the variables of an earlier script.
+            last = request.last_location
+            if last and last.https_only and forwarded["pass_access_scheme"] == b"http":
                 host, target = forwarded["best_http_host"], request.request_uri
                 host = host.rpartition(b":")[0] if b":" in host.rpartition(b"]")[2] else host
-                url = b"https://" + host + (target if location.keep_slash else target.removesuffix(b"/"))
-                outcome.reply = self.script.redirect(request, location.https_status, url)
+                url = b"https://" + host + (target if last.keep_slash else target.removesuffix(b"/"))
+                outcome.reply = self.script.redirect(request, last.https_status, url)
         return outcome
 
     def _is_other_method(self, request: NginxRequest) -> bool:

@@ -81,6 +81,8 @@ class NginxRequest:
         """Snippets use it as a nonce, so no client can choose or predict it."""
         self.default_id = self.request_id if location.creates_request_id else b""
         self.needs_server_script = True
+        self.last_location: NginxLocation | None = None
+        """The last location with a backend whose script has run."""
         self.error_status: int | None = None
         """After ``error_page``: the status for the client, or 0 for that of the page."""
         self.changes = 0

@@ -79,6 +79,10 @@ CASES = {
         ingress({"server-snippet": "rewrite ^/a(.*) $1; error_page 500 = @a; location @a { return 204; }"}),
         {"GET /a": 500},
     ),
+    "HTTPS after a rewrite to an inner location": (
+        location("rewrite ^/a /b last; location /b { allow all; }", **{"force-ssl-redirect": "true"}),
+        {"GET /a": 308, "GET /b": 404},
+    ),
     "invalid codes": (ingress(), {"GET /%00": 400, "GET /%z": 400, "GET /?%z": 200}),
     "inside an internal location": (
         ingress({"server-snippet": "location /a { internal; location /a/b { return 204; } }"}),
