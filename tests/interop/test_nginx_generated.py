@@ -5,7 +5,7 @@ A failure names its seed and its site. ``generate(SEED)`` in ``nginx/generator.p
 
 from __future__ import annotations
 
-import random
+import os
 import re
 
 import pytest
@@ -17,6 +17,9 @@ from tests.interop.nginx.comparison import Report, compare
 from tests.interop.nginx.generator import SITES, generate
 
 pytestmark = pytest.mark.slow
+
+FIRST_SEED = int(os.environ.get("MESHD_TEST_FIRST_SEED", "5000"))
+"""The long test has 400 seeds. Another value searches for new differences."""
 
 NOT_GENERATED = {
     "Lua code of the controller carries them out, and not nginx": (
@@ -44,7 +47,7 @@ async def test_some_hundred_configurations(tmp_path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(20))
 async def test_ten_thousand_configurations(tmp_path, part: int) -> None:
-    first = random.randrange(10**9)
+    first = FIRST_SEED + part * 500 // SITES
     report = await check(range(first, first + 500 // SITES), tmp_path)
     assert report.compared > 4 * report.excused
 
