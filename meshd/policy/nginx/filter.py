@@ -188,7 +188,7 @@ class LocationFilter:
 
     def _check_head(self, request: NginxRequest) -> Reply | None:
         location, head = self._location, request.exchange.request
-        max_line = location.max_request_line or location.max_line
+        max_line = (0 if request.exchange.connection.tls else location.max_request_line) or location.max_line
         # The buffer also has the spaces, the version and the end of a line.
         is_long = len(head.method) + len(request.request_uri) + len("  HTTP/1.1\r\n") > max_line
         if is_long or request.longest_line + len("\r\n") > location.max_line:

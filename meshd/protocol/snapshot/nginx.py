@@ -319,6 +319,6 @@ class NginxLocation:
     holds_body: bool = False
     """The request continues only when its body is complete."""
     max_request_line: int = 0
-    """Bytes; 0 for ``max_line``. nginx reads this line before it knows the server."""
+    """Bytes; 0 for ``max_line``. Without TLS, nginx reads this line before it knows the server."""
     codings: tuple[Coding, ...] = ()
     """In the order of preference."""

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import ssl
+
 import attrs
 import pytest
 
 from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.mesh import Mesh
+from meshd.net.tls.connection import wrap_client
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.route import RouteTable
 from tests.support.builders.documents import documents
+from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import authorization_policy
+from tests.support.builders.tls import FakeSecret
 from tests.support.fakes.backends import answer
 from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.nginx import SETTING, config_map, ingress
@@ -128,3 +134,17 @@ async def test_the_filters_of_a_missing_body(nursery, autojump_clock, protocol, 
     accepts = [(b"accept-encoding", b"gzip")]
     response = await proxy.client.request(proxy.address(80), method, "/", headers=accepts, host="a.test")
     assert (response.status, response.header("etag")) == (status, tag)
+
+
+async def test_only_tls_selects_the_server_before_the_request_line(nursery, autojump_clock) -> None:
+    authority = make_ca()
+    site, target = authority.issue(dns=["a.test"]), "/" + "a" * 5000
+    secrets = {f"{CREDENTIAL}default/site": FakeSecret(site.chain_pem, site.key_pem, authority.root_pem)}
+    annotations = {"server-snippet": "large_client_header_buffers 4 4k;", "ssl-redirect": "false"}
+    text = ingress(annotations, tls=[{"hosts": ["a.test"], "secretName": "site"}])
+    proxy = await start_proxy(nursery, SETTING + text, GATEWAY, secrets)
+    connection = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(443))
+    context = ssl.create_default_context(cadata=authority.root_pem)
+    connection = await wrap_client(connection, context, server_hostname="a.test")
+    await connection.send(f"GET {target} HTTP/1.1\r\nHost: a.test\r\n\r\n".encode())
+    assert ((await connection.receive()).split()[1], await send(proxy, target)) == (b"414", 200)

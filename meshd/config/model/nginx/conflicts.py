@@ -19,7 +19,10 @@ from meshd.protocol.snapshot.pcre import find_groups
 Conflict = tuple[str, RefusalScope]
 """The text completes "meshd cannot carry out"."""
 
-_OF_SUBREQUEST: Final = re.compile(r"(?:document_)?uri|(?:is_)?args|query_string|arg_\w+|upstream_\w+")
+_OF_SUBREQUEST: Final = re.compile(
+    r"(?:document_)?uri|(?:is_)?args|query_string|(?:arg|upstream|pass)_\w+|best_http_host|http_origin"
+)
+"""A request of nginx itself has its own values of these, or those that the template has set in the location."""
 _CONSTANT: Final = re.compile(rf"\$\{{?(?:{'|'.join(CONSTANTS)})\b")
 _TEMPLATES: Final = ("auth-url", "auth-request-redirect", "upstream-vhost")
 """The annotations with variables that reach a service without a script."""

@@ -27,6 +27,7 @@ def findings(text: str) -> list[bool]:
         ("rewrite ^/(.*) /app/$1;", "", LOGIN, [False]),
         ("rewrite ^/old /new; if ($http_a) { return 403; }", "", LOGIN, []),
         ("if ($uri !~ ^/app) { return 200; }", "", LOGIN, [False]),
+        ("if ($pass_port) { return 200; }", "", LOGIN, [False]),
         ("if ($arg_a != b) { return 200; }", "", LOGIN, [False]),
         ("if ($uri = /health) { return 200; } if ($request_method = OPTIONS) { return 204; }", "", LOGIN, []),
         ("error_page 403 = /a;", "", LOGIN | {"auth-snippet": "return 403;"}, [False]),
