@@ -115,8 +115,8 @@ class LocationFilter:
         if location.auth and location.auth.signin:
             signin = attrs.evolve(
                 self._server_location,
-                cors_origins=location.cors_origins,
-                cors_headers=location.cors_headers,
+                cors_origins=self._location.cors_origins,
+                cors_headers=self._location.cors_headers,
                 redirect=(302, location.auth.signin),
                 auth=attrs.evolve(location.auth, always_set_cookie=False, sets_cookies=True),
                 response_headers=tuple(each for each in self._server_location.response_headers if each.action != "add"),

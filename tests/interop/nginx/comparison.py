@@ -164,8 +164,13 @@ class _Side:
 
     async def _handle(self, service: str, stream) -> None:
         head, body = stream.request, b""
-        while not stream.body.ended:
-            body += await stream.body.receive()
+        # If a rewrite leads the request of auth-url to a backend, nginx announces a body and never sends it.
+        with trio.move_on_after(5):
+            while not stream.body.ended:
+                body += await stream.body.receive()
+        if not stream.body.ended:
+            stream.abort(ConnectionLost("the body does not arrive"))
+            return
         call = (service, b"%b %b%b" % (head.method, head.authority, head.target), list(head.headers.items()), body)
         fails = b"/fail" in head.path and service in APPLICATIONS
         # Unlike the balancer of the controller, an upstream with one server repeats only some requests.

@@ -52,7 +52,7 @@ map $http_x_forwarded_for $full_x_forwarded_for {
   default "$http_x_forwarded_for, $realip_remote_addr"; "" $realip_remote_addr;
 }
 map $best_http_host $page_host { default $best_http_host; "" $http_host; }
-server { %(listen)s location / { set $escaped_request_uri ""; return 404; } }
+server { %(listen)s location / { set $escaped_request_uri ""; set $auth_cookie ""; return 404; } }
 """
 
 

@@ -148,3 +148,11 @@ async def test_only_tls_selects_the_server_before_the_request_line(nursery, auto
     connection = await wrap_client(connection, context, server_hostname="a.test")
     await connection.send(f"GET {target} HTTP/1.1\r\nHost: a.test\r\n\r\n".encode())
     assert ((await connection.receive()).split()[1], await send(proxy, target)) == (b"414", 200)
+
+
+async def test_the_login_of_an_inner_location_has_cors(nursery, autojump_clock) -> None:
+    more = {"auth-signin": "https://b.test/", "enable-cors": "true", **LOGIN}
+    proxy = await start_proxy(nursery, SETTING + location("location /a { allow all; }", **more), GATEWAY)
+    proxy.login.default = answer(401)
+    response = await proxy.client.request(proxy.address(80), "GET", "/a", host="a.test")
+    assert (response.status, response.header("access-control-allow-origin")) == (302, "*")

@@ -45,9 +45,9 @@ def find_conflicts(
     has_login = blocks.satisfies_any() and bool(location.auth or location.passwords)
     # The script of the template sets the constants.
     texts = (settings.annotations.peek(each).lower() for each in _TEMPLATES)
-    has_script = any(_CONSTANT.search(each) for each in texts) or (location.auth and location.auth.signin)
-    has_script = has_script or https_only or location.cors_origins or location.rewrite or location.redirect
-    if _skips_script(snippet, has_script=bool(has_script), has_login=has_login):
+    has_script = https_only or location.cors_origins or location.rewrite or location.redirect
+    has_variables = any(_CONSTANT.search(each) for each in texts) or (location.auth and location.auth.signin)
+    if _skips_script(snippet, has_script=bool(has_script or has_variables), has_login=has_login):
         warnings.append(
             "limit_except without the script of its location, whose checks and rewrites apply to all methods"
         )
@@ -57,22 +57,24 @@ def find_conflicts(
         warnings.append(
             "proxy_set_header without effect for gRPC: the gateway sends the header, so use grpc_set_header"
         )
+    if any(each.sets_groups for each in snippet.replacements) and _reads_groups_in_response(blocks):
+        warnings.append("$1 in a response after proxy_redirect with ~, where nginx can send other bytes")
     if blocks.errors and blocks.errors.of_application and not (settings.intercepts_errors or settings.error_statuses):
         warnings.append(
             "disable-proxy-intercept-errors without effect on the setting custom-http-errors: it has one here"
         )
     yield from ((each, RefusalScope.NOTHING) for each in warnings)
     if not is_regex:
-        yield from _hidden_locations(snippet, blocks.server)
+        yield from _hidden_locations(snippet, blocks.server, is_regex=False)
 
 
-def find_server_conflicts(server: Snippet) -> Iterator[Conflict]:
-    """The conflicts in the locations of a server."""
+def find_server_conflicts(server: Snippet, *, is_regex: bool) -> Iterator[Conflict]:
+    """The conflicts in the locations of a server. With ``is_regex``, the paths of its Ingresses are regular expressions."""
     for each in server.locations:
         if _skips_script(each.snippet, has_script=False, has_login=False):
             yield "limit_except without the script of its location, which applies to all methods", RefusalScope.NOTHING
         if not each.modifier:
-            yield from _hidden_locations(each.snippet, server)
+            yield from _hidden_locations(each.snippet, server, is_regex=is_regex)
 
 
 def _skips_script(snippet: Snippet, *, has_script: bool, has_login: bool) -> bool:
@@ -82,13 +84,22 @@ def _skips_script(snippet: Snippet, *, has_script: bool, has_login: bool) -> boo
     return may_pass and (has_script or any(not each.superseded for each in (*snippet.guards, *snippet.script)))
 
 
-def _hidden_locations(snippet: Snippet, server: Snippet) -> Iterator[Conflict]:
+def _reads_groups_in_response(blocks: Blocks) -> bool:
+    changes = [each.response_headers for each in blocks.levels] + [
+        each.response_headers for each in blocks.inner.script
+    ]
+    headers = (each.value for of_block in changes for each in of_block)
+    texts = (text for block in blocks.levels for pair in block.substitutions for text in pair)
+    return any(re.search(r"\$[1-9]", each) for each in (*headers, *texts))
+
+
+def _hidden_locations(snippet: Snippet, server: Snippet, *, is_regex: bool) -> Iterator[Conflict]:
     """Nginx prefers a location inside a prefix to the regular expressions of the server. The routes do not."""
     patterns = [each.snippet for each in server.locations if each.modifier == "~"]
-    if patterns and any(each.modifier in ("~", "=") for each in snippet.inner_locations):
+    if (patterns or is_regex) and any(each.modifier in ("~", "=") for each in snippet.inner_locations):
         forwards = any(each.action == "rewrite" for one in patterns for each in _statements(one.script))
-        what = "the priority of a location inside another one over the regular expressions of a server-snippet"
-        yield what, RefusalScope.HOSTS if forwards else RefusalScope.NOTHING
+        what = "the priority of a location inside another one over the regular expressions of its host"
+        yield what, RefusalScope.HOSTS if forwards or is_regex else RefusalScope.NOTHING
 
 
 def _subrequest_problem(blocks: Blocks, auth_script: Sequence[Branch], paths: Sequence[str]) -> str:

@@ -169,7 +169,7 @@ class HostRules:
             https_only=settings.location.https_only or (settings.ssl_redirect and self._has_tls(host)),
         )
         is_owner = settings is (host.snippet_owner or host.ingresses[0])
-        for what, scope in (*conflicts, *(find_server_conflicts(server) if is_owner else ())):
+        for what, scope in (*conflicts, *(find_server_conflicts(server, is_regex=host.is_regex) if is_owner else ())):
             settings.annotations.add(UnsupportedPart(("spec",), what, scope is not RefusalScope.NOTHING), scope)
 
     @cached_property
