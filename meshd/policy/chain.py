@@ -214,7 +214,7 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration(
         "header-mutation", HeaderMutations, (_plain_factory(Lazy("headers.mutations", "HeaderMutator")),)
     ),
-    FilterRegistration("compressor", ResponseCompression, (_COMPRESSOR,)),
+    FilterRegistration("compressor", ResponseCompression, (_only_if(lambda each: not each.superseded, _COMPRESSOR),)),
     FilterRegistration(
         "decompressor", ResponseDecompression, (_plain_factory(Lazy("compression.decompressor", "Decompressor")),)
     ),

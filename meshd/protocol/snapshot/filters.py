@@ -480,6 +480,8 @@ class ResponseCompression:
     """Remove this header from requests, so that the application does not compress."""
     skip_tagged: bool = False
     """Do not compress responses with an ``ETag``."""
+    superseded: bool = False
+    """It is only for proxies that do not know ``NginxLocation.codings``."""
 
 
 @attrs.frozen

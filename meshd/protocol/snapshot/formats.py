@@ -181,9 +181,9 @@ FEATURES: Final[tuple[Feature, ...]] = (
         *(f"NginxLocation.{each}" for each in ("max_body", "holds_body", "max_request_line")),
         *("Branch.superseded", "BodyLimit.superseded", "HeaderChange.is_expiry", "AuthRequest.path"),
         *("AuthRequest.sets_cookies", "Replacement.series", "Replacement.sets_groups"),
+        *("NginxLocation.codings", "ResponseCompression.superseded"),
         protects=False,
     ),
-    Feature("the compression of ingress-nginx", 7, "NginxLocation.codings", protects=False),
     # Older proxies have served these ports with the headers of all senders.
     Feature("proxy-real-ip-cidr for the ports of tcp-services", 7, "Listener.proxy_senders", protects=False),
     Feature("upgrades that a route allows (upgrade_configs)", 7, "Route.upgrades", protects=False),

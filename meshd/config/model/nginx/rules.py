@@ -36,7 +36,7 @@ from meshd.config.model.secrets import CA_SUFFIX
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.filters import Compression, FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import outbound_cluster
 from meshd.protocol.snapshot.nginx import (
@@ -310,7 +310,7 @@ class HostRules:
         settings, canary = location.settings, location.canary
         specification = self._specification(host, match, location)
         limit = settings.body_limit and attrs.evolve(settings.body_limit, superseded=True)
-        filters: tuple[FilterSpec | None, ...] = (limit, specification)
+        filters: tuple[FilterSpec | None, ...] = (limit, specification, _older_compression(specification))
         subset = self._subset(self._backend(host, settings))
         additions = RuleAdditions(tuple(filter(None, filters)), subset, self._fallback(location))
         origin = (specification.resource, location.rule)
@@ -533,6 +533,21 @@ def _with_extended_syntax(rule: Rule) -> Rule:
         for each in rule.additions.filters
     )
     return attrs.evolve(rule, additions=attrs.evolve(rule.additions, filters=tuple(filters)))
+
+
+def _older_compression(location: NginxLocation) -> ResponseCompression | None:
+    """The filter for proxies that do not know ``codings``. It has the same conditions for all algorithms."""
+    if not location.codings:
+        return None
+    types = {name for each in location.codings for name in each.content_types}
+    if "*" in types:
+        types = {f"{each}/*" for each in ("application", "font", "image", "text")}
+    compression = Compression(
+        tuple(each.name for each in location.codings),
+        tuple(sorted(each for each in types if "/" in each)),
+        min(each.min_length for each in location.codings),
+    )
+    return ResponseCompression(location.resource, compression, superseded=True)
 
 
 def _cluster(destination: Destination, subset: str) -> str:
