@@ -185,7 +185,10 @@ def test_a_key_goes_where_envoy_sends_it(envoy: HashingEnvoy, table: str, key: s
     rng = random.Random(key)
     hashed = KEYS[key][0]
     found = set()
-    for at in range(30):
+    # The ports of the backends decide their shares of a small ring, so the first keys can miss most backends.
+    for at in range(250):
+        if at >= 30 and len(found) > 2:
+            break
         word = rng.randbytes(rng.randint(1, 40)).hex().encode()
         headers = [(b"x-user", word)] + [(b"X-User", b"%d" % at)] * (at % 3)
         headers.append((b"cookie", b'a=b; user="%b"; user=c' % word if at % 2 else b"a=b;user=%b" % word))
