@@ -1,6 +1,6 @@
 """Copies the version of ``meshd/__init__.py`` to the files that repeat it: ``make version``.
 
-These are the Helm chart, the Kubernetes manifests and their page. The chart has the version that all of them have now.
+These are the Helm chart, the manifests, the examples and the manual. The chart has the version that all of them have now.
 """
 
 from __future__ import annotations
@@ -12,14 +12,18 @@ from meshd import __version__
 from tools import chart
 
 ROOT = Path(__file__).parents[1]
-WITH_IMAGE = ("deploy", "docs", "examples")
-"""The directories whose files name the image ``meshd:VERSION``."""
+DIRECTORIES = ("deploy", "docs", "examples")
+VERSION_IN_NAME = re.compile(
+    rb"(?:\bmeshd(?:-[a-z]+|_service_mesh)?[-_:]|\.tar:|\bdist/)(\d+\.\d+\.\d+(?:(?:a|b|rc)\d+)?)"
+)
+"""The version in the name of the image, or of a file of a release."""
 
 
-def files_with_image(version: str) -> list[Path]:
-    """The files that name the image of a version."""
-    files = (path for name in WITH_IMAGE for path in sorted((ROOT / name).rglob("*")) if path.is_file())
-    return [path for path in files if f"meshd:{version}".encode() in path.read_bytes()]
+def named_versions() -> dict[Path, set[str]]:
+    """The files with such names, and their versions."""
+    files = (path for name in DIRECTORIES for path in sorted((ROOT / name).rglob("*")) if path.is_file())
+    found = {path: {each.decode() for each in VERSION_IN_NAME.findall(path.read_bytes())} for path in files}
+    return {path: versions for path, versions in found.items() if versions}
 
 
 def chart_version(version: str) -> str:
@@ -37,8 +41,8 @@ def main() -> None:
     text = text.replace(f'appVersion: "{old}"', f'appVersion: "{new}"')
     text = text.replace(f"\nversion: {chart_version(old)}\n", f"\nversion: {chart_version(new)}\n")
     about.write_text(text, encoding="utf-8")
-    for path in files_with_image(old):
-        path.write_bytes(path.read_bytes().replace(f"meshd:{old}".encode(), f"meshd:{new}".encode()))
+    for path in named_versions():
+        path.write_bytes(VERSION_IN_NAME.sub(lambda name: name[0].replace(name[1], new.encode()), path.read_bytes()))
 
 
 if __name__ == "__main__":

@@ -272,4 +272,6 @@ def test_all_copies_have_the_version_of_the_program() -> None:
     about = yaml.safe_load((chart.CHART / "Chart.yaml").read_text("utf-8"))
     assert about["appVersion"] == version, "run make version"
     assert about["version"] == versions.chart_version(version), "run make version"
-    assert chart.CHART / "values.yaml" in versions.files_with_image(version), "run make version"
+    named = versions.named_versions()
+    assert {chart.CHART / "values.yaml", ROOT / "docs/install/packages.md"} <= named.keys()
+    assert [path for path, found in named.items() if found != {version}] == [], "run make version"
