@@ -48,7 +48,7 @@ SEEDS ?= 1 2 3 4 5
 test-schedules: $(VENV)/.dev ## the fast tests of the proxy, with another random order of tasks for each of SEEDS
 	for seed in $(SEEDS); do \
 		echo "--trio-seed $$seed"; \
-		$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" --trio-seed $$seed tests/proxy tests/net $(ARGS) || exit; \
+		$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" --trio-seed $$seed tests/proxy tests/agent tests/net $(ARGS) || exit; \
 	done
 
 test-libraries: $(VENV)/.dev ## the fast tests with the newest libraries and Python, and with the oldest: before `make lock`
@@ -56,7 +56,7 @@ test-libraries: $(VENV)/.dev ## the fast tests with the newest libraries and Pyt
 	$(BIN)/python -m tools.libraries tests oldest -n $(JOBS) --dist worksteal $(ARGS)
 
 test-no-internals: $(VENV)/.dev ## the fast tests of the proxy, without private parts of Python and of libraries
-	MESHD_NO_INTERNALS=1 $(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" tests/proxy tests/net tests/certs tests/security $(ARGS)
+	MESHD_NO_INTERNALS=1 $(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" tests/proxy tests/agent tests/net tests/certs tests/security $(ARGS)
 
 test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real Kubernetes node (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 tests/kubernetes --ignore tests/kubernetes/test_failures.py $(ARGS)

@@ -21,11 +21,12 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "pem", "units", "durations", "caches", "incremental", "internals", "net", "protocol", "request",
-    "certs", "telemetry", "policy", "config", "proxy", "control", "analysis", "app", "testing", "cli",
+    "errors", "text", "pem", "units", "durations", "caches", "children", "incremental", "internals", "net", "protocol",
+    "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control", "analysis",
+    "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "errors text pem units durations caches incremental internals"
+EVERYWHERE = "errors text pem units durations caches children incremental internals"
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
@@ -59,11 +60,15 @@ PARTS = {
     "config.documents": MODEL,
     "config.compiler": f"{MODEL} policy certs.acme.snapshot",
     "config.migration": f"{MODEL} {LANGUAGES} net.grpc",
+    "agent": f"{PROTOCOL} certs certs.workload_api net net.http net.grpc net.protobuf",
+    "capture": "net protocol.snapshot",
+    "capture.node": "capture net",
+    "capture.docker": f"{PROTOCOL} capture config.documents config.model net net.http",
     "proxy": f"{EXCHANGE} policy telemetry certs net.protobuf",
-    "proxy.agent": f"{PROTOCOL} certs certs.workload_api net net.http net.grpc net.protobuf",
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
-    "proxy.envoy": "protocol.snapshot policy telemetry certs net.protobuf net.clients",
-    "proxy.envoy.patches": "protocol.snapshot proxy.envoy net.http",
+    "envoy": "protocol.snapshot policy telemetry certs net.protobuf net.clients",
+    "envoy.patches": "protocol.snapshot envoy net.http",
+    "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy certs net net.http net.grpc net.protobuf net.clients",
     "control.kubernetes.injection": "protocol.messages",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
     "analysis.analyzers": f"{MODEL} config.compiler control.kubernetes.injection certs",
@@ -93,9 +98,7 @@ TOO_HEAVY = frozenset(
         "opentelemetry",
     }
 )
-SIDECAR_PARTS = frozenset(
-    {"proxy", "proxy.agent", "net", "net.http", "protocol.snapshot", "request", "policy", "telemetry"}
-)
+SIDECAR_PARTS = frozenset({"proxy", "agent", "net", "net.http", "protocol.snapshot", "request", "policy", "telemetry"})
 
 # Neither a sidecar nor the list of commands loads these packages, so only a large saving justifies a late import.
 OUTSIDE_THE_START = (
@@ -105,6 +108,7 @@ OUTSIDE_THE_START = (
     "meshd.testing",
     "meshd.app.control",
     "meshd.app.envoy",
+    "meshd.envoy.runtime",
 )
 MIN_SAVED_MODULES = 20
 

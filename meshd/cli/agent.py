@@ -7,8 +7,8 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from meshd.app.docker.settings import DockerSettings
 from meshd.app.settings import AgentSettings, ControlAccess, ListenAddress, MachineCertificate
+from meshd.capture.docker.settings import DockerSettings
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.net.address import is_ip_literal

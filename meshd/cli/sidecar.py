@@ -228,7 +228,7 @@ def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:
     _check_flags(flags)
     application, addresses, integration = flags.application, flags.addresses, flags.integration
     if integration.node_capture:
-        from meshd.cli.capture.status import wait_captured
+        from meshd.capture.node.status import wait_captured
 
         wait_captured()
     labels = dict(flags.label or [])

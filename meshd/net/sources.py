@@ -2,7 +2,7 @@
 
 ``IP_TRANSPARENT`` needs a capability, which Pod Security forbids. So the socket uses an address of a reserved range
 that ``meshd capture`` has added to the machine. This address differs from the wanted one only in its first byte. The
-hop limit of the packets contains that byte, and a NAT rule puts it back (``proxy/capture/iptables.py``).
+hop limit of the packets contains that byte, and a NAT rule puts it back (``capture/iptables.py``).
 
 The ranges are not those of loopback, so no application trusts a connection that the rules did not translate.
 """

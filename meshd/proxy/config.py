@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
     from meshd.protocol.snapshot.catalog import Catalog
-    from meshd.proxy.capture.records import Names
+    from meshd.proxy.dns.records import Names
 
 
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
@@ -262,7 +262,7 @@ class CompiledSnapshot:
         """The names of the mesh, computed when they are first needed."""
         if self._names is None:
             # Loaded here because most sidecars never need it.
-            from meshd.proxy.capture.records import PackedNames, table_of
+            from meshd.proxy.dns.records import PackedNames, table_of
 
             namespace = self.snapshot.telemetry.node.namespace
             if self.services is None:
@@ -298,7 +298,7 @@ class CompiledSnapshot:
         reason = self._wrong_port_reasons.get(target)
         if reason is None:
             # Loaded here because only requests to unknown hosts need it.
-            from meshd.proxy.capture.records import unreachable_port_reason
+            from meshd.proxy.dns.records import unreachable_port_reason
 
             try:
                 clusters = self._related_clusters(target.host)
@@ -315,7 +315,7 @@ class CompiledSnapshot:
         """
         if not address.host.startswith(VIRTUAL_PREFIX):
             return ""
-        from meshd.proxy.capture.records import unreachable_address_reason
+        from meshd.proxy.dns.records import unreachable_address_reason
 
         try:
             host = self.names().owner(address.host)
@@ -343,7 +343,7 @@ def with_shared_tcp_ports(snapshot: Snapshot) -> Snapshot:
     if snapshot.packs or not has_shared_tcp_ports(snapshot):
         return snapshot
     # Loaded here because few meshes need it.
-    from meshd.proxy.capture.records import table_of, with_virtual_listeners
+    from meshd.proxy.dns.records import table_of, with_virtual_listeners
 
     return with_virtual_listeners(snapshot, table_of(snapshot, snapshot.telemetry.node.namespace))
 

@@ -191,7 +191,7 @@ async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpst
             cause = str(error)
     if not addresses:
         # Loaded here because only requests to unknown hosts need it.
-        from meshd.proxy.capture.records import similar_services_hint
+        from meshd.proxy.dns.records import similar_services_hint
 
         cause = f"{name}: {cause}{similar_services_hint(exchange.config.clusters_like(name), name)}"
         raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause)

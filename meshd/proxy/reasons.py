@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import OUTBOUND_BLACK_HOLE, parse_cluster_name
 from meshd.proxy.addresses import parse_authority_address
-from meshd.proxy.capture.records import format_ports, similar_services_hint, unreachable_port_reason
+from meshd.proxy.dns.records import format_ports, similar_services_hint, unreachable_port_reason
 from meshd.request.exchange import ConnectionInfo
 
 BIND_PREFIX: Final = "bind_"

@@ -304,7 +304,7 @@ class LoadedServices:
         if listeners or not host.startswith(VIRTUAL_PREFIX):
             return listeners
         # Loaded here because only sidecars that resolve names of the mesh get such connections.
-        from meshd.proxy.capture.records import packed_virtual_listeners
+        from meshd.proxy.dns.records import packed_virtual_listeners
 
         return packed_virtual_listeners(self.catalog, Address(host, port), self._namespace)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import trio
 
+from meshd.agent.settings import AgentStatus
 from meshd.app.control.components import Components
 from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
@@ -25,7 +26,6 @@ from meshd.net.address import Address
 from meshd.net.http.client import HttpClient, connect_plain
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import NodeStatus
-from meshd.proxy.agent.settings import AgentStatus
 from meshd.proxy.engine import Engine
 from meshd.telemetry.observers import Observer
 from meshd.testing.config import MemoryStore

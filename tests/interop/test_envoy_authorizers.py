@@ -1,4 +1,4 @@
-"""A real Envoy that asks an authorizer, as ``proxy/envoy/filters/ext_authz.py`` says."""
+"""A real Envoy that asks an authorizer, as ``envoy/filters/ext_authz.py`` says."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from meshd.envoy.filters.chain import http_filters, network_filters
+from meshd.envoy.grpc import CLUSTER_SUFFIX
 from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, ExternalAuthorization, Operation
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.proxy.envoy.filters.chain import http_filters, network_filters
-from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
 from tests.support.builders.envoy import ANSWER, FILTERS, ROUTER, http_listener, listener, static_cluster
 from tests.support.servers.envoy import real_envoy
 from tests.support.system.http import Handler, ThreadedServer, fetch

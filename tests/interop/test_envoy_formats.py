@@ -10,17 +10,17 @@ from typing import Any
 import attrs
 import pytest
 
+from meshd.envoy.filters.chain import http_filters
+from meshd.envoy.filters.error_pages import local_reply_config
+from meshd.envoy.logs import LogOutput, access_loggers
+from meshd.envoy.routes.tables import route_configuration
+from meshd.envoy.tracing import tracing
+from meshd.envoy.values import Json
 from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations
 from meshd.protocol.snapshot.root import BothAccessLogs, LogCollector, LogForm, LogTarget, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
 from meshd.protocol.snapshot.tracing import Collector, Form, Tag, TagKind, Tracing
-from meshd.proxy.envoy.filters.chain import http_filters
-from meshd.proxy.envoy.filters.error_pages import local_reply_config
-from meshd.proxy.envoy.logs import LogOutput, access_loggers
-from meshd.proxy.envoy.routes.tables import route_configuration
-from meshd.proxy.envoy.tracing import tracing
-from meshd.proxy.envoy.values import Json
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, LOG_OPERATORS
 from tests.support.builders.envoy import ROUTER, http_listener
 from tests.support.servers.envoy import envoy_path

@@ -1,4 +1,4 @@
-"""A real Envoy that counts requests, or asks a service that does, as ``proxy/envoy/filters/rate_limits.py`` says."""
+"""A real Envoy that counts requests, or asks a service that does, as ``envoy/filters/rate_limits.py`` says."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from meshd.envoy.filters.chain import http_filters, table_filters
+from meshd.envoy.grpc import CLUSTER_SUFFIX
+from meshd.envoy.values import Json, typed
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
@@ -27,9 +30,6 @@ from meshd.protocol.snapshot.filters import (
     RateLimitService,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.proxy.envoy.filters.chain import http_filters, table_filters
-from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
-from meshd.proxy.envoy.values import Json, typed
 from meshd.request.exchange import Exchange
 from tests.support.builders.envoy import ANSWER, HTTP2, ROUTER, http_listener, static_cluster
 from tests.support.builders.exchanges import connection

@@ -13,13 +13,13 @@ import pytest
 
 from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
+from meshd.envoy.filters.chain import http_filters, network_filters, upstream_connect_options
+from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.values import Json
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.protocol.snapshot.filters import Authorization
-from meshd.proxy.envoy.filters.chain import http_filters, network_filters, upstream_connect_options
-from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
-from meshd.proxy.envoy.values import Json
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import (

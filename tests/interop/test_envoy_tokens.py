@@ -1,4 +1,4 @@
-"""A real Envoy that verifies tokens as ``proxy/envoy/filters/jwt.py`` says, held against our own filter."""
+"""A real Envoy that verifies tokens as ``envoy/filters/jwt.py`` says, held against our own filter."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import attrs
 import pytest
 
 from meshd.config.compiler.policies.authz import principal_match
+from meshd.envoy.filters.chain import http_filters
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.context import FilterContext
@@ -26,7 +27,6 @@ from meshd.protocol.snapshot.filters import (
     TokenRules,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.proxy.envoy.filters.chain import http_filters
 from meshd.request.exchange import Exchange, HeadFilter
 from tests.support.builders.envoy import ANSWER, ROUTER, http_listener
 from tests.support.builders.exchanges import connection

@@ -1,4 +1,4 @@
-"""A real Envoy that has a snapshot's clusters and secrets, as ``meshd.proxy.envoy`` says them."""
+"""A real Envoy that has a snapshot's clusters and secrets, as ``meshd.envoy`` says them."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ import attrs
 import pytest
 
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
+from meshd.envoy.clusters import cluster, uses_eds
+from meshd.envoy.context import EnvoySockets
+from meshd.envoy.endpoints import load_assignment, request_filters, workload_metadata_match
+from meshd.envoy.sans import revoked_certificate_filters
+from meshd.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret, secrets_of
+from meshd.envoy.values import Json, typed
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.envoy.clusters import cluster, uses_eds
-from meshd.proxy.envoy.context import EnvoySockets
-from meshd.proxy.envoy.endpoints import load_assignment, request_filters, workload_metadata_match
-from meshd.proxy.envoy.sans import revoked_certificate_filters
-from meshd.proxy.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret, secrets_of
-from meshd.proxy.envoy.values import Json, typed
 from tests.support.builders.envoy import ROUTER, http_listener, tcp_listener
 from tests.support.servers.envoy import real_envoy
 

@@ -9,6 +9,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.agent.node import NodeAgent
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.certs.authority import Lifetimes
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.certs.workload_api.server import WorkloadApiServer
@@ -18,8 +20,6 @@ from meshd.config.model.resource import NamedResource
 from meshd.net.grpc.calls import call_unary
 from meshd.net.memory import StaticResolver
 from meshd.net.timers import Timers
-from meshd.proxy.agent.node import NodeAgent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from tests.support.builders.pki import REVIEWS
 from tests.support.fakes.workload_api import FakeCaller, call, connect_caller
 from tests.support.mesh.control import CONTROL, FakeNodeAgent, make_agent, snapshot

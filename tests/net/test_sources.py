@@ -7,9 +7,9 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from meshd.capture.iptables import SOURCE, plan
 from meshd.cli.capture.command import pod_config
 from meshd.net.sources import IPV4_SOURCES, IPV6_SOURCES, ForeignSource
-from meshd.proxy.capture.iptables import SOURCE, plan
 from tests.support.system.namespaces import namespace
 
 __all__ = ["namespace"]

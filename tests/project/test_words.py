@@ -14,7 +14,7 @@ VAGUE_NAMES = {"own", "most", "asks", "told", "said"}
 RELEASED = {
     "analysis/describe/format.py": {"trouble", "why"},
     "analysis/explain/decision.py": {"because"},
-    "app/docker/messages.py": {"trouble"},
+    "capture/docker/messages.py": {"trouble"},
     "cli/why/command.py": {"why", "WhyMeshOption"},
     "control/ca/signing/rotation.py": {"lacking"},
     "policy/adapter.py": {"most"},

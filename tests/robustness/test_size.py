@@ -29,11 +29,11 @@ from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.secrets import find_secret
 from meshd.config.yaml.loader import Loader
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import MAX_SECRET_SIZE
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
-from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets
 from tests.support.builders.documents import documents
 from tests.support.builders.large_mesh import SCOPES
 from tests.support.builders.many import CASES
@@ -95,7 +95,7 @@ def test_each_kind_with_an_effect_has_a_mesh():
 @pytest.mark.long
 @pytest.mark.parametrize("name", CASES)
 async def test_a_start_grows_with_the_resources(nursery, monkeypatch, name):
-    monkeypatch.setattr("meshd.proxy.envoy.routes.servers.MAX_LISTED_SERVERS", 1)
+    monkeypatch.setattr("meshd.envoy.routes.servers.MAX_LISTED_SERVERS", 1)
     few, many = [await lines_of_a_start(nursery, name, count) for count in (COUNT, 2 * COUNT)]
     assert not {place: count for place, count in many.items() if count > max(3 * few[place], 1.5 * COUNT**2)}
 

@@ -32,7 +32,7 @@ from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import parse_authority_address
-from meshd.proxy.capture.records import unreachable_port_reason
+from meshd.proxy.dns.records import unreachable_port_reason
 from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, missing_destination_reason
 from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_name
 from meshd.proxy.upstream.hosts import no_endpoints_reason
@@ -197,7 +197,7 @@ def send_to_named_host(
 
 
 def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Decision, record: Recorder) -> Decision:
-    """Refuses calls to unknown hosts with a name of the mesh, as the proxy does (``proxy/capture/records.py``)."""
+    """Refuses calls to unknown hosts with a name of the mesh, as the proxy does (``proxy/dns/records.py``)."""
     cluster = find_cluster(snapshot, decision.cluster)
     if cluster is None or cluster.discovery is not Discovery.ORIGINAL_DESTINATION:
         return decision

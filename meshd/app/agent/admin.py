@@ -6,11 +6,11 @@ from typing import Any
 
 import attrs
 
+from meshd.agent.node import NodeAgent
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.workload_api.server import WorkloadApiServer
 from meshd.net.timers import Timers
 from meshd.proxy.admin.server import STATS, Action, AllowedHosts, Page, PageServer, json_page, metrics_page, ready_page
-from meshd.proxy.agent.node import NodeAgent
 from meshd.telemetry.metrics.prometheus import Registry
 
 

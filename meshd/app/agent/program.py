@@ -10,6 +10,10 @@ from pathlib import Path
 import attrs
 import trio
 
+from meshd.agent.enrolment import GetToken
+from meshd.agent.node import NodeAgent, attestation_token_getter
+from meshd.agent.node_svids import NodeFile
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.pem import read_pem
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
@@ -27,10 +31,6 @@ from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, IdentityError, StartError, describe_os_error
 from meshd.net.network import SocketListener, SocketNetwork
 from meshd.protocol.messages.node import JoinRequest
-from meshd.proxy.agent.enrolment import GetToken
-from meshd.proxy.agent.node import NodeAgent, attestation_token_getter
-from meshd.proxy.agent.node_svids import NodeFile
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
 logger = logging.getLogger(__name__)
 

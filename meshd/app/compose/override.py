@@ -16,8 +16,8 @@ import attrs
 
 from meshd.app.compose.project import Network, PortRange, Project, Service, join_ranges, parse_ports
 from meshd.app.compose.udp import DNS, find_flows, udp_ports
-from meshd.app.docker import containers
-from meshd.app.docker.containers import (
+from meshd.capture.docker import containers
+from meshd.capture.docker.containers import (
     EXCLUDED_INBOUND,
     EXCLUDED_OUTBOUND,
     ICC_OPTION,
@@ -27,8 +27,8 @@ from meshd.app.docker.containers import (
     SANDBOX_RUNTIMES,
     SERVICE,
 )
-from meshd.app.docker.messages import PROXY_PORTS
-from meshd.app.docker.problems import READY_SERVICE
+from meshd.capture.docker.messages import PROXY_PORTS
+from meshd.capture.docker.problems import READY_SERVICE
 from meshd.config.yaml.scalars import WORDS
 from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS
 from meshd.text import first_names, printable

@@ -16,8 +16,8 @@ import attrs
 import trio
 
 from meshd.app.demo.plan import HOST, Member
-from meshd.app.process.children import describe_exit, die_with_parent, wait_exit
 from meshd.app.settings import ListenAddress
+from meshd.children import describe_exit, die_with_parent, wait_exit
 from meshd.errors import StartError
 from meshd.net.address import Address
 

@@ -1,1 +1,1 @@
-"""The mesh in Docker: the node agent gives each labelled container a sidecar, and captures its connections."""
+"""The programs of the mesh in Docker: the node agent, the proxy in a container, and the cleaner."""

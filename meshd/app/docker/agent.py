@@ -13,27 +13,27 @@ import attrs
 import trio
 
 from meshd import __version__
+from meshd.agent.node import NodeAgent
 from meshd.app.agent.program import AgentProgram
 from meshd.app.docker.cleaner import CleanerContainer
-from meshd.app.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.app.docker.control import ComposeResolver, LocalControl
-from meshd.app.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
-from meshd.app.docker.kernel import Kernel
-from meshd.app.docker.messages import ProxyPlan
-from meshd.app.docker.proxies import ProxyContext
-from meshd.app.docker.settings import DockerSettings
-from meshd.app.docker.watcher import EngineWatcher
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.systemd import Service
 from meshd.app.settings import AgentSettings
+from meshd.capture.docker.containers import DEFAULT_STOP_TIMEOUT, Container
+from meshd.capture.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
+from meshd.capture.docker.kernel import Kernel
+from meshd.capture.docker.messages import ProxyPlan
+from meshd.capture.docker.proxies import ProxyContext
+from meshd.capture.docker.settings import DockerSettings
+from meshd.capture.docker.watcher import EngineWatcher
 from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork
 from meshd.protocol.messages.docker import REPORT_INTERVAL, ProxyTokenRequest
 from meshd.protocol.messages.node import JoinToken
 from meshd.protocol.messages.proxy import read, write
-from meshd.proxy.agent.node import NodeAgent
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)

@@ -18,17 +18,17 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.docker import rules
-from meshd.app.docker.containers import COMPOSE_PROJECT, ROLE, Summary, is_labelled
-from meshd.app.docker.engine import DockerEngine
-from meshd.app.docker.firewall import Firewall
-from meshd.app.docker.gateway import gateway_name, remove_gateway
-from meshd.app.docker.kernel import Kernel
-from meshd.app.docker.plan import EngineState
-from meshd.app.docker.proxies import LAUNCHER, ProxyContext, create_container
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import Logging
+from meshd.capture.docker import rules
+from meshd.capture.docker.containers import COMPOSE_PROJECT, ROLE, Summary, is_labelled
+from meshd.capture.docker.engine import DockerEngine
+from meshd.capture.docker.firewall import Firewall
+from meshd.capture.docker.gateway import gateway_name, remove_gateway
+from meshd.capture.docker.kernel import Kernel
+from meshd.capture.docker.plan import EngineState
+from meshd.capture.docker.proxies import LAUNCHER, ProxyContext, create_container
 from meshd.errors import MeshdError
 from meshd.net.network import SocketNetwork
 from meshd.units import SECONDS

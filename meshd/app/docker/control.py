@@ -9,8 +9,9 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from meshd.app.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, networks_of
-from meshd.app.docker.engine import DockerEngine
+from meshd.agent.client import Unreachable
+from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, networks_of
+from meshd.capture.docker.engine import DockerEngine
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Resolver
 from meshd.net.http.client import HttpClient
@@ -19,7 +20,6 @@ from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
 from meshd.protocol.messages.node import JoinRequest, JoinToken
 from meshd.protocol.messages.proxy import BundleResponse, read, write
-from meshd.proxy.agent.client import Unreachable
 from meshd.units import MIB, SECONDS
 
 T = TypeVar("T")

@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from meshd.app.docker.messages import Peer
+from meshd.capture.docker.messages import Peer
 from meshd.net.address import Address
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.snapshot.cluster import Cluster
-from meshd.proxy.capture.records import Names
 from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.dns.records import Names
 from meshd.proxy.upstream.instances import DirectAddress
 
 

@@ -21,9 +21,9 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.docker.messages import INBOUND_PORT, OUTBOUND_PORT, PROXY_PORTS, TUNNEL_PORT, ContainerState, Peer
 from meshd.app.docker.names import ContainerNames, container_addresses, has_destination, registered_address
 from meshd.caches import put_or_reset
+from meshd.capture.docker.messages import INBOUND_PORT, OUTBOUND_PORT, PROXY_PORTS, TUNNEL_PORT, ContainerState, Peer
 from meshd.errors import ConfigError, ConnectionLost, Denied
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address, is_ip_literal
@@ -32,8 +32,8 @@ from meshd.net.sniffing import inspect
 from meshd.net.tcp import SocketConnection
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.snapshot.names import MESH_ALPN, outbound_cluster
-from meshd.proxy.capture.records import Names
 from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.dns.records import Names
 from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination
 from meshd.units import SECONDS
 

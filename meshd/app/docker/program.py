@@ -15,8 +15,6 @@ from typing import Final, NamedTuple
 import attrs
 import trio
 
-from meshd.app.docker import messages
-from meshd.app.docker.messages import ContainerState, ProxyPlan
 from meshd.app.docker.network import ContainerNetwork
 from meshd.app.docker.visitors import GatewayNetwork
 from meshd.app.process import runtime
@@ -25,6 +23,8 @@ from meshd.app.proxy.program import Proxy
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.proxy.sources.control import ControlFeed
 from meshd.app.settings import ControlAccess, GatewaySettings, ListenAddress, PortMap, SidecarSettings, Workload
+from meshd.capture.docker import messages
+from meshd.capture.docker.messages import ContainerState, ProxyPlan
 from meshd.certs.renewal import Freshness
 from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net import clock_jumps

@@ -9,8 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
-from typing import Final
+from contextlib import suppress
 
 import attrs
 
@@ -20,24 +19,6 @@ from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket, TransferableResources
 
 logger = logging.getLogger(__name__)
-
-MACHINE: Final = "machine"
-"""The host in the address of such a socket. A listener for all addresses of the container would take one with ``::``."""
-
-
-def bind_ipv6(public_port: int, gateway_port: int) -> BoundSocket:
-    """Bind a port of the machine. It refuses connections until the gateway listens.
-
-    Raises:
-        OSError: the port is in use, or the machine has no IPv6.
-    """
-    with ExitStack() as failure:
-        sock = failure.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_STREAM))
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        sock.bind(("::", public_port))
-        failure.pop_all()
-    return BoundSocket(Address(MACHINE, gateway_port), sock)
 
 
 @attrs.define(eq=False)
@@ -62,7 +43,7 @@ class _DualListener:
 
 @attrs.frozen
 class GatewayNetwork:
-    """A ``Network`` whose listeners also accept at the ``sockets`` of ``bind_ipv6``."""
+    """A ``Network`` whose listeners also accept at the ``sockets`` of the agent."""
 
     container: ContainerNetwork
     resources: TransferableResources

@@ -1,6 +1,6 @@
 """Istio's metrics, calculated from Envoy's statistics, and the admin pages of a proxy with Envoy.
 
-Envoy counts by cluster, endpoint and result (``meshd/proxy/envoy/stats.py``). This module adds the
+Envoy counts by cluster, endpoint and result (``meshd/envoy/stats.py``). This module adds the
 difference since the last read to the proxy's own metrics, with all labels of Istio's metrics. They then appear on the
 proxy's page, and in the control plane's service graph.
 """
@@ -16,7 +16,9 @@ from typing import Final
 
 import attrs
 
-from meshd.app.envoy.admin import EnvoyAdmin
+from meshd.envoy import stats
+from meshd.envoy.resources import EndpointIdentity
+from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.errors import MeshdError, ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
@@ -26,8 +28,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metrics_page
 from meshd.proxy.engine import Engine
-from meshd.proxy.envoy import stats
-from meshd.proxy.envoy.resources import EndpointIdentity
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics
 from meshd.telemetry.metrics.labels import Callers

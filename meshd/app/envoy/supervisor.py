@@ -29,13 +29,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from meshd.app.envoy.admin import EjectionReporter, EnvoyAdmin, wait_idle
-from meshd.app.envoy.binary import ENVOY_LEVELS, command, find
-from meshd.app.envoy.modules import load
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
-from meshd.app.envoy.patches import EnvoyPatcher
-from meshd.app.envoy.process import EnvoyManager
-from meshd.app.envoy.serving import EnvoyServing
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
@@ -46,6 +40,16 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.clients import client_context
 from meshd.control.api.listener import ApiListener, ServingLimits
 from meshd.control.discovery import runtime_directory
+from meshd.envoy import stats
+from meshd.envoy.bootstrap import bootstrap
+from meshd.envoy.context import EnvoySockets
+from meshd.envoy.resources import KINDS, Resources
+from meshd.envoy.runtime.admin import EjectionReporter, EnvoyAdmin, wait_idle
+from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
+from meshd.envoy.runtime.modules import load
+from meshd.envoy.runtime.patches import EnvoyPatcher
+from meshd.envoy.runtime.process import EnvoyManager
+from meshd.envoy.runtime.serving import EnvoyServing
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.http.limits import HttpLimits
@@ -56,10 +60,6 @@ from meshd.protocol.messages.problems import OWN_LISTENER, OWN_PROCESS
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
-from meshd.proxy.envoy import stats
-from meshd.proxy.envoy.bootstrap import bootstrap
-from meshd.proxy.envoy.context import EnvoySockets
-from meshd.proxy.envoy.resources import KINDS, Resources
 from meshd.proxy.limits import Readiness
 from meshd.text import first_names
 from meshd.units import SECONDS
@@ -111,7 +111,8 @@ class EnvoyDataPlane:
         # No other process can have created this directory before.
         name = f"{PREFIX}{os.getpid()}-{deps.rng.getrandbits(64):016x}"
         self._sockets = EnvoySockets(str(_temporary_directory() / name))
-        self._admin = EnvoyAdmin(self._sockets.admin, deps)
+        assert isinstance(deps.network, SocketNetwork)
+        self._admin = EnvoyAdmin(self._sockets.admin, deps.network, deps.timers)
         log = settings.logging.access_log
         self._translator = SnapshotTranslator(self._sockets, self._limits, "" if log == OFF else log)
         self._manager = EnvoyManager(self._admin, self._command, self._record_rejection, self._retry_without_patches)

@@ -10,16 +10,9 @@ from collections.abc import Callable, Mapping
 import attrs
 
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
-from meshd.errors import ConfigError, IdentityError
-from meshd.net.address import Address, is_ip_literal, is_wildcard_host
-from meshd.net.http.limits import HttpLimits
-from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
-from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
-from meshd.proxy.config import with_shared_tcp_ports
-from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
-from meshd.proxy.envoy.logs import LogOutput, access_loggers
-from meshd.proxy.envoy.resources import (
+from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
+from meshd.envoy.logs import LogOutput, access_loggers
+from meshd.envoy.resources import (
     Key,
     Resource,
     Resources,
@@ -27,10 +20,17 @@ from meshd.proxy.envoy.resources import (
     discovery_response,
     encode_resource,
 )
-from meshd.proxy.envoy.sans import AcceptedIdentities
-from meshd.proxy.envoy.stats import connection_logger, request_logger
-from meshd.proxy.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of
-from meshd.proxy.envoy.values import Json
+from meshd.envoy.sans import AcceptedIdentities
+from meshd.envoy.stats import connection_logger, request_logger
+from meshd.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of
+from meshd.envoy.values import Json
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.address import Address, is_ip_literal, is_wildcard_host
+from meshd.net.http.limits import HttpLimits
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
+from meshd.proxy.config import with_shared_tcp_ports
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 

@@ -22,8 +22,8 @@ from meshd.net.address import is_loopback
 from meshd.net.network import SocketNetwork
 
 if TYPE_CHECKING:
+    from meshd.agent.settings import NodeAgentSocket
     from meshd.app.proxy.identity import NodeAgentIdentity
-    from meshd.proxy.agent.settings import NodeAgentSocket
 
 logger = logging.getLogger(__name__)
 
@@ -105,8 +105,8 @@ def find_identity_agent(settings: ProxySettings, deps: ProcessDependencies) -> N
     if not path or not isinstance(deps.network, SocketNetwork):
         return None
     # Only for machines with an agent.
+    from meshd.agent.settings import NodeAgentSocket
     from meshd.net.unix import connect_unix
-    from meshd.proxy.agent.settings import NodeAgentSocket
 
     named = bool(settings.workload.service_account)
     return NodeAgentSocket(path, partial(connect_unix, deps.network, path), deps.timers, named=named)

@@ -22,8 +22,8 @@ from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
 from meshd.net.handover import BoundSocket
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, to_virtual_ipv6
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.capture.dns import DnsServer
-from meshd.proxy.capture.records import Names, NameTable, table_of, with_virtual_listeners
+from meshd.proxy.dns.records import Names, NameTable, table_of, with_virtual_listeners
+from meshd.proxy.dns.server import DnsServer
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import DnsLimits
 

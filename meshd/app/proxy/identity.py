@@ -16,6 +16,9 @@ from typing import NoReturn, TypeVar
 
 import attrs
 
+from meshd.agent.client import ControlPlaneConnectionStatus, IdentityHolder
+from meshd.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
+from meshd.agent.workload_api import WorkloadApiClient
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import ControlAccess, ProxySettings, SidecarSettings, Workload
 from meshd.app.state import JOINED_DIRECTORY, read_control, state_home
@@ -27,9 +30,6 @@ from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.control import discovery
 from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
-from meshd.proxy.agent.client import ControlPlaneConnectionStatus, IdentityHolder
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
-from meshd.proxy.agent.workload_api import WorkloadApiClient
 
 logger = logging.getLogger(__name__)
 

@@ -50,11 +50,11 @@ from meshd.telemetry.observers import Observer
 from meshd.text import first_names
 
 if TYPE_CHECKING:
+    from meshd.agent.settings import AgentStatus
     from meshd.app.proxy.certs.metrics import ServedCertificateMetrics
     from meshd.app.proxy.certs.report import CertificateReporter
     from meshd.app.proxy.data_plane import DataPlane
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
-    from meshd.proxy.agent.settings import AgentStatus
     from meshd.proxy.upstream.endpoint import Ejection
 
 logger = logging.getLogger(__name__)

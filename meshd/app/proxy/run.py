@@ -22,10 +22,10 @@ import attrs
 import trio
 
 from meshd.app.process import runtime
-from meshd.app.process.children import die_with_parent, wait_exit
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sidecar import Sidecar, create_sidecar
 from meshd.app.settings import DRAIN_TIMEOUT, SidecarSettings
+from meshd.children import die_with_parent, wait_exit
 from meshd.errors import StartError
 from meshd.net import open_files
 from meshd.net.address import Address

@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Protocol
 import attrs
 import trio
 
-from meshd.app.process.children import describe_exit
 from meshd.app.workers import messages
 from meshd.app.workers.limits import WorkerPosition
 from meshd.app.workers.messages import Credentials, Order, Report, Start
 from meshd.app.workers.sockets import SharedListener
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.keygen import child_environment
+from meshd.children import describe_exit
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.batches import split_by_size
 from meshd.net.handover import Channel

@@ -57,7 +57,7 @@ from meshd.telemetry.metrics.merge import WorkerMetrics
 from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
-    from meshd.proxy.agent.spool import Spool
+    from meshd.agent.spool import Spool
 
 logger = logging.getLogger(__name__)
 
@@ -251,7 +251,7 @@ class Worker:
     def _open_spool(self, directory: str = "") -> Spool:
         if self._spool is None:
             # Only sidecars in large meshes get packs.
-            from meshd.proxy.agent.spool import Spool
+            from meshd.agent.spool import Spool
 
             self._spool = Spool(Path(directory) if directory else None)
         return self._spool

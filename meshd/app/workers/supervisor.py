@@ -28,7 +28,6 @@ import attrs
 import trio
 
 from meshd.app.limits import Limits
-from meshd.app.process.children import MIN_UPTIME, RestartBackoff
 from meshd.app.process.resources import AUTO, resident_bytes, workers_for
 from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import ProxySettings
@@ -40,6 +39,7 @@ from meshd.app.workers.pages import WorkerAdminPages
 from meshd.app.workers.relay import RateLimitRelay
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
 from meshd.certs.spiffe.svid import Identity
+from meshd.children import MIN_UPTIME, RestartBackoff
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
 from meshd.policy.limits.leases.ledger import NoLeaseStore

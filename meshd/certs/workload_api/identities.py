@@ -1,6 +1,6 @@
 """The certificates, trust bundles and tokens that the node agent holds, as the Workload API and SDS read them.
 
-The agent (``proxy/agent/node.py``) fills a keyring; the Workload API and SDS read it. All present data is one frozen
+The agent (``agent/node.py``) fills a keyring; the Workload API and SDS read it. All present data is one frozen
 value, ``KeyringSnapshot``. A stream uses one value for its response, and waits for the next.
 """
 

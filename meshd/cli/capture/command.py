@@ -16,7 +16,7 @@ from meshd.cli.output import print_message
 from meshd.errors import ConfigError
 
 if TYPE_CHECKING:
-    from meshd.proxy.capture.iptables import CaptureConfig
+    from meshd.capture.iptables import CaptureConfig
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -276,7 +276,7 @@ def install(
 
     Example: sudo meshd capture install --dns --exclude-outbound-ports 22
     """
-    from meshd.app.capture.kernel import Machine, describe, has_ipv6, install_in_pod, install_rules
+    from meshd.capture.kernel import Machine, describe, has_ipv6, install_in_pod, install_rules
 
     config = config_of(ports, proxy, dns_flags, exclusions, kernel, ipv6=has_ipv6() if ipv6 is None else ipv6)
     if dry_run:
@@ -297,7 +297,7 @@ def config_of(
     ipv6: bool,
 ) -> CaptureConfig:
     """The settings of all flags, checked."""
-    from meshd.proxy.capture.iptables import CaptureConfig, Mode
+    from meshd.capture.iptables import CaptureConfig, Mode
 
     inbound, outbound = ports_or_all(ports.inbound_ports), names_or_all(ports.outbound_ranges)
     if inbound is not None and ports.exclude_inbound_ports not in {"", SIDECAR_PORTS}:
@@ -338,7 +338,7 @@ def config_of(
 
 def servers_of(dns_flags: DnsFlags) -> tuple[str, ...] | None:
     """The name servers whose queries are captured; None means all."""
-    from meshd.app.capture.kernel import name_servers
+    from meshd.capture.kernel import name_servers
 
     addresses = names_or_all(dns_flags.dns_servers)
     if not dns_flags.dns:
@@ -360,11 +360,19 @@ def node(log_format: shared.LogFormatOption = "text", log_level: shared.LogLevel
     Example: meshd capture node
     """
     from meshd.app.process import logs
-    from meshd.cli.capture.node import run
+    from meshd.capture.node.daemon import run
 
     logs.set_up(Logging(log_format, log_level))
     gc.enable()
-    run(pod_config)
+    run(pod_config, _create_event)
+
+
+def _create_event(pod: str, reason: str) -> str:
+    # Only the child loads the client for the API server, which needs more memory than the rest of this program.
+    from meshd.cli.capture.events import create_event
+
+    create_event(pod, reason)
+    return ""
 
 
 def pod_config(flags: list[str]) -> CaptureConfig:
@@ -410,7 +418,7 @@ def wait(
 
     Example: meshd capture wait '--node-capture=["-u","1337"]'
     """
-    from meshd.cli.capture.status import wait_captured
+    from meshd.capture.node.status import wait_captured
 
     wait_captured()
 
@@ -418,7 +426,7 @@ def wait(
 @app.command("remove")
 def remove() -> None:
     """Remove the rules. Connections then go directly to their destinations."""
-    from meshd.app.capture.kernel import Machine, remove_rules
+    from meshd.capture.kernel import Machine, remove_rules
 
     had_rules = remove_rules(Machine())
     print_message("connections are no longer captured" if had_rules else "there were no rules to remove")

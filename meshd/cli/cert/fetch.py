@@ -16,6 +16,9 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.agent.client import Unreachable
+from meshd.agent.settings import NodeAgentSocket
+from meshd.agent.workload_api import SECURITY_HEADER, STREAM_LIMITS, watch_identities
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.signals import report_signals
 from meshd.app.proxy.discovery import find_agent
@@ -28,9 +31,6 @@ from meshd.net.grpc.calls import ClientCall, call_unary
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.network import SocketNetwork
 from meshd.net.unix import connect_unix
-from meshd.proxy.agent.client import Unreachable
-from meshd.proxy.agent.settings import NodeAgentSocket
-from meshd.proxy.agent.workload_api import SECURITY_HEADER, STREAM_LIMITS, watch_identities
 
 logger = logging.getLogger(__name__)
 

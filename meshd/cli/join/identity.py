@@ -7,6 +7,14 @@ from contextlib import suppress
 
 import attrs
 
+from meshd.agent.client import (
+    Channel,
+    ControlClient,
+    ControlPlaneFailover,
+    Unreachable,
+)
+from meshd.agent.enrolment import Enrolment
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.proxy.identity import directory_of
 from meshd.app.settings import ControlAccess
@@ -19,14 +27,6 @@ from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.cli.clients.control import unreachable_error
 from meshd.cli.clients.runner import run_async
 from meshd.errors import StartError
-from meshd.proxy.agent.client import (
-    Channel,
-    ControlClient,
-    ControlPlaneFailover,
-    Unreachable,
-)
-from meshd.proxy.agent.enrolment import Enrolment
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
 
 def redeem_token(access: ControlAccess) -> Identity:

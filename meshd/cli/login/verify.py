@@ -4,6 +4,14 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from meshd.agent.client import (
+    BootstrapTrust,
+    Channel,
+    ControlClient,
+    ControlPlaneRequest,
+    Unreachable,
+)
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.process.runtime import open_dependencies
 from meshd.certs.x509.crypto import LocalKeyMaker, describe
 from meshd.certs.x509.roots import TrustBundle, pinned_roots
@@ -15,14 +23,6 @@ from meshd.net.address import Address
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.operator import OperatorResponse
 from meshd.protocol.messages.proxy import BundleResponse, read
-from meshd.proxy.agent.client import (
-    BootstrapTrust,
-    Channel,
-    ControlClient,
-    ControlPlaneRequest,
-    Unreachable,
-)
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
 REFUSAL_STATUSES = (401, 403)
 

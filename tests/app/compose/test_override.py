@@ -6,7 +6,7 @@ import re
 import pytest
 import yaml
 
-from meshd.app.docker.containers import (
+from meshd.capture.docker.containers import (
     EXCLUDED_INBOUND,
     EXCLUDED_OUTBOUND,
     ICC_OPTION,

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.app.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND
+from meshd.capture.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND
 from tests.app.compose.projects import values_of
 
 OTHERS = {

@@ -7,13 +7,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from meshd.app.docker.cleaner import CleanerContainer, clean_up
-from meshd.app.docker.containers import COMPOSE_PROJECT, OWNER, ROLE
-from meshd.app.docker.firewall import Firewall
-from meshd.app.docker.plan import make_plan
-from meshd.app.docker.proxies import ProxyContext
-from meshd.app.docker.rules import Hold, chain_of
-from tests.app.docker.machine import FakeMachine
-from tests.app.docker.states import container, state_of
+from meshd.capture.docker.containers import COMPOSE_PROJECT, OWNER, ROLE
+from meshd.capture.docker.firewall import Firewall
+from meshd.capture.docker.plan import make_plan
+from meshd.capture.docker.proxies import ProxyContext
+from meshd.capture.docker.rules import Hold, chain_of
+from tests.support.builders.containers import container, state_of
+from tests.support.fakes.docker import FakeMachine
 
 AGENT, CONTROL = (container(each, {ROLE: each, COMPOSE_PROJECT: "shop"}, pid=0) for each in ("agent", "control"))
 OTHER_AGENT = container("other", {ROLE: "agent", COMPOSE_PROJECT: "blog"})

@@ -11,8 +11,8 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.docker.messages import INBOUND_PORT, OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
 from meshd.app.docker.network import NEW_PORT_TIMEOUT, PEER_TIMEOUT, ContainerNetwork, PeerIndex, tunnel_destination
+from meshd.capture.docker.messages import INBOUND_PORT, OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshd.app.docker.gateway import BINDING_OPTION, published_host
-from meshd.app.docker.visitors import GatewayNetwork, bind_ipv6
+from meshd.app.docker.visitors import GatewayNetwork
+from meshd.capture.docker.gateway import BINDING_OPTION, bind_ipv6, published_host
 from meshd.errors import ConnectionRefused
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources

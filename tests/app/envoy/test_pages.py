@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from meshd.app.envoy.pages import BOUNDS, EnvoyMetrics
+from meshd.envoy.resources import EndpointIdentity
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, Peer, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.root import Snapshot, Telemetry
-from meshd.proxy.envoy.resources import EndpointIdentity
 from meshd.telemetry.metrics.prometheus import Registry
 
 REVIEWS = "outbound|9080||reviews.default.svc.cluster.local"

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.app.envoy import wasm
 from tests.app.gateways import envoy_gateway
+from tests.support.builders import wasm
 from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import TYPES, envoy_filter, guard
 from tests.support.servers.envoy import envoy_path

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from meshd.app.envoy.supervisor import PREFIX, remove_abandoned_directories
-from meshd.proxy.envoy.context import EnvoySockets
+from meshd.envoy.context import EnvoySockets
 
 GONE = 2**22 + 1
 """More than any process's number."""

@@ -6,9 +6,9 @@ import attrs
 
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator
 from meshd.certs.spiffe.svid import SecretMaterial
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import SecretRef
-from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets
 from tests.support.builders.snapshots import gateway_to
 from tests.support.builders.tls import issue
 

@@ -71,7 +71,7 @@ async def test_cancelling_leaves_no_child(monkeypatch: pytest.MonkeyPatch) -> No
 
 @pytest.mark.slow
 def test_the_asking_side_loads_no_crypto_library() -> None:
-    code = "import sys, meshd.certs.x509.keygen, meshd.proxy.agent; sys.exit('cryptography' in sys.modules)"
+    code = "import sys, meshd.certs.x509.keygen, meshd.agent; sys.exit('cryptography' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 

@@ -12,7 +12,7 @@ from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.cluster import TlsMode
-from meshd.proxy.capture.records import table_of, with_virtual_listeners
+from meshd.proxy.dns.records import table_of, with_virtual_listeners
 from tests.support.builders.ambient import (
     AMBIENT_NAMESPACE,
     SETTING,

@@ -12,6 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.agent.settings import AgentLimits
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.bundle import SpiffeBundle, read_bundle
 from meshd.certs.spiffe.federation import FederatedTrust
@@ -39,7 +40,6 @@ from meshd.protocol.messages.evaluation import TrafficRequest
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SentText
 from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, CertificateRequest, SecretResponse, write
 from meshd.protocol.snapshot.root import SecretRef
-from meshd.proxy.agent.settings import AgentLimits
 from tests.support.builders.pki import make_ca
 from tests.support.mesh.control import LOCAL_SECRET, OPERATORS, RunningControl, WallClock, snapshot
 from tests.support.mesh.control_client import (

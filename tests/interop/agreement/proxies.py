@@ -14,11 +14,11 @@ import trio
 import trio.testing
 
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.envoy.http import restore_application_headers, save_application_headers
+from meshd.envoy.routes.tables import route_configuration
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
-from meshd.proxy.envoy.http import restore_application_headers, save_application_headers
-from meshd.proxy.envoy.routes.tables import route_configuration
 from tests.interop.agreement import istiod
 from tests.interop.agreement.calls import LOG, Called, Outcome, ScenarioNetwork, backend, domain, outcome, run_scenario
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
@@ -69,7 +69,7 @@ async def by_envoy(
     Args:
         scenarios: What is played.
         folder: For Envoy's files.
-        translated: Clusters and routes are a snapshot's as ``meshd.proxy.envoy`` says them, instead of as Istio does.
+        translated: Clusters and routes are a snapshot's as ``meshd.envoy`` says them, instead of as Istio does.
     """
     asked: dict[str, list[list[Called]]] = {}
     limit = trio.CapacityLimiter(AT_ONCE)

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.catalog import TrackedCatalog, catalog_of
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.dump import dump_with_packs
-from meshd.proxy.capture.records import PackedNames, similar_services_hint, table_of
+from meshd.proxy.dns.records import PackedNames, similar_services_hint, table_of
 from meshd.telemetry.metrics.labels import Callers
 from tests.support.builders.packed import HTTP, Sender, mesh_text, service
 

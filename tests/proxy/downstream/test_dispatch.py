@@ -12,6 +12,9 @@ import trio
 import trio.testing
 
 from meshd.app.proxy.sources.plain import plain_snapshot
+from meshd.envoy import listeners
+from meshd.envoy.context import EnvoySockets, TranslationContext
+from meshd.envoy.values import duration
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.memory import Wire
@@ -32,9 +35,6 @@ from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import MAX_OWN_CONNECTIONS, OwnConnections
 from meshd.proxy.downstream import dispatch
-from meshd.proxy.envoy import listeners
-from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
-from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.snapshots import A, B, assemble, forward, gateway, gateway_to, policy, route, table

@@ -11,6 +11,8 @@ from random import Random
 import attrs
 import trio
 
+from meshd.agent.node import NodeAgent
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.check.proxies import check_nodes
 from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
@@ -20,8 +22,6 @@ from meshd.errors import DeadlineExceeded
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.net.address import Address
 from meshd.protocol.messages.health import Line
-from meshd.proxy.agent.node import NodeAgent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.testing.config import MemoryStore
 from meshd.testing.machines import START_TIME, Clocks, Process, unplugged, wires_of
 from meshd.testing.processes import ControlProcess

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from meshd.agent.poller import Poller
 from meshd.control.api.requests import Caller, Request
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
-from meshd.proxy.agent.poller import Poller
 from tests.robustness.failed_parts.mesh import Part, open_failing_mesh, part_of, start_dependencies, start_etcd
 from tests.support.builders.resources import resource
 

@@ -11,6 +11,8 @@ from types import SimpleNamespace
 import attrs
 import trio
 
+from meshd.agent.node import NodeAgent
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.control.kubernetes.state import LIMITS as SECRET_LIMITS
 from meshd.app.control.replication import LIMITS as ETCD_LIMITS
 from meshd.certs.spiffe.bundle import write_bundle
@@ -41,8 +43,6 @@ from meshd.net.http.headers import ResponseHead
 from meshd.policy.jwt.jwks import KeySource
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
-from meshd.proxy.agent.node import NodeAgent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.robustness.silent_sources.network import PORT, SERVERS, SourceNetwork
 from tests.support.builders.pki import DAY, make_ca

@@ -26,8 +26,8 @@ OTHER_TESTS = {
         "robustness/silent_sources/test_servers.py::test_a_certificate_is_renewed_while_a_control_plane_hangs",
     ),
     "identities from the node agent": (
-        "proxy/agent/test_node.py::test_keys_that_are_kept_outlive_a_restart_without_a_control_plane",
-        "proxy/agent/test_workload_api.py::test_an_agent_that_goes_away_takes_nothing_with_it",
+        "agent/test_node.py::test_keys_that_are_kept_outlive_a_restart_without_a_control_plane",
+        "agent/test_workload_api.py::test_an_agent_that_goes_away_takes_nothing_with_it",
     ),
     "certificate from ACME": (
         "certs/acme/test_renewer.py::test_an_authority_that_hangs",
@@ -41,7 +41,7 @@ OTHER_TESTS = {
         "policy/mixer/test_grpc.py::test_answers_are_kept_as_long_as_they_say",
         "policy/mixer/test_grpc.py::test_without_an_answer_nobody_passes",
     ),
-    "Wasm module": ("app/envoy/test_modules.py::test_load",),
+    "Wasm module": ("envoy/runtime/test_modules.py::test_load",),
     "addresses of a service in DNS": (
         "robustness/silent_sources/test_dns.py::test_failures_cause_a_lookup",
         "proxy/upstream/test_discovery.py::test_only_an_answer_takes_hosts_away",
@@ -50,8 +50,8 @@ OTHER_TESTS = {
         "net/dns/test_resolver.py::test_a_hung_dns_server_delays_clients_only_once_and_its_late_answer_is_used",
     ),
     "name servers of the DNS proxy": (
-        "proxy/capture/test_dns.py::test_the_next_server_is_asked",
-        "proxy/capture/test_dns.py::test_a_changed_resolv_conf_is_used",
+        "proxy/dns/test_server.py::test_the_next_server_is_asked",
+        "proxy/dns/test_server.py::test_a_changed_resolv_conf_is_used",
     ),
 }
 """The copies that ``test_servers.py`` cannot run with every fault."""

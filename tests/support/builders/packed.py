@@ -7,6 +7,7 @@ from pathlib import Path
 
 import attrs
 
+from meshd.agent.spool import Spool
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.model.mesh import Mesh
@@ -16,7 +17,6 @@ from meshd.protocol.snapshot.encoder import join
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.packer import Packed, PackedHalf, Packer
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.agent.spool import Spool
 from tests.support.builders.documents import documents
 
 

@@ -14,6 +14,8 @@ from random import Random
 import attrs
 import trio
 
+from meshd.agent.runner import Agent
+from meshd.agent.settings import AgentConfig, AgentDependencies, AgentLimits, NodeAgentSocket
 from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.renewal import Rotation
 from meshd.certs.tls.contexts import TlsContexts
@@ -52,8 +54,6 @@ from meshd.protocol.messages.node import Entry, Selectors
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.encoder import EncodeMemo, Joined, SnapshotHalf, join
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
-from meshd.proxy.agent.runner import Agent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits, NodeAgentSocket
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.fakes.workload_api import FakeCaller, FakeKeyring
 

@@ -11,6 +11,8 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.agent.client import BootstrapTrust, Channel, ControlClient, ControlError, ControlPlaneRequest, Reply
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.control.ca import rotation_steps
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.svid import Identity
@@ -24,8 +26,6 @@ from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.agent.client import BootstrapTrust, Channel, ControlClient, ControlError, ControlPlaneRequest, Reply
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.testing import Mesh
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.mesh.control import CONTROL, OPERATORS, RunningControl, WallClock

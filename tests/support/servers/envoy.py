@@ -17,13 +17,13 @@ from urllib.request import urlopen
 
 import pytest
 
+from meshd.envoy.bootstrap import bootstrap
+from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
+from meshd.envoy.endpoints import load_assignment
+from meshd.envoy.logs import LogOutput, access_loggers
+from meshd.envoy.resources import LISTENERS, Resources, Translator, all_clusters
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.envoy.bootstrap import bootstrap
-from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
-from meshd.proxy.envoy.endpoints import load_assignment
-from meshd.proxy.envoy.logs import LogOutput, access_loggers
-from meshd.proxy.envoy.resources import LISTENERS, Resources, Translator, all_clusters
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 from tests.support.system.ports import free_port
 

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from meshd.agent.runner import Agent
+from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.discovery import find_identity_agent, find_local_token, has_joined
 from meshd.app.proxy.sources.abc import CurrentSecrets
@@ -30,16 +32,14 @@ from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OWN_LISTENER
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, Registration, read, write
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
-from meshd.proxy.agent.runner import Agent
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
 from meshd.text import mask_unprintable
 
 if TYPE_CHECKING:
+    from meshd.agent.call_sender import CallKindSender
     from meshd.app.proxy.program import Proxy
     from meshd.app.proxy.reports import EjectedEndpoints
     from meshd.protocol.messages.graph import TrafficRow
-    from meshd.proxy.agent.call_sender import CallKindSender
     from meshd.proxy.upstream.endpoint import Ejection
     from meshd.telemetry.graph.hosts import UnknownHosts
     from meshd.telemetry.graph.reporter import PendingReport
@@ -160,8 +160,8 @@ class ControlFeed:
             self._proxy.count_calls(None)
             return None
         # Older control planes do not want them, and a sidecar loads only what it uses.
+        from meshd.agent.call_sender import CallKindSender
         from meshd.protocol.messages.calls import ComparedNames
-        from meshd.proxy.agent.call_sender import CallKindSender
 
         self._proxy.count_calls(read(ComparedNames, names, lenient=True))
         self._call_sender = self._call_sender or CallKindSender(self._proxy.kinds_of_calls)

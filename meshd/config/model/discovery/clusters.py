@@ -116,7 +116,7 @@ def _with_cluster_addresses(service: Service, cluster: str, local: set[str]) -> 
 
 
 def _unused_address(host: str) -> str:
-    """An address besides those that the proxies' DNS allocates (``proxy/capture/records.py``).
+    """An address besides those that the proxies' DNS allocates (``proxy/dns/records.py``).
 
     The same host always gets the same address.
     """

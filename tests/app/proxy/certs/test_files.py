@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.agent.client import IdentityHolder
 from meshd.app.proxy.certs.files import FileSecrets, certificate_problem
 from meshd.app.proxy.sources.files import MeshSecrets
 from meshd.certs.spiffe.svid import SecretMaterial
@@ -21,7 +22,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.errors import IdentityError
 from meshd.protocol.snapshot.root import certificate_files, root_file
-from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.tls.handshakes import TlsKeys
 from tests.support.builders.pki import make_ca
 

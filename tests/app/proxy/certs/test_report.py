@@ -8,6 +8,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.agent.client import IdentityHolder
 from meshd.app.pem import read_pem
 from meshd.app.proxy.certs.files import FileSecrets
 from meshd.app.proxy.certs.report import REFRESH_INTERVAL, CertificateReporter
@@ -18,7 +19,6 @@ from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
-from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.support.builders.pki import make_ca

@@ -12,9 +12,9 @@ from meshd.analysis.analyzers.meshd.unsupported import unenforced
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import find_secret
+from meshd.envoy.filters.chain import route_filters
 from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers, RequestHead
-from meshd.proxy.envoy.filters.chain import route_filters
 from meshd.testing.client import Call
 from tests.support.builders import resources
 from tests.support.builders.compiled import GATEWAY, compiled

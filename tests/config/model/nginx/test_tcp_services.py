@@ -3,9 +3,9 @@
 import pytest
 
 from meshd.config.model.mesh import Mesh
+from meshd.envoy.listeners import _listener_filters
 from meshd.errors import ConfigError
 from meshd.net.address import Address
-from meshd.proxy.envoy.listeners import _listener_filters
 from meshd.testing import echo
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents

@@ -190,7 +190,7 @@ async def test_a_proxy_that_keeps_a_removed_root(mesh: Mesh, monkeypatch: pytest
     await remove_by_force(mesh)
     await mesh.sleep(130)
     assert await problems(mesh) == []
-    monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep_roots)
+    monkeypatch.setattr("meshd.agent.enrolment.Enrolment.refresh_bundle", keep_roots)
     root_rotation(mesh).prepare()
     await mesh.sleep(70)
     await expect(mesh, "error", "still use old root certificates", "update these proxies")
@@ -203,7 +203,7 @@ async def test_the_control_plane_ends_the_connections_of_a_removed_root(
     page = (await mesh.service("page")).workload
     root_rotation(mesh).prepare()
     await mesh.sleep(10)
-    monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep_roots)
+    monkeypatch.setattr("meshd.agent.enrolment.Enrolment.refresh_bundle", keep_roots)
     root_rotation(mesh).activate()
     await mesh.sleep(6)
     root_rotation(mesh).forget(force=True)

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshd.capture.node.daemon import parse_flags
 from meshd.cli.capture.command import pod_config
-from meshd.cli.capture.node import parse_flags
 from meshd.control.kubernetes.injection.annotations import CONFIG, USED_FIELDS
 from meshd.control.kubernetes.injection.pod import inject, injection_warnings
 from meshd.errors import ConfigError

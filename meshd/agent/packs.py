@@ -1,0 +1,87 @@
+"""Gets the packs that a snapshot lists (``protocol/snapshot/packs.py``), from the control plane or from the disk.
+
+A snapshot is applied only when all its packs are here and match their digests. So a sidecar needs no control plane for
+the first call to a service. Packs are not parsed here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from meshd.agent.client import Channel
+from meshd.agent.spool import Spool
+from meshd.certs.storage import Keystore
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.packs import digests_of, split_packs
+from meshd.protocol.snapshot.root import Snapshot
+
+BATCH_SIZE: Final = 32
+"""The packs of one request. With 10,000 services, the response has about 400 KiB."""
+
+
+class PackStore:
+    """The packs of a poller."""
+
+    def __init__(self, keystore: Keystore | None) -> None:
+        self._keystore = keystore
+        self._spool = Spool(None if keystore is None else keystore.directory)
+        self.applied: frozenset[str] = frozenset()
+
+    def load(self, snapshot: Snapshot) -> Snapshot:
+        """A stored snapshot with its stored packs.
+
+        Raises:
+            ConfigError: a pack is missing or damaged.
+        """
+        assert self._keystore is not None
+        for digest in self._spool.missing(digests_of(snapshot)):
+            with suppress(ConfigError):
+                if self._spool.add(self._keystore.load_unchecked(digest) or b"") == digest:
+                    continue
+            # A file of the right size would not be written again.
+            self._keystore.remove_parts((digest,))
+            raise ConfigError("this pack is missing or damaged", path=f"pack {digest[:12]}")
+        return self._spool.attach(snapshot)
+
+    async def fetch(self, channel: Channel, snapshot: Snapshot, included: bytes) -> Snapshot:
+        """A snapshot with its packs: the available ones, those in the response, and the fetched others.
+
+        Raises:
+            ConfigError: a response does not contain the right packs.
+        """
+        digests = digests_of(snapshot)
+        # The packs of an interrupted attempt stay if they are still current, so the next attempt is shorter.
+        self._spool.keep(self.applied.union(digests))
+        for pack in split_packs(included):
+            self._spool.add(pack)
+        await self._download(channel, digests)
+        return self._spool.attach(snapshot)
+
+    async def repair(self, channel: Channel) -> None:
+        """Fetch the packs again that could not be read. Raises as ``fetch``."""
+        await self._download(channel, self.applied)
+
+    async def _download(self, channel: Channel, digests: Iterable[str]) -> None:
+        missing = self._spool.missing(digests)
+        for offset in range(0, len(missing), BATCH_SIZE):
+            batch = tuple(missing[offset : offset + BATCH_SIZE])
+            body = await channel.fetch_digests("/v1/packs", batch)
+            for pack, digest in zip(split_packs(body), batch, strict=False):
+                if self._spool.add(pack) != digest:
+                    raise ConfigError(f"the content of the pack {digest[:12]} does not match its digest")
+            if remaining := self._spool.missing(batch):
+                raise ConfigError(f"the response lacks the pack {remaining[0][:12]}")
+
+    def adopt(self, snapshot: Snapshot) -> None:
+        """This snapshot is applied now. It may have no packs."""
+        self.applied = frozenset(digests_of(snapshot) if snapshot.packs else ()) - {""}
+        self._spool.keep(self.applied)
+
+    def compressed(self, digest: str) -> bytes | None:
+        """A pack for the disk; None if it is no longer available."""
+        pack = self._spool.packs.get(digest)
+        with suppress(ConfigError):
+            return None if pack is None or pack.lost else pack.compressed()
+        return None

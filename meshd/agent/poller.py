@@ -1,0 +1,434 @@
+"""Polls the control plane for configuration, checks it, applies it, and reports the result.
+
+A configuration is applied completely or not at all. The manifest must match its version, and every part its digest.
+The whole must be a snapshot of our own mesh, and not older than the last one of this control plane. Then one call
+applies it, or it is rejected with a reason. After any error, the last valid configuration stays in force, also on
+disk.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from meshd.agent.client import Channel, ControlClient, ControlPlaneRequest, Reply, Unreachable
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import SecretMaterial
+from meshd.certs.storage import Keystore
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import (
+    BUNDLE_HEADER,
+    FORMAT_HEADER,
+    GENERATION_HEADER,
+    MAX_BATCH_PARTS,
+    MAX_REASON_LENGTH,
+    RECALL_HEADER,
+    STATUS_HEADER,
+    TAP_HEADER,
+    TAP_SUPPORT_HEADER,
+    PollStatus,
+    write,
+)
+from meshd.protocol.snapshot import decoder, merkle
+from meshd.protocol.snapshot.codec import UnknownPart
+from meshd.protocol.snapshot.decoder import MAX_INLINE_SIZE, NEWS_HEADER, PACKS_HEADER, split_off_packs, split_response
+from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.root import SecretRef, Snapshot
+
+if TYPE_CHECKING:
+    from meshd.agent.packs import PackStore
+
+log = logging.getLogger(__name__)
+
+
+UNUSED_PARTS_DIVISOR = 8
+"""The parts are checked for their use when an eighth of the stored ones may be unused."""
+
+Apply = Callable[[Snapshot], None]
+"""Applies a snapshot immediately, or raises ``ConfigError`` and changes nothing."""
+WaitSettled = Callable[[], Awaitable[None]]
+"""Waits until every process of the proxy uses the snapshot, for a limited time."""
+
+ReportHeaders = Callable[[], tuple[tuple[bytes, bytes], ...]]
+"""Returns headers with additional reports. Control planes that do not know them ignore them."""
+
+
+async def settle_immediately() -> None:
+    """``WaitSettled`` for a proxy with one process."""
+
+
+@attrs.frozen
+class PollResult:
+    """The result of a poll."""
+
+    bundle_version: str
+    """The control plane's version of the roots, "" if the response does not contain it."""
+    changed: bool
+    quick: bool
+    """Whether the response came immediately and without changes."""
+    recall_query: bytes = b""
+    """A search for one recorded request (``protocol/messages/recorder.py``), b"" for none."""
+    tap_queries: tuple[bytes, ...] = ()
+    """Queries for the last requests, one for each client."""
+
+
+class Poller:
+    """Holds the configuration. Created by ``Agent``."""
+
+    def __init__(
+        self,
+        control: ControlClient,
+        apply: Apply,
+        *,
+        bundle_version: Callable[[], str] = str,
+        keystore: Keystore | None,
+        settled: WaitSettled = settle_immediately,
+    ) -> None:
+        """Create a poller without a configuration.
+
+        Args:
+            control: Has the limits, and the identity with the trust domain of our mesh.
+            apply: Applies a snapshot.
+            bundle_version: Returns the version of the trusted roots.
+            keystore: Stores the applied configuration, if there is one.
+            settled: Awaited before the control plane receives the confirmation.
+        """
+        self._limits = control.config.limits
+        self._holder = control.holder
+        self._apply = apply
+        self._bundle_version = bundle_version
+        self._keystore = keystore
+        self._settled = settled
+        self.applied = ""
+        self.from_disk = False
+        self.refused = ""
+        self.refused_reason = ""
+        self.secrets: Mapping[str, SecretMaterial] = {}
+        self.downloading_since = math.inf
+        """trio's clock: when the present download began."""
+        self.report_headers: ReportHeaders = tuple
+        self.saved: Snapshot | None = None
+        """The configuration from the disk, until it or a newer one is applied."""
+        self._parts: dict[str, bytes] = {}
+        # A download keeps its progress until a configuration is applied.
+        self._fetched_parts: dict[str, bytes] = {}
+        self._fetched_secrets: dict[str, SecretMaterial] = {}
+        self._packs: PackStore | None = None
+        self._lacks_secrets = False
+        """Whether the stored secrets are damaged. Polls then name no version, so that everything is fetched again."""
+        self._max_parts = 0
+        """With more parts, unused ones are searched for."""
+        self._memo = decoder.DecodeMemo()
+        self._ignored_parts: tuple[str, ...] = ()
+        self._epoch, self._generation = "", 0
+        self._unsaved: bytes | None = None
+        """The applied manifest, until it is on disk."""
+        self._on_disk: set[str] | None = None
+        """The parts on disk; None until they have been checked."""
+
+    def load(self) -> bool:
+        """Read the last valid configuration from the disk, but do not apply it. Return False if there is none."""
+        manifest = self._keystore.load_manifest() if self._keystore else None
+        if self._keystore is None or manifest is None:
+            return False
+        parts: dict[str, bytes] = {}
+
+        def get_part(digest: str) -> bytes:
+            assert self._keystore is not None
+            part = self._keystore.load_part(digest)
+            if part is None:
+                raise KeyError(digest)
+            parts[digest] = part
+            return part
+
+        self.secrets = self._keystore.load_secrets()
+        try:
+            snapshot = self._decode(manifest, get_part)
+            if snapshot.packs:
+                snapshot = self._pack_store().load(snapshot)
+        except ConfigError as error:
+            log.warning("the stored configuration cannot be used", extra={"error": str(error)})
+            return False
+        self._parts = parts
+        if self._packs is not None:
+            self._packs.adopt(snapshot)
+        self.saved = snapshot
+        self._lacks_secrets = any(ref.version and ref.name not in self.secrets for ref in snapshot.secrets)
+        return True
+
+    def use_saved(self, *, is_current: bool = False) -> None:
+        """Apply the configuration from the disk, unless there is a newer one. ``is_current``: the control plane has it."""
+        snapshot, self.saved = self.saved, None
+        if snapshot is None:
+            return
+        try:
+            self._apply(snapshot)
+        except ConfigError as error:
+            log.warning("the stored configuration cannot be used", extra={"error": str(error)})
+            return
+        self.applied, self.from_disk = snapshot.version, not is_current
+        if not is_current:
+            log.info("started with the stored configuration", extra={"version": snapshot.version})
+
+    def _pack_store(self) -> PackStore:
+        if self._packs is None:
+            # Only sidecars in large meshes get packs.
+            from meshd.agent.packs import PackStore
+
+            self._packs = PackStore(self._keystore)
+        return self._packs
+
+    async def poll(self, channel: Channel, *, waits: bool = True) -> PollResult:
+        """Send one poll, and apply the changes. ``waits``: whether the control plane may wait for a change.
+
+        Raises:
+            Unreachable, ControlError, IdentityError: as ``Channel.request``.
+            ConfigError: the response is not a configuration of our mesh. The last valid one stays.
+        """
+        limits = self._limits
+        saved = "" if self.saved is None else self.saved.version
+        complete = "" if self._lacks_secrets else self.applied or saved
+        versions = [version for version in (complete, self.refused) if version]
+        waits = waits and not saved
+        started = trio.current_time()
+        reply = await channel.request(self._poll_request(versions, waits=waits))
+        try:
+            body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
+            manifest, included = split_response(body, reply.headers.get(NEWS_HEADER))
+            reply = attrs.evolve(reply, body=manifest)
+            version = self._version_of(reply)
+            changed = self._is_changed(reply, version, versions)
+            if version == saved:
+                self.use_saved(is_current=True)
+            self.downloading_since = trio.current_time()
+            with trio.fail_after(limits.fetch_timeout):
+                if changed:
+                    await self._update(channel, manifest, version, included, packs)
+                elif self._packs is not None and version == self.applied:
+                    await self._packs.repair(channel)
+        except trio.TooSlowError as error:
+            raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
+        finally:
+            self.downloading_since = math.inf
+        # The saved configuration is still unused only if the proxy has refused the current one.
+        self.use_saved()
+        self._epoch, self._generation = _read_epoch_and_generation(reply)
+        if version == self.applied:
+            self.from_disk = False
+            self.refused = self.refused_reason = ""
+        bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
+        quick = waits and not changed and trio.current_time() - started < limits.poll_interval
+        recall_query = reply.headers.get(RECALL_HEADER) or b""
+        return PollResult(bundle, changed, quick, recall_query, tuple(reply.headers.get_all(TAP_HEADER)))
+
+    def status_headers(self) -> tuple[tuple[bytes, bytes], ...]:
+        """Return headers with the present version and the supported snapshot format."""
+        status = PollStatus(self.applied, self.refused, self.refused_reason)
+        return (FORMAT_HEADER, str(FORMAT).encode()), (STATUS_HEADER, write(status))
+
+    def _poll_request(self, versions: list[str], *, waits: bool) -> ControlPlaneRequest:
+        limits = self._limits
+        headers = [
+            *self.status_headers(),
+            (BUNDLE_HEADER, self._bundle_version().encode()),
+            (TAP_SUPPORT_HEADER, b"requests"),
+            (NEWS_HEADER, str(MAX_INLINE_SIZE).encode()),
+            *self.report_headers(),
+        ]
+        wait = 0.0
+        if versions:
+            # Without a known version, the control plane responds immediately.
+            wait = limits.poll_wait if waits else 0.0
+            headers.append((b"if-none-match", ", ".join(f'"{version}"' for version in versions).encode()))
+            headers.append((b"prefer", f"wait={wait:.0f}".encode()))
+        timeout = wait + limits.request_timeout
+        return ControlPlaneRequest(b"GET", "/v1/config", b"", tuple(headers), limits.max_manifest, timeout)
+
+    def _version_of(self, reply: Reply) -> str:
+        version = (reply.headers.get(b"etag") or b"").decode("ascii", "replace").strip('"')
+        if reply.status == 200 and merkle.digest(reply.body) != version:
+            raise ConfigError("the configuration's manifest does not match its version")
+        epoch, generation = _read_epoch_and_generation(reply)
+        if epoch == self._epoch and generation < self._generation:
+            raise ConfigError("the control plane sent an older configuration than before")
+        return version
+
+    def _is_changed(self, reply: Reply, version: str, versions: list[str]) -> bool:
+        if reply.status == 200:
+            return version not in versions
+        if reply.status != 304 or version not in versions:
+            raise ConfigError(
+                "the control plane reports an unchanged configuration, but of a version that this proxy does not have"
+            )
+        return False
+
+    async def _update(
+        self, channel: Channel, manifest: bytes, version: str, included: dict[str, bytes], packs: bytes
+    ) -> None:
+        try:
+            parts = await self._fetch(channel, manifest, included)
+            snapshot = self._decode(manifest, parts.__getitem__)
+        except UnknownPart as error:
+            # Fetching it again would not help. Report the error to the control plane, and wait for the next version.
+            self._refuse(version, f"the release of this proxy does not support a part of the configuration: {error}")
+            return
+        if snapshot.packs:
+            snapshot = await self._pack_store().fetch(channel, snapshot, packs)
+        secrets = await self._fetch_secrets(channel, snapshot.secrets)
+        before, self.secrets = self.secrets, secrets
+        try:
+            self._apply(snapshot)
+        except ConfigError as error:
+            self.secrets = before
+            self._refuse(version, str(error))
+            return
+        except Exception as error:
+            # A bug in the preparation. The proxy continues with its present configuration, and the log contains the
+            # traceback.
+            self.secrets = before
+            log.exception(
+                "a configuration cannot be applied because of a bug in meshd", extra={"version": version[:12]}
+            )
+            self._refuse(version, f"internal error: {type(error).__name__}")
+            return
+        self.applied, self.refused, self.refused_reason = version, "", ""
+        self._parts, self.saved, self._lacks_secrets = parts, None, False
+        self._fetched_parts, self._fetched_secrets = {}, {}
+        if self._packs is not None:
+            self._packs.adopt(snapshot)
+        self._unsaved = manifest
+        await self.save()
+        await self._settled()
+
+    def _refuse(self, version: str, reason: str) -> None:
+        self.refused, self.refused_reason = version, reason[:MAX_REASON_LENGTH]
+        log.warning("configuration refused", extra={"version": version[:12], "reason": reason})
+
+    def _decode(self, manifest: bytes, get_part: Callable[[str], bytes]) -> Snapshot:
+        try:
+            snapshot = decoder.decode(manifest, get_part, self._memo)
+        except ConfigError:
+            raise
+        except Exception as error:
+            # A bug in the parser must not end a running proxy.
+            log.exception("a configuration cannot be read because of a bug in meshd")
+            raise ConfigError(f"internal error while reading: {type(error).__name__}") from error
+        self._check_mesh(snapshot)
+        if self._memo.ignored != self._ignored_parts:
+            self._ignored_parts = self._memo.ignored
+            if self._ignored_parts:
+                log.warning(
+                    "the configuration comes from a newer release; this proxy ignores the unknown parts",
+                    extra={"parts": ", ".join(self._ignored_parts)},
+                )
+        return snapshot
+
+    def _check_mesh(self, snapshot: Snapshot) -> None:
+        identity = self._holder.current
+        local_domain = SpiffeId.parse(identity.spiffe_id).trust_domain if identity else ""
+        if local_domain and snapshot.trust_domain != local_domain:
+            raise ConfigError(
+                f"the configuration belongs to the mesh {snapshot.trust_domain!r}, but this proxy to {local_domain!r}"
+            )
+
+    async def _fetch(self, channel: Channel, manifest: bytes, included: dict[str, bytes]) -> dict[str, bytes]:
+        """Return all parts of a manifest: the available ones, those in the response, and the fetched others."""
+        is_resumed = bool(self._fetched_parts)
+        if sum(map(len, self._fetched_parts.values())) > self._limits.max_parts:
+            self._fetched_parts = {}
+        fetched = self._fetched_parts
+        fetched.update(included)
+
+        def find_part(digest: str) -> bytes | None:
+            return fetched.get(digest) or self._parts.get(digest)
+
+        for _ in range(self._limits.max_fetch_rounds):
+            # The parts of the applied configuration are complete, and were checked when they arrived.
+            missing = decoder.missing_digests(manifest, find_part, whole=self._parts.keys())
+            if not missing:
+                break
+            # Usually the response already contains all new parts.
+            from meshd.agent.parts import fetch_parts
+
+            for offset in range(0, len(missing), MAX_BATCH_PARTS):
+                fetched.update(await fetch_parts(channel, missing[offset : offset + MAX_BATCH_PARTS]))
+        else:
+            raise ConfigError("the configuration has more levels than the limit")
+        all_parts = self._parts | fetched
+        # An earlier attempt may have left nodes without their leaves.
+        if len(all_parts) <= self._max_parts and not is_resumed:
+            return all_parts
+        used = _used_parts(manifest, find_part)
+        self._fetched_parts = {digest: part for digest, part in fetched.items() if digest in used}
+        stored = len(used) + (0 if self._packs is None else len(self._packs.applied))
+        self._max_parts = len(used) + stored // UNUSED_PARTS_DIVISOR
+        return used
+
+    async def _fetch_secrets(self, channel: Channel, refs: tuple[SecretRef, ...]) -> dict[str, SecretMaterial]:
+        # A secret without a version is a file of this machine, or does not exist, so it cannot be fetched.
+        named = tuple(ref for ref in refs if ref.version)
+        if not named:
+            return {}
+        from meshd.agent.parts import fetch_secrets
+
+        return await fetch_secrets(channel, named, self.secrets, self._fetched_secrets)
+
+    async def save(self) -> None:
+        """Store the applied configuration, if it is not on disk yet: first the parts, then the manifest.
+
+        Then remove unused parts. If the disk is full, the old configuration stays complete until there is room for the new one.
+        """
+        keystore, manifest = self._keystore, self._unsaved
+        if keystore is None or manifest is None:
+            return
+        parts = self._parts
+        failures_before = keystore.failures
+        before = self._on_disk or set()
+        names = parts.keys() | (() if self._packs is None else self._packs.applied)
+        for count, digest in enumerate(names - before):
+            data = parts.get(digest) or self._pack_store().compressed(digest)
+            if data is None:
+                # A newer configuration or the repair of this pack follows.
+                return
+            keystore.save_part(digest, data)
+            if count % 8 == 7:
+                # The first configuration of a large mesh has many files. The first calls run in between.
+                # A stop must not cancel this, or the next start could use older policies than those in force.
+                await trio.lowlevel.cancel_shielded_checkpoint()
+        keystore.save_secrets(self.secrets)
+        if keystore.failures == failures_before:
+            keystore.save_manifest(manifest)
+        if keystore.failures != failures_before:
+            # Some parts may be on disk. They are checked after the next successful attempt.
+            self._on_disk = None
+            return
+        self._unsaved = None
+        if self._on_disk is None:
+            keystore.prune_parts(names)
+        else:
+            keystore.remove_parts(before - names)
+        self._on_disk = names
+
+
+def _used_parts(manifest: bytes, find_part: Callable[[str], bytes | None]) -> dict[str, bytes]:
+    """Return exactly the parts that a complete manifest uses."""
+    used: dict[str, bytes] = {}
+
+    def record(digest: str) -> bytes | None:
+        part = find_part(digest)
+        if part is not None:
+            used[digest] = part
+        return part
+
+    decoder.missing_digests(manifest, record)
+    return used
+
+
+def _read_epoch_and_generation(reply: Reply) -> tuple[str, int]:
+    epoch, _, count = (reply.headers.get(GENERATION_HEADER) or b"").decode("ascii", "replace").partition(".")
+    return epoch, int(count) if count.isdigit() and len(count) < 19 else 0

@@ -1,0 +1,187 @@
+"""Registers the proxy with each control plane, and renews the registration.
+
+Each control plane gets the registration, so that each is sufficient alone.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import NoReturn
+
+import attrs
+import trio
+
+from meshd.agent.client import (
+    EXPECTED_ERRORS,
+    REJOIN_ACTIVITY,
+    Channel,
+    ControlClient,
+    ControlError,
+    ControlPlaneConnectionStatus,
+    ControlPlaneFailover,
+    ControlPlaneRequest,
+)
+from meshd.agent.graph_sender import CallReportSender
+from meshd.agent.poller import ReportHeaders
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.address import Address
+from meshd.protocol.messages.proxy import Registration, RegistrationReply, format_of, read, write
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
+
+log = logging.getLogger(__name__)
+
+
+class ProxyRegistrar:
+    """The registration at one control plane. Created by ``Agent``."""
+
+    def __init__(
+        self,
+        address: Address,
+        control: ControlClient,
+        registration: Callable[[], Registration],
+        headers: ReportHeaders,
+        *,
+        rejoin: Callable[[], Awaitable[None]],
+        call_reports: CallReportSender,
+        on_link_change: Callable[[], None],
+    ) -> None:
+        """Prepare without sending anything.
+
+        ``registration`` and ``headers`` return the present registration and the additional reports.
+        ``rejoin`` is called if the control plane does not accept our certificate.
+
+
+        ``on_link_change`` is called when registrations begin to fail, and when they work again.
+        """
+        self._address = address
+        self._config = config = control.config
+        self._deps = control.deps
+        self._is_only_control_plane = len(control.failover) == 1
+        """Whether this is the only control plane. Reports about calls then use the same connection."""
+        connection_status = ControlPlaneConnectionStatus(config, control.deps, ControlPlaneFailover((address,)))
+        self.contact = control.contact if self._is_only_control_plane else connection_status
+        """If one of several control planes is unavailable, this is not a problem of the agent."""
+        self._registration = registration
+        self._headers = headers
+        self._rejoin = rejoin
+        self._call_reports = call_reports
+        self._on_link_change = on_link_change
+        self.failing_since: float | None = None
+        """trio's clock: when the first of the failed registrations began. None: the last one has worked."""
+        self.registered = False
+        # A proxy with a group must never be registered without it, not even briefly. Therefore begin with the newest
+        # format.
+        self._format = FORMAT if config.registration.group else FIRST_FORMAT
+        self._refused_reason = ""
+        self._renew_now = trio.Event()
+        self._renewed_early = False
+        self._accepted = trio.Event()
+
+    async def wait_known(self) -> None:
+        """Wait until the control plane has our registration."""
+        await self._accepted.wait()
+
+    def register_now(self) -> None:
+        """Register again now, because the registration has changed."""
+        self._renew_now.set()
+
+    def register_soon(self) -> None:
+        """Register again soon, because a report has changed.
+
+        There is at most one additional registration between two renewals.
+        """
+        if not self._renewed_early:
+            self._renewed_early = True
+            self._renew_now.set()
+
+    async def run(self, channel: Channel) -> NoReturn:
+        """Register, and renew the registration, until cancelled."""
+        failures = 0
+        while True:
+            self._renew_now, started = trio.Event(), trio.current_time()
+            try:
+                ttl = await self.register(channel)
+            except EXPECTED_ERRORS as error:
+                failures += 1
+                self.contact.failed("registration", error, failures)
+                if self.failing_since is None:
+                    self.failing_since = started
+                    self._on_link_change()
+                if not self._registration().group or (isinstance(error, ControlError) and error.final):
+                    # An older release may have replaced the control plane.
+                    self._format = FIRST_FORMAT
+                if isinstance(error, IdentityError) and not self.contact.last and self._config.token:
+                    await self._rejoin()
+                await trio.sleep(self.contact.pause(error, failures))
+                continue
+            failures = 0
+            self.contact.worked("registration", REJOIN_ACTIVITY)
+            if self.failing_since is not None:
+                self.failing_since = None
+                self._on_link_change()
+            # Renew after a third of the lifetime, so that two renewals may fail. The time is random, to distribute the
+            # load.
+            pause = ttl / 3 * self._deps.rng.uniform(0.8, 1.0)
+            timed_out = await self._call_reports.until(
+                self._renew_now, pause, *((channel,) if self._is_only_control_plane else ())
+            )
+            self._renewed_early = self._renewed_early and not timed_out
+
+    async def register(self, channel: Channel) -> float:
+        """Register once. Return the lifetime of the registration in seconds.
+
+        Raises:
+            Unreachable, ControlError, IdentityError, ConfigError: the proxy is not registered.
+        """
+        wanted = registration = self._registration()
+        if wanted.ports:
+            # Without its ports, a container would leave its service for a moment.
+            self._format = FORMAT
+        if wanted.group and self._format == FIRST_FORMAT:
+            # The control plane has rejected the unknown group. Until it is upgraded, this proxy gets no requests.
+            registration = attrs.evolve(wanted, group="", healthy=False)
+        request = ControlPlaneRequest(b"PUT", "/v1/registration", write(registration, self._format), self._headers())
+        before, self.registered = self.registered, True
+        try:
+            # If this request is cancelled, the proxy may be registered nevertheless, and must unregister.
+            reply = await channel.request(request)
+        except EXPECTED_ERRORS:
+            self.registered = before
+            raise
+        self._call_reports.read_response(reply.headers)
+        supported = format_of(reply.headers)
+        if wanted.group and supported == FIRST_FORMAT:
+            raise ConfigError(
+                f"the release of the control plane at {self._address} does not support WorkloadGroups:"
+                " upgrade it, or start this proxy without --group"
+            )
+        if write(wanted, supported) != request.body:
+            # The control plane has another release than expected. Register again in its format.
+            self._renew_now.set()
+        self._format = supported
+        if registration.group == wanted.group:
+            self._accepted.set()
+        result = read(RegistrationReply, reply.body, lenient=True)
+        if result.refused and result.refused != self._refused_reason:
+            log.warning("this proxy gets no requests from callers: %s", result.refused)
+        elif self._refused_reason and not result.refused:
+            log.info("this proxy gets requests from callers again")
+        self._refused_reason = result.refused
+        return float(result.ttl)
+
+    async def leave(self, channel: Channel) -> None:
+        """Unregister, if the proxy may be registered. Takes at most ``leave_timeout``, and never fails."""
+        if not self.registered:
+            return
+        request = ControlPlaneRequest(b"DELETE", "/v1/registration", timeout=self._config.limits.leave_timeout)
+        try:
+            await channel.request(request)
+            self.registered = False
+        except EXPECTED_ERRORS as error:
+            log.info(
+                "the proxy stopped without unregistering at the control plane",
+                extra={"control": str(self._address), "error": str(error)},
+            )
+        finally:
+            channel.close()

@@ -1,0 +1,69 @@
+"""Sends recorded requests of this proxy to the control plane when an operator asks for them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from typing import Any, TypeVar, cast
+
+import trio
+
+from meshd.agent.client import Channel, ControlPlaneRequest, fill_message
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import read
+from meshd.protocol.messages.recorder import (
+    MAX_RECALL_RECORDS,
+    FoundRequest,
+    SearchResult,
+    TappedRequest,
+    TapQuery,
+    TapResult,
+)
+from meshd.protocol.snapshot.codec import cached_codec
+
+FindRecordedRequests = Callable[[Mapping[str, str]], Awaitable[Sequence[Mapping[str, Any]]]]
+"""Returns the recorded requests, the newest first. The filters and fields are those of ``telemetry/recorder/json.py``."""
+
+TIMEOUT = 2.0
+"""Seconds for searching, and for sending. The operator waits no longer, and the next poll waits in the meantime."""
+
+T = TypeVar("T")
+
+
+async def upload_recorded_request(channel: Channel, header: bytes, recall: FindRecordedRequests) -> None:
+    """Respond to a query about one request. ``header`` is the value of ``RECALL_HEADER``.
+
+    Raises:
+        Unreachable, ControlError, IdentityError: as ``Channel.request``.
+    """
+    number, _, request_id = header.decode("ascii", "replace").partition(" ")
+    if not (number.isdigit() and len(number) < 16 and request_id):
+        return
+
+    with trio.move_on_after(TIMEOUT):
+        records = _decode_records(FoundRequest, await recall({"id": request_id, "limit": str(MAX_RECALL_RECORDS)}))
+        _, body = fill_message(records, lambda part: SearchResult(int(number), part))
+        await channel.request(ControlPlaneRequest(b"POST", "/v1/recollections", body, timeout=TIMEOUT))
+
+
+async def upload_latest_requests(channel: Channel, header: bytes, recall: FindRecordedRequests) -> None:
+    """Respond to a query about the last requests. ``header`` is the value of ``TAP_HEADER``."""
+    try:
+        query = read(TapQuery, header)
+    except ConfigError:
+        # A newer release has sent an unknown query. Without a response, it ignores this proxy.
+        return
+
+    limit = min(query.limit, MAX_RECALL_RECORDS)
+    filters = {"id": query.id, "status": query.status, "path": query.path}
+    # One additional request shows whether there are more.
+    limits = {"since": f"-{max(query.since, 0.001):.3f}", "limit": str(limit + 1)}
+    with trio.move_on_after(TIMEOUT):
+        records = await recall({**filters, **limits})
+        requests = _decode_records(TappedRequest, [{"worker": 0, **record} for record in records[:limit]])
+        _, body = fill_message(requests, lambda part: TapResult(query.number, part, more=len(part) < len(records)))
+        await channel.request(ControlPlaneRequest(b"POST", "/v1/sightings", body, timeout=TIMEOUT))
+
+
+def _decode_records(kind: type[T], records: Sequence[Mapping[str, Any]]) -> tuple[T, ...]:
+    codec = cached_codec(cast("Hashable", kind), lenient=True)
+    return tuple(codec.read(dict(record), "requests") for record in records)

@@ -1,0 +1,509 @@
+"""Reads the engine's description of a container, and decides what its labels mean. Pure."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from ipaddress import ip_network
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from meshd.capture.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
+from meshd.config.documents.publish import parse_site
+from meshd.config.model.hosts import service_host
+from meshd.errors import ConfigError
+from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS, permissive_label
+from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, Registration
+
+INJECT: Final = "sidecar.istio.io/inject"
+HOST: Final = "meshd.dev/host"
+SERVICE: Final = "meshd.dev/service"
+NAMESPACE: Final = "meshd.dev/namespace"
+SERVICE_ACCOUNT: Final = "meshd.dev/service-account"
+PORTS: Final = "meshd.dev/ports"
+EXCLUDED_INBOUND: Final = "traffic.sidecar.istio.io/excludeInboundPorts"
+EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
+INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
+PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
+KNOWN_LABELS: Final = PORT_LABELS | {INTERCEPTION_MODE, INJECT, HOST, SERVICE, NAMESPACE, SERVICE_ACCOUNT}
+"""The labels that users set. ``meshd check`` warns about similar ones."""
+ROLE: Final = "meshd.dev/role"
+"""On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""
+OWNER: Final = "meshd.dev/owner"
+"""The label of a proxy's container that tells for what it was created."""
+AGENT_LABEL: Final = "meshd.dev/agent"
+"""The label that names the agent of a gateway."""
+OPENED_BY_AGENT: Final = "meshd.dev/opened-by-agent"
+"""The label of a network whose containers cannot reach each other before the agent runs."""
+ICC_OPTION: Final = "com.docker.network.bridge.enable_icc"
+COMPOSE_PROJECT: Final = "com.docker.compose.project"
+COMPOSE_SERVICE: Final = "com.docker.compose.service"
+COMPOSE_ONE_OFF: Final = "com.docker.compose.oneoff"
+COMPOSE_HOOK: Final = "com.docker.compose.hook"
+COMPOSE_NUMBER: Final = "com.docker.compose.container-number"
+COMPOSE_DEPENDENCIES: Final = "com.docker.compose.depends_on"
+
+DEFAULT_STOP_TIMEOUT: Final = 10
+"""Source: ``docker stop``."""
+MAX_RANGE_SIZE: Final = MAX_PERMISSIVE_PORTS
+"""Of a range of TCP ports in a label. Each port has rules of its own."""
+HTTP_PORT: Final = 80
+NON_HTTP_PORTS: Final = frozenset(
+    {21, 22, 23, 25, 53, 110, 143, 389, 443, 445, 465, 587, 636, 993, 995, 1025, 1433, 1521, 1883, 1935, 2222, 3306}
+    | {4222, 4369, 5432, 5671, 5672, 5900, 6379, 6881, 8883, 9042, 11211, 26257, 27017}
+)
+"""The usual ports of SSH, mail, TLS, databases and brokers."""
+
+HTTP_PROTOCOLS: Final = ("http", "http2", "grpc", "grpc-web")
+PROTOCOLS: Final = (*HTTP_PROTOCOLS, "https", "tls", "tcp")
+FALSE: Final = frozenset({"false", "no", "n", "off", "0", "disabled"})
+"""All other values ask for a sidecar, so that a typing error does not leave a container open."""
+IGNORED_LABELS: Final = ("com.docker.", "org.opencontainers.", "org.label-schema.", "traefik.", "desktop.docker.io/")
+"""Prefixes of labels that describe the image or configure other programs."""
+SANDBOX_RUNTIMES: Final = ("runsc", "gvisor", "kata")
+"""Parts of the names of runtimes with a network stack of their own, whose packets pass no rule of the container."""
+FORWARDING_SETTINGS: Final = ("net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding", "net.ipv6.conf.all.forwarding")
+_DNS_LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+
+Summary = Mapping[str, Any]
+"""An item of a list from the engine."""
+
+
+@attrs.frozen(kw_only=True)
+class Container:
+    """The part of ``GET /containers/ID/json`` that meshd uses."""
+
+    id: str
+    name: str
+    hostname: str = ""
+    image: str = ""
+    image_name: str = ""
+    labels: Mapping[str, str] = attrs.field(factory=dict)
+    pid: int = 0
+    """0 if it does not run."""
+    started_at: str = ""
+    health: str = ""
+    """``starting``, ``healthy``, ``unhealthy`` or ``paused``; "" without a health check."""
+    user: str = ""
+    runtime: str = ""
+    network_mode: str = ""
+    networks: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
+    """The addresses in each network, by its name, with IPv4 first."""
+    aliases: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
+    """Its further names in each network, in lower case."""
+    links: frozenset[str] = frozenset()
+    """The names that it has given to other containers."""
+    link_local_addresses: tuple[str, ...] = ()
+    is_router: bool = False
+    """Whether its settings turn on the forwarding of packets."""
+    exposed: tuple[str, ...] = ()
+    """As in ``8080/tcp``."""
+    bound: tuple[str, ...] = ()
+    """Its ports that Docker publishes at any address, in the same form."""
+    published: tuple[int, ...] = ()
+    """Its ports that Docker publishes to other machines."""
+    published_ipv6: tuple[int, ...] = ()
+    endpoints: frozenset[str] = frozenset()
+    """Each connection to a network has a new ID, also if it gets the same address."""
+    mounts: Mapping[str, str] = attrs.field(factory=dict)
+    """The paths of the machine, by those in the container."""
+    volumes_from: tuple[str, ...] = ()
+    starts_at_boot: bool = False
+    stop_signal: str = "SIGTERM"
+    stop_timeout: float = DEFAULT_STOP_TIMEOUT
+
+    @classmethod
+    def of(cls, plain: Mapping[str, Any]) -> Container:
+        """Read the engine's response."""
+        state, config, host = plain["State"], plain["Config"], plain["HostConfig"]
+        network = plain.get("NetworkSettings") or {}
+        endpoints = network.get("Networks") or {}
+        stop_timeout = config.get("StopTimeout", DEFAULT_STOP_TIMEOUT)
+        return cls(
+            id=plain["Id"],
+            name=plain["Name"].removeprefix("/"),
+            hostname=config.get("Hostname") or "",
+            image=plain["Image"],
+            image_name=config.get("Image") or "",
+            labels=config.get("Labels") or {},
+            pid=state["Pid"] if state["Running"] and not state.get("Restarting") else 0,
+            started_at=state["StartedAt"],
+            health="paused" if state.get("Paused") else (state.get("Health") or {}).get("Status", ""),
+            user=config.get("User") or "",
+            runtime=host.get("Runtime") or "",
+            network_mode=host.get("NetworkMode") or "",
+            networks=networks_of(plain),
+            aliases={name: tuple(map(str.lower, each.get("Aliases") or ())) for name, each in endpoints.items()},
+            links=frozenset(_link_names(host, *endpoints.values())),
+            link_local_addresses=tuple(
+                address
+                for each in endpoints.values()
+                for address in (each.get("IPAMConfig") or {}).get("LinkLocalIPs") or ()
+            ),
+            is_router=any(str((host.get("Sysctls") or {}).get(each)) == "1" for each in FORWARDING_SETTINGS),
+            exposed=_with_protocols(config.get("ExposedPorts") or ()),
+            bound=_with_protocols(port for port, addresses in (network.get("Ports") or {}).items() if addresses),
+            published=tuple(_published_ports(network.get("Ports") or {})),
+            published_ipv6=tuple(_published_ports(network.get("Ports") or {}, only_ipv6=True)),
+            endpoints=frozenset(each.get("EndpointID", "") for each in endpoints.values()),
+            mounts={each["Destination"]: each.get("Source", "") for each in plain.get("Mounts") or ()},
+            volumes_from=tuple(host.get("VolumesFrom") or ()),
+            starts_at_boot=((host.get("RestartPolicy") or {}).get("Name") or "no") != "no",
+            stop_signal=config.get("StopSignal") or "SIGTERM",
+            stop_timeout=math.inf if stop_timeout < 0 else stop_timeout,
+        )
+
+    @property
+    def run(self) -> str:
+        """The identity of one start. Each start has a new network namespace."""
+        return f"{self.id} {self.started_at}"
+
+    @property
+    def project(self) -> str:
+        """Its Compose project, or ""."""
+        return self.labels.get(COMPOSE_PROJECT, "")
+
+    @property
+    def sidecar_name(self) -> str:
+        """The name of its sidecar's container."""
+        return f"{self.name}-sidecar"
+
+    @property
+    def is_one_off(self) -> bool:
+        """Whether it runs another command than its service, for ``docker compose run`` or a hook."""
+        return self.labels.get(COMPOSE_ONE_OFF, "").lower() == "true" or COMPOSE_HOOK in self.labels
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether one of its networks has IPv6."""
+        return any(":" in each for each in self.addresses)
+
+    @property
+    def has_own_network(self) -> bool:
+        """Whether it has interfaces that no other container and not the machine uses."""
+        return self.network_mode.partition(":")[0] not in {"host", "none", "container"}
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Its addresses in all networks."""
+        return tuple(address for each in self.networks.values() for address in each)
+
+    @property
+    def address(self) -> str:
+        """Its first address, or ""."""
+        return next(iter(self.addresses), "")
+
+
+@attrs.frozen(kw_only=True)
+class Bridge:
+    """A network with the driver ``bridge``."""
+
+    interface: str
+    labels: Mapping[str, str]
+    subnets: tuple[str, ...]
+    outsiders: tuple[str, ...]
+    """The addresses of the machine, and of the containers that get no sidecar from this agent."""
+    outsider_names: frozenset[str] = frozenset()
+    """The names of these containers, and of their services in Compose."""
+    id: str = ""
+    is_closed: bool = False
+    """Whether Docker keeps its containers apart."""
+
+    @classmethod
+    def of(cls, network: Summary, outsiders: Iterable[Summary]) -> Bridge:
+        """Read an item of ``GET /networks``."""
+        ranges = [each for each in (network.get("IPAM") or {}).get("Config") or () if each.get("Subnet")]
+        # Docker names the address of the machine only sometimes, and 20.10 may add the length of the prefix.
+        gateways = (
+            each.get("Gateway") or str(next(iter(ip_network(each["Subnet"], strict=False).hosts()))) for each in ranges
+        )
+        inside = [(each, addresses) for each in outsiders if (addresses := networks_of(each).get(network["Name"]))]
+        others = (address for _, addresses in inside for address in addresses)
+        names = (name for each, _ in inside for name in (name_of(each), each["Labels"].get(COMPOSE_SERVICE)))
+        options = network.get("Options") or {}
+        return cls(
+            id=network["Id"],
+            is_closed=is_closed_network(options),
+            interface=options.get("com.docker.network.bridge.name") or f"br-{network['Id'][:12]}",
+            labels=network.get("Labels") or {},
+            subnets=tuple(each["Subnet"] for each in ranges),
+            outsiders=(*(each.partition("/")[0] for each in gateways), *sorted(others)),
+            outsider_names=frozenset(each.lower() for each in names if each),
+        )
+
+
+class ServicePort(NamedTuple):
+    """A port of a container. Without a protocol, the sidecar detects it."""
+
+    number: int
+    protocol: str = ""
+
+    @property
+    def may_be_http(self) -> bool:
+        """Whether the gateway may send requests to it."""
+        return self.protocol in HTTP_PROTOCOLS if self.protocol else self.number not in NON_HTTP_PORTS
+
+
+@attrs.frozen(kw_only=True)
+class ContainerWorkload:
+    """What the labels of a container ask for."""
+
+    namespace: str
+    service: str
+    service_account: str
+    labels: tuple[tuple[str, str], ...] = ()
+    ports: tuple[ServicePort, ...] = ()
+    finds_ports: bool = True
+    """Whether the ports at which the application listens count, too."""
+    sites: tuple[str, ...] = ()
+    excluded_inbound: tuple[int, ...] = ()
+    excluded_outbound: tuple[int, ...] = ()
+    udp_inbound: tuple[range, ...] = ()
+    """The ports that are excluded only for UDP."""
+    udp_outbound: tuple[range, ...] = ()
+    sidecar_user: int = SIDECAR_USER
+
+    @property
+    def host(self) -> str:
+        """The full name of its service."""
+        return service_host(self.service, self.namespace)
+
+    def with_listening(self, listening: Iterable[int]) -> tuple[ServicePort, ...]:
+        """All ports of the service. The first one gets the requests of ``sites``.
+
+        Many images expose no port, or another one than their settings use. But an exposed port stays first while no
+        program listens at it, or the gateway could publish a private port during a start.
+        """
+        known = {each.number for each in self.ports} | {*self.excluded_inbound}
+        found = set(filter(is_findable, listening)) - known
+        more = map(ServicePort, sorted(found)) if self.finds_ports else ()
+        ports = [*self.ports, *more]
+        if self.sites and self.finds_ports:
+            ports.sort(key=lambda each: each.number in NON_HTTP_PORTS)
+        return tuple(ports[:MAX_CONTAINER_PORTS])
+
+
+def _with_protocols(ports: Iterable[str]) -> tuple[str, ...]:
+    """The engine keeps the ports as its client wrote them. Compose 2.26 writes ``8080`` and ``8000-8010/udp``."""
+    found: set[str] = set()
+    for each in ports:
+        numbers, _, protocol = each.lower().partition("/")
+        found.update(f"{number}/{protocol or 'tcp'}" for number in _parse_range(numbers))
+    return tuple(sorted(found))
+
+
+def _link_names(*settings: Summary) -> Iterator[str]:
+    """A link is ``CONTAINER:NAME``, or ``/CONTAINER:/OWNER/NAME`` in the default bridge."""
+    return (re.split("[:/]", link)[-1].lower() for each in settings for link in each.get("Links") or ())
+
+
+def _published_ports(bindings: Mapping[str, Iterable[Summary] | None], *, only_ipv6: bool = False) -> Iterator[int]:
+    for port, addresses in sorted(bindings.items()):
+        hosts = (each.get("HostIp", "") for each in addresses or ())
+        if any(not each.startswith(("127.", "::1")) for each in hosts if ":" in each or not only_ipv6):
+            yield int(port.partition("/")[0])
+
+
+def name_of(container: Summary) -> str:
+    """The name of a listed container. Its links add longer names, and it has none during its removal."""
+    names: list[str] = container.get("Names") or [container["Id"]]
+    return min(names, key=lambda each: each.count("/")).removeprefix("/")
+
+
+def networks_of(container: Summary) -> dict[str, tuple[str, ...]]:
+    """The addresses of a container in each network, with IPv4 first."""
+    networks = (container.get("NetworkSettings") or {}).get("Networks") or {}
+    return {
+        name: tuple(filter(None, (each.get("IPAddress"), each.get("GlobalIPv6Address"))))
+        for name, each in sorted(networks.items())
+    }
+
+
+def dependencies_of(labels: Mapping[str, str]) -> dict[str, str]:
+    """The services in a container's ``depends_on``, each with its condition."""
+    return dict(re.findall(r"(?:^|,)([^:,]+):?([^:,]*)", labels.get(COMPOSE_DEPENDENCIES, "")))
+
+
+def is_labelled(labels: Mapping[str, str]) -> bool:
+    """Whether a container asks for a sidecar."""
+    return labels.get(INJECT, "false").strip().lower() not in FALSE
+
+
+def workload_of(container: Container) -> ContainerWorkload:
+    """The workload of a labelled container.
+
+    Raises:
+        ConfigError: it cannot get a sidecar. The message has the reason and the fix.
+    """
+    labels, mode = container.labels, container.network_mode.partition(":")[0]
+    if not container.has_own_network:
+        raise ConfigError(f"it has no network of its own: remove network_mode {mode}, or the label {INJECT}")
+    if container.user.partition(":")[0] == str(SIDECAR_USER):
+        raise ConfigError(f"it runs as user {SIDECAR_USER}, like its sidecar: use another user")
+    if any(each in container.runtime for each in SANDBOX_RUNTIMES):
+        raise ConfigError(f"its runtime {container.runtime} bypasses a sidecar: remove it, or the label {INJECT}")
+    service = _name(labels, SERVICE, labels.get(COMPOSE_SERVICE) or container.name)
+    excluded, udp_inbound = _excluded_ports(labels, EXCLUDED_INBOUND)
+    excluded_outbound, udp_outbound = _excluded_ports(labels, EXCLUDED_OUTBOUND)
+    selectable = (each for each in labels.items() if _is_selectable(*each))
+    serves = not container.is_one_off
+    ports = labelled_ports(labels[PORTS]) if PORTS in labels else _exposed_ports(container.exposed)
+    if taken := [each.number for each in ports if each.number in PROXY_PORTS]:
+        raise ConfigError(f"its port {taken[0]} is reserved for the sidecar: use a port outside of 15000 to 15090")
+    workload = ContainerWorkload(
+        namespace=_name(labels, NAMESPACE, container.project or "default"),
+        service=service,
+        service_account=_name(labels, SERVICE_ACCOUNT, service),
+        labels=tuple(sorted({*selectable, *_permissive_labels(labels)})),
+        ports=tuple(each for each in ports if each.number not in excluded) if serves else (),
+        finds_ports=serves and PORTS not in labels,
+        sites=_sites(labels.get(HOST, "")) if serves else (),
+        excluded_inbound=excluded,
+        excluded_outbound=excluded_outbound,
+        udp_inbound=udp_inbound,
+        udp_outbound=udp_outbound,
+    )
+    # This checks the limits. Without one of its labels, a container could escape from a policy.
+    Registration(labels=workload.labels, sites=workload.sites)
+    return workload
+
+
+def closed_ports(container: Container, workload: ContainerWorkload) -> tuple[str, ...]:
+    """The published ports that are closed, because a sidecar handles only TCP. Many images expose unused ports."""
+    excluded = {f"{port}/udp" for each in (workload.excluded_inbound, *workload.udp_inbound) for port in each}
+    return tuple(each for each in container.bound if not each.endswith("/tcp") and each not in excluded)
+
+
+def is_closed_network(options: Mapping[str, str]) -> bool:
+    """Whether Docker keeps the containers of a bridge with these options apart."""
+    return options.get(ICC_OPTION, "").lower() in {"false", "f", "0"}
+
+
+def default_name(name: str) -> str:
+    """The name in the mesh of a service, container or project."""
+    return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
+
+
+def docker_names(
+    caller: Container, neighbours: Iterable[tuple[Container, ContainerWorkload]], bridges: Iterable[Bridge]
+) -> tuple[str, ...]:
+    """The names of services that mean other containers for a caller, because of links, aliases or separate networks.
+
+    ``neighbours``: the containers of the caller's namespace. ``bridges``: its networks.
+    """
+    services, reachable, names = set(), set(), set(caller.links)
+    for container, workload in neighbours:
+        services.add(workload.service)
+        for network in container.networks.keys() & caller.networks.keys():
+            reachable.add(workload.service)
+            # The label for the service replaces the name that Compose gives.
+            own_names = {workload.service, container.labels.get(COMPOSE_SERVICE)}
+            names.update(set(container.aliases.get(network, ())) - own_names)
+    names.update(name for each in bridges for name in each.outsider_names - reachable)
+    return tuple(sorted(names & services))
+
+
+def _name(labels: Mapping[str, str], label: str, default: str) -> str:
+    name = labels.get(label) or default_name(default)
+    if not _DNS_LABEL.fullmatch(name):
+        raise ConfigError(f"{name[:80]!r} is not a valid name: set {label} to at most 63 of a-z, 0-9 and '-'")
+    return name
+
+
+def _is_selectable(name: str, value: str) -> bool:
+    """Whether a selector can name this label. Selectors have the syntax of Kubernetes."""
+    if name.startswith((*IGNORED_LABELS, PERMISSIVE_PORTS)) or name in {INJECT, HOST, *PORT_LABELS}:
+        return False
+    try:
+        Registration(labels=((name, value),))
+    except ConfigError:
+        return False
+    return True
+
+
+def _items(text: str) -> list[str]:
+    return text.replace(",", " ").split()
+
+
+def _is_port(text: str) -> bool:
+    return re.fullmatch(r"[0-9]{1,5}", text) is not None and 0 < int(text) < 65536
+
+
+def _port(text: str, label: str) -> int:
+    if not _is_port(text):
+        raise ConfigError(f"{label}: {text[:40]!r} is not a port: write numbers from 1 to 65535, with commas")
+    return int(text)
+
+
+def _parse_range(text: str) -> range:
+    """The ports of ``80`` or ``8000-8010``; none if the text is invalid. The engine accepts numbers such as 0."""
+    first, dash, last = text.partition("-")
+    last = last if dash else first
+    return range(int(first), int(last) + 1) if _is_port(first) and _is_port(last) else range(0)
+
+
+def _port_range(text: str, label: str, max_size: float = MAX_RANGE_SIZE) -> range:
+    if not (ports := _parse_range(text)):
+        raise ConfigError(f"{label}: {text[:40]!r} is not a port: write numbers from 1 to 65535, as in 80,8000-8010")
+    if len(ports) > max_size:
+        raise ConfigError(f"{label}: the range {text} is too large: use at most {max_size} ports")
+    return ports
+
+
+def _excluded_ports(labels: Mapping[str, str], label: str) -> tuple[tuple[int, ...], tuple[range, ...]]:
+    """The ports for TCP and UDP, and those only for UDP."""
+    items = _items(labels.get(label, "").lower())
+    both = {port for each in items if not each.endswith("/udp") for port in _port_range(each, label)}
+    udp = (_port_range(each.removesuffix("/udp"), label, math.inf) for each in items if each.endswith("/udp"))
+    return tuple(sorted(both)), tuple(udp)
+
+
+def _permissive_labels(labels: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    ranges = {_port_range(each, PERMISSIVE_PORTS) for each in _items(labels.get(PERMISSIVE_PORTS, ""))}
+    if (count := sum(map(len, ranges))) > MAX_PERMISSIVE_PORTS:
+        raise ConfigError(f"{PERMISSIVE_PORTS}: {count} ports are too many: use at most {MAX_PERMISSIVE_PORTS}")
+    return map(permissive_label, ranges)
+
+
+def labelled_ports(text: str) -> tuple[ServicePort, ...]:
+    """The ports and protocols in the label for ports."""
+    ports: dict[int, str] = {}
+    for item in _items(text):
+        number, _, protocol = item.lower().partition("/")
+        if protocol not in {"", *PROTOCOLS}:
+            raise ConfigError(f"{PORTS}: {protocol[:40]!r} is not a protocol: use one of {', '.join(PROTOCOLS)}")
+        ports[_port(number, PORTS)] = protocol
+    if len(ports) > MAX_CONTAINER_PORTS:
+        raise ConfigError(f"{PORTS}: {len(ports)} ports are too many: use at most {MAX_CONTAINER_PORTS}")
+    return tuple(ServicePort(number, protocol) for number, protocol in ports.items())
+
+
+def _exposed_ports(exposed: Iterable[str]) -> tuple[ServicePort, ...]:
+    numbers = (each.removesuffix("/tcp") for each in exposed)
+    # The engine accepts numbers that are no ports, such as 0.
+    return tuple(sorted(ServicePort(int(each)) for each in numbers if _is_port(each)))
+
+
+def _sites(text: str) -> tuple[str, ...]:
+    for each in _items(text):
+        try:
+            parse_site(each)
+        except ConfigError as error:
+            raise ConfigError(f"{HOST}: {error}") from error
+    return tuple(_items(text))
+
+
+def is_owner(project: str, agent_projects: Iterable[str], agent_project: str | None) -> bool:
+    """Whether this agent serves the containers of a project, if several Compose projects have an agent.
+
+    Args:
+        project: The project of a container, or "".
+        agent_projects: The projects with an agent. The first one also serves all other containers.
+        agent_project: The project of this agent; None if it does not run in a container.
+    """
+    projects = list(agent_projects)
+    if project in projects:
+        return project == agent_project
+    return agent_project is None or not projects or projects[0] == agent_project

@@ -1,0 +1,220 @@
+"""The gateway of a Docker machine, in the node agent. It exists only while a container has the label for a host."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, suppress
+from typing import Final
+from urllib.parse import quote
+
+import attrs
+import trio
+
+from meshd.capture.docker import proxies
+from meshd.capture.docker.containers import AGENT_LABEL, OWNER, Container, Summary
+from meshd.capture.docker.engine import DockerEngine
+from meshd.capture.docker.messages import GATEWAY_PORTS, ContainerState, ProxyPlan
+from meshd.capture.docker.proxies import ProxyContext, ProxyLink
+from meshd.capture.docker.settings import DockerSettings
+from meshd.capture.docker.sidecar import MAX_RETRY_DELAY, STOP_TIMEOUT, CapturedContainer
+from meshd.children import RestartBackoff
+from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
+from meshd.errors import MeshdError
+from meshd.net.address import Address, is_wildcard_host
+from meshd.net.handover import BoundSocket
+
+NAME: Final = "istio-ingressgateway"
+BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
+"""With this default for networks, an engine publishes ports at one address only."""
+MACHINE: Final = "machine"
+"""The host in the address of such a socket. A listener for all addresses of the container would take one with ``::``."""
+
+
+def bind_ipv6(public_port: int, gateway_port: int) -> BoundSocket:
+    """Bind a port of the machine. It refuses connections until the gateway listens.
+
+    Raises:
+        OSError: the port is in use, or the machine has no IPv6.
+    """
+    with ExitStack() as failure:
+        sock = failure.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_STREAM))
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind(("::", public_port))
+        failure.pop_all()
+    return BoundSocket(Address(MACHINE, gateway_port), sock)
+
+
+def gateway_name(project: str | None) -> str:
+    """The container of the gateway of an agent in this Compose project."""
+    return f"{project}-mesh-gateway" if project else "meshd-gateway"
+
+
+def _public_network(name: str) -> str:
+    """Docker publishes ports in the network with the first name. It must be the same while others come and go."""
+    return f"0-{name}"
+
+
+def published_host(network: Summary) -> str:
+    """The address at which Docker publishes the ports of a gateway in this network."""
+    host = str((network.get("Options") or {}).get(BINDING_OPTION, ""))
+    return "0.0.0.0" if is_wildcard_host(host) else host  # noqa: S104 - without a host, Docker would also publish IPv6
+
+
+async def remove_gateway(engine: DockerEngine, name: str) -> None:
+    """Remove a gateway and its network."""
+    if (present := await engine.inspect(name)) is not None and OWNER in present.labels:
+        await engine.remove(present.id)
+    with suppress(MeshdError):
+        await engine.attempt("DELETE", f"/networks/{quote(_public_network(name))}")
+
+
+@attrs.define(eq=False)
+class DockerGateway:
+    """The watcher starts ``run``, and calls ``update`` after each change."""
+
+    name: str
+    agent: str
+    context: ProxyContext
+    settings: DockerSettings
+    on_change: Callable[[], None]
+    problem: str = ""
+    _link: ProxyLink = attrs.field(init=False)
+    _ipv6_sockets: list[BoundSocket] = attrs.field(factory=list, init=False)
+    _ipv6_problem: str = attrs.field(default="", init=False)
+    _container: Container | None = attrs.field(default=None, init=False)
+    _networks: frozenset[str] | None = attrs.field(default=None, init=False)
+    """The networks of the published containers that run. None: no container is published."""
+    _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._link = ProxyLink(self.context)
+
+    def update(self, containers: Iterable[CapturedContainer], *, is_needed: bool) -> None:
+        """Follow the captured containers. ``is_needed``: a container is published, even if it does not run now."""
+        captured = list(containers)
+        published = (each.container.networks for each in captured if each.workload.sites and not each.has_exited)
+        networks = frozenset(name for each in published for name in each) if is_needed else None
+        if networks != self._networks:
+            self._networks = networks
+            self._changed.set()
+        if self._container is not None:
+            self._link.publish(ContainerState(peers=tuple(each.as_peer(self._container) for each in captured)))
+
+    def refresh(self) -> None:
+        """Compare the gateway with the engine again."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Keep the gateway running while it is needed. Cancellation: the gateway continues."""
+        backoff = RestartBackoff()
+        while True:
+            started, self._changed = trio.current_time(), trio.Event()
+            try:
+                if self._networks is None:
+                    await remove_gateway(self.context.engine, self.name)
+                    self.problem = ""
+                    await self._changed.wait()
+                    continue
+                await self._serve(await self._start())
+            except (MeshdError, OSError) as error:
+                self.problem = f"the gateway does not run: {error}"
+            finally:
+                while self._ipv6_sockets:
+                    self._ipv6_sockets.pop().sock.close()
+            self._container = None
+            self.on_change()
+            await trio.sleep(min(backoff.record_exit(trio.current_time() - started), MAX_RETRY_DELAY))
+
+    async def _start(self) -> Container:
+        engine, settings = self.context.engine, self.settings
+        path = f"/networks/{quote(_public_network(self.name))}"
+        if await engine.attempt("GET", path) is None:
+            await engine.request("POST", "/networks/create", {"Name": _public_network(self.name)})
+        host = published_host(await engine.request("GET", path))
+        ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
+        ipv6_ports = ports if is_wildcard_host(host) else {}
+        owner = f"{self.context.image} {host} {settings.http_port} {settings.https_port}"
+        present = await engine.inspect_running(self.name)
+        if present is not None and present.labels.get(OWNER) == owner:
+            # It usually has these ports already, but an earlier agent may have ended before it sent them.
+            self._bind_ipv6(ipv6_ports)
+            return present
+        plan = ProxyPlan(
+            is_gateway=True,
+            hostname=self.name,
+            namespace=GATEWAY_NAMESPACE,
+            service=NAME,
+            service_account=NAME,
+            labels=(("istio", "ingressgateway"),),
+        )
+        bindings = {f"{port}/tcp": [{"HostIp": host, "HostPort": str(public)}] for port, public in ports.items()}
+        additions = {
+            "Labels": {OWNER: owner, AGENT_LABEL: self.agent},
+            "ExposedPorts": {each: {} for each in bindings},
+            "HostConfig": {"NetworkMode": _public_network(self.name), "PortBindings": bindings},
+        }
+        identifier = await proxies.create_proxy(self.context, self.name, plan, additions)
+        await engine.request("POST", f"/containers/{identifier}/start")
+        self._ipv6_problem = self._bind_ipv6(ipv6_ports)
+        return await self._inspect(identifier)
+
+    def _bind_ipv6(self, ports: dict[int, int]) -> str:
+        """Bind the public port for each port of the gateway. Returns the problem, or ""."""
+        problem = ""
+        for gateway_port, public_port in ports.items():
+            try:
+                self._ipv6_sockets.append(bind_ipv6(public_port, gateway_port))
+            except OSError as error:
+                if error.errno != errno.EAFNOSUPPORT:
+                    hint = "give the agent NET_BIND_SERVICE" if error.errno == errno.EACCES else "free the port"
+                    problem = (
+                        f"the gateway has no IPv6 at port {public_port} ({error.strerror}): "
+                        f"{hint}, and run `docker stop {self.name}`"
+                    )
+        return problem
+
+    async def _inspect(self, identifier: str) -> Container:
+        if (container := await self.context.engine.inspect_running(identifier)) is None:
+            raise MeshdError("its container has ended")
+        return container
+
+    async def _serve(self, container: Container) -> None:
+        """Return when the gateway has ended, has a problem, or is no longer needed."""
+
+        async def wait_exit() -> None:
+            with suppress(MeshdError):
+                code = await proxies.wait_exit(self.context.engine, container.id)
+                if self._networks is not None:
+                    self.problem = f"the gateway has ended with the exit code {code}, and starts again"
+            nursery.cancel_scope.cancel()
+
+        self._link = ProxyLink(self.context, sockets=self._ipv6_sockets)
+        async with trio.open_nursery() as nursery:
+            try:
+                await nursery.start(self._link.serve, container)
+                nursery.start_soon(wait_exit)
+                while (networks := self._networks) is not None:
+                    self._changed = trio.Event()
+                    await self._connect(container.id, networks)
+                    await self._changed.wait()
+                # It unregisters, or `meshd check` would report it as lost.
+                self._container = None
+                self._link.publish(ContainerState(has_ended=True))
+                await trio.sleep(STOP_TIMEOUT)
+            except (MeshdError, OSError) as error:
+                self.problem = f"the gateway cannot reach its services: {error}"
+            nursery.cancel_scope.cancel()
+
+    async def _connect(self, identifier: str, wanted: frozenset[str]) -> None:
+        """The gateway is only in the networks that it needs. Docker cannot remove a network that it still uses."""
+        present = set((await self._inspect(identifier)).networks) - {_public_network(self.name)}
+        # A network with IPv6 would otherwise take over the published ports. Docker before 28 ignores the priority.
+        body = {"Container": identifier, "EndpointConfig": {"GwPriority": -1}}
+        for action, names in (("connect", wanted - present), ("disconnect", present - wanted)):
+            for name in sorted(names):
+                await self.context.engine.attempt("POST", f"/networks/{quote(name)}/{action}", body)
+        self._container, self.problem = await self._inspect(identifier), self._ipv6_problem
+        self.on_change()

@@ -1,0 +1,263 @@
+"""What ``meshd check`` says about a Docker machine: containers that are or can be open, and unused labels. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+import attrs
+
+from meshd.capture.docker import containers
+from meshd.capture.docker.containers import (
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    EXCLUDED_INBOUND,
+    HOST,
+    INJECT,
+    INTERCEPTION_MODE,
+    KNOWN_LABELS,
+    OPENED_BY_AGENT,
+    PORTS,
+    ROLE,
+    Container,
+    ContainerWorkload,
+    name_of,
+)
+from meshd.capture.docker.messages import STATS_PORT, Policies
+from meshd.capture.docker.plan import EngineState, Failure, Plan
+from meshd.capture.docker.rules import NftFeatures
+from meshd.protocol.messages.docker import PERMISSIVE_PORTS, permissive_ports
+from meshd.text import first_names, similar_names
+
+MESH_PREFIXES: Final = ("meshd.dev/", "sidecar.istio.io/", "traffic.sidecar.istio.io/", "proxy.istio.io/")
+KUBERNETES_LABELS: Final = frozenset({"istio-injection", "istio.io/dataplane-mode"})
+"""They add a workload to the mesh only in Kubernetes."""
+READY_SERVICE: Final = "mesh-ready"
+"""The service of ``deploy/compose.yaml`` that waits for the agent."""
+UNTIL_AGENT: Final = "until the agent runs, as after a reboot"
+
+
+@attrs.frozen(kw_only=True)
+class MachineState:
+    """What decides whether the rules of the agent and of Docker work."""
+
+    features: NftFeatures | None = None
+    """None without nftables for bridges."""
+    filters_ipv4: bool = True
+    """Whether iptables sees the packets inside of a bridge."""
+    filters_ipv6: bool = True
+    docker_filters_ipv6: bool = True
+    """Docker before 27 has no rules for IPv6 by default."""
+    docker_uses_nftables: bool = False
+    has_ipv6: bool = False
+    """Whether visitors can reach the machine by IPv6."""
+
+
+def is_open(failure: Failure, plan: Plan) -> bool:
+    """Whether a container that is not captured can send and receive."""
+    mode, _, other = failure.container.network_mode.partition(":")
+    if failure.container.has_own_network:
+        return not failure.container.networks.keys() <= plan.bridges.keys()
+    return mode != "none" and not _is_member(other, plan)
+
+
+def _is_member(name: str, plan: Plan) -> bool:
+    return name in plan.members or any(each.name == name for each in plan.members.values())
+
+
+def shares_sidecar(container: Container, plan: Plan) -> bool:
+    """Whether a container uses the network of a member."""
+    return _is_member(container.network_mode.partition("container:")[2], plan)
+
+
+def describe_failure(failure: Failure, plan: Plan) -> str:
+    """The error for a container that is not captured."""
+    effect = "it runs without the mesh" if is_open(failure, plan) else "it has no network"
+    others = ", and new containers in its networks wait" if failure.interfaces is None else ""
+    return f"{failure.container.name}: {effect}{others}: {failure.reason}"
+
+
+def _bridge_hint(plan: Plan, machine: MachineState) -> str:
+    """How iptables gets to see the packets between members; "" if it sees them."""
+    if machine.filters_ipv4 and (machine.filters_ipv6 or not any(each.has_ipv6 for each in plan.members.values())):
+        return ""
+    program = "ip6tables" if machine.filters_ipv4 else "iptables"
+    return f"run `modprobe br_netfilter`, and set net.bridge.bridge-nf-call-{program}=1"
+
+
+def find_machine_errors(plan: Plan, machine: MachineState) -> Iterator[str]:
+    """Why the rules do not work although the agent runs."""
+    if machine.features is None and (hint := _bridge_hint(plan, machine)):
+        yield f"new containers are open for a moment: install nftables, or {hint}"
+    if machine.features is None and machine.docker_uses_nftables and plan.opened:
+        yield "networks stay closed, because the agent cannot use nftables: install it, or set MESHD_OPEN_NETWORK=true"
+
+
+def find_gaps(state: EngineState, plan: Plan, machine: MachineState) -> Iterator[str]:
+    """The times at which callers can reach a member past its sidecar, each with a hint."""
+    if machine.features is None:
+        yield "a container that starts during a reload of the firewall is open: install nftables, with its bridge family"
+    elif not machine.features.has_owners:
+        yield "a container that starts right after `nft flush ruleset` is open: use Linux 5.12 and nftables 0.9.9, or newer"
+    members = [plan.members[each] for each in plan.sidecars]
+    for container in members:
+        for network in sorted(container.networks.keys() - plan.bridges.keys()):
+            yield f"{container.name}: it is open for a moment at each start in the network {network}: use a bridge"
+    if state.project is not None:
+        yield from _find_early_gaps([each for each in members if _may_start_first(each, state)], plan, machine)
+
+
+def _may_start_first(container: Container, state: EngineState) -> bool:
+    """Whether Docker or Compose can start a container before the agent."""
+    if container.starts_at_boot:
+        return True
+    # The mesh of another project runs all the time.
+    if container.is_one_off or not container.project or container.project != state.project:
+        return False
+    labels = (each["Labels"] for each in state.summaries if each["Labels"].get(ROLE) == "agent")
+    agents = (each.get(COMPOSE_SERVICE) for each in labels if each.get(COMPOSE_PROJECT) == container.project)
+    conditions = containers.dependencies_of(container.labels)
+    return READY_SERVICE not in conditions and all(conditions.get(each) != "service_healthy" for each in agents)
+
+
+def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) -> Iterator[str]:
+    for name, bridge in sorted(plan.bridges.items()):
+        inside = [each for each in early if name in each.networks]
+        if not inside:
+            continue
+        if name == "bridge":
+            hint = "use the network of the project, or the agent of the Debian package"
+        elif not bridge.is_closed and COMPOSE_PROJECT not in bridge.labels:
+            options = f"--opt {containers.ICC_OPTION}=false --label {OPENED_BY_AGENT}"
+            hint = f"run `docker compose down`, remove it, and run `docker network create {options} {name}`"
+        elif not bridge.is_closed:
+            hint = (
+                f'declare it with the option {containers.ICC_OPTION}: "false" and the label {OPENED_BY_AGENT}, '
+                "as meshd's file does for `default`; then run `docker compose down` and `up`"
+            )
+        elif not machine.docker_filters_ipv6 and any(":" in each for each in bridge.subnets):
+            hint = 'set "ip6tables": true in daemon.json'
+        else:
+            hint = _bridge_hint(plan, machine)
+        if hint:
+            yield f"{_list_names(inside)}: the network {name} is open {UNTIL_AGENT}: {hint}"
+
+
+class Note(NamedTuple):
+    """A limit of the mesh that most stacks have."""
+
+    text: str
+    is_warning: bool
+    """Whether a policy depends on it."""
+
+
+def find_notes(
+    state: EngineState, plan: Plan, machine: MachineState, policies: Mapping[str, Policies]
+) -> Iterator[Note]:
+    """The ways past a policy, also if there is none yet, and the limit of ping. ``policies``: those of the captured containers, by ID."""
+    members = [(plan.members[key], each) for key, each in policies.items() if key in plan.sidecars]
+    early = [each for each in members if state.project is not None and _may_start_first(each[0], state)]
+    for is_restricted in (True, False):
+        group = (container for container, each in early if (each.allows_egress is False) == is_restricted)
+        if names := _list_names(each for each in group if each.starts_at_boot):
+            hint = "use the agent of the Debian package, which starts before Docker"
+            text = f"{names}: calls to the outside and from the machine bypass the mesh {UNTIL_AGENT}: {hint}"
+            yield Note(text, is_restricted)
+    for container, each in early:
+        captured = _captured_ports(container, plan.sidecars[container.id])
+        if ports := [port for port in container.published if port in captured]:
+            hint = f"use {HOST} instead, or the agent of the Debian package"
+            yield Note(
+                f"{container.name}: its published port {ports[0]} is open {UNTIL_AGENT}: {hint}", each.checks_callers
+            )
+    for container, each in members if machine.has_ipv6 else ():
+        # docker-proxy connects in the place of these visitors.
+        if container.published_ipv6 and not (container.has_ipv6 and machine.docker_filters_ipv6):
+            port = container.published_ipv6[0]
+            text = (
+                f"{container.name}: IPv6 visitors of its port {port} get a private address of Docker, and pass rules "
+                f'for private ranges: publish it only by IPv4, as in "0.0.0.0:{port}:{port}"'
+            )
+            yield Note(text, each.checks_callers)
+    if names := _list_names(container for container, each in members if each.allows_egress is False):
+        yield Note(f"{names}: ping reaches only labelled containers, because egress is restricted", is_warning=False)
+
+
+def _captured_ports(container: Container, workload: ContainerWorkload) -> list[int]:
+    """The published ports whose visitors reach the sidecar."""
+    ports = {int(each.removesuffix("/tcp")) for each in container.bound if each.endswith("/tcp")}
+    return sorted(ports.difference(workload.excluded_inbound, (STATS_PORT,)))
+
+
+def find_refused_visitors(container: Container, workload: ContainerWorkload, policies: Policies) -> Iterator[str]:
+    """The error for published ports that require mutual TLS."""
+    if ports := [str(each) for each in _captured_ports(container, workload) if policies.requires_mtls(each)]:
+        hint = f"add it to the label {PERMISSIVE_PORTS}, or use {HOST} instead"
+        if not permissive_ports(workload.labels).isdisjoint(map(int, ports)):
+            hint = "remove it from portLevelMtls, or upgrade the control plane"
+        yield f"STRICT refuses all visitors of its published port {first_names(ports)}: {hint}"
+
+
+def _list_names(members: Iterable[Container]) -> str:
+    return first_names(sorted(each.name for each in members))
+
+
+def find_unused_labels(state: EngineState, plan: Plan) -> Iterator[str]:
+    """The labels for the mesh that have no effect on a running container."""
+    for summary in state.summaries:
+        labels, member = summary["Labels"], plan.members.get(summary["Id"])
+        if summary["State"] == "running" and ROLE not in labels and state.is_responsible(labels):
+            is_shared = member is not None and shares_sidecar(member, plan)
+            for label in sorted(labels):
+                if reason := _unused_reason(label, labels, is_shared=is_shared):
+                    yield f"{name_of(summary)}: the label {label[:80]} has no effect: {reason}"
+
+
+def _unused_reason(label: str, labels: Mapping[str, str], *, is_shared: bool) -> str:
+    if label == INJECT:
+        return ""
+    if label in KNOWN_LABELS or label in KUBERNETES_LABELS:
+        if not containers.is_labelled(labels):
+            return f'set {INJECT} to "true", or remove the label'
+        if label == INTERCEPTION_MODE and labels[label] not in {"TPROXY", "REDIRECT"}:
+            return "write TPROXY or REDIRECT"
+        return "move it to the container whose network and sidecar this one uses" if is_shared else ""
+    if label.lower().startswith((*MESH_PREFIXES, "meshd.", "sidecar.istio.")):
+        similar = similar_names(label, sorted(KNOWN_LABELS), cutoff=0.8)
+        return f"did you mean {similar[0]}?" if similar else "meshd does not support it in Docker, so remove it"
+    return ""
+
+
+def find_port_problems(container: Container, workload: ContainerWorkload) -> Iterator[str]:
+    """The ports and addresses that do not work as the settings of a container say."""
+    closed = containers.closed_ports(container, workload)
+    if udp := [each for each in closed if each.endswith("/udp")]:
+        yield f"the published port {first_names(udp)} is closed, because it is not TCP: add it to {EXCLUDED_INBOUND}"
+    if others := [each for each in closed if not each.endswith("/udp")]:
+        yield f"the published port {first_names(others)} is closed, because it is not TCP or UDP: remove it, or the label {INJECT}"
+    if container.is_router:
+        yield f"its sidecar takes the TCP connections that it should forward: remove the sysctl, or the label {INJECT}"
+    for address in container.link_local_addresses:
+        yield f"calls to its link-local address {address} have no mutual TLS: remove it, and use the name of the service"
+    for port in containers.labelled_ports(container.labels.get(PORTS, "")):
+        if port.number in workload.excluded_inbound:
+            yield f"port {port.number} bypasses the mesh: remove it from {PORTS} or from {EXCLUDED_INBOUND}"
+
+
+def find_site_problem(workload: ContainerWorkload, known: Collection[int], listening: Collection[int]) -> str:
+    """Why the published hosts of a container that has started may lead to the wrong port, or ""."""
+    if not workload.sites:
+        return ""
+    hint = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
+    ports = workload.with_listening(known)
+    if not ports:
+        return f"{HOST} finds no port that other containers can reach: {hint}"
+    chosen = ports[0].number
+    others = [each.number for each in ports[1:] if each.number in listening and each.may_be_http]
+    if not ports[0].may_be_http:
+        return f"{HOST} leads to port {chosen}, which is not for HTTP: {hint}"
+    if chosen not in listening:
+        return f"{HOST} leads to port {chosen}, at which no program listens: {hint}"
+    if others and workload.finds_ports and chosen != containers.HTTP_PORT:
+        return f"{HOST} leads to port {chosen}, but the container also listens at {others[0]}: {hint}"
+    return ""

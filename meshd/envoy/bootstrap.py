@@ -1,0 +1,123 @@
+"""The bootstrap configuration of Envoy: its node, its limits, and the cluster for all other resources. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from meshd.envoy.clusters import HTTP_OPTIONS
+from meshd.envoy.context import CONFIGURATION_CLUSTER, ENDPOINTS_CLUSTER, EnvoyLimits, EnvoySockets
+from meshd.envoy.values import Json, extension, typed
+from meshd.protocol.snapshot.cluster import Peer
+
+UNLIMITED: Final = 2**32 - 1
+MAX_REGEX_SIZE: Final = 32768
+"""The largest size of a regular expression, in RE2's instructions, as in Istio.
+
+Envoy's default of 100 rejects many useful expressions.
+"""
+OWNER_ONLY: Final = 0o600
+
+
+def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits, buckets: Sequence[Json] = ()) -> Json:
+    """The file with which an Envoy starts.
+
+    Args:
+        node: Its name.
+        peer: The workload that it serves.
+        sockets: The addresses of Envoy and of its configuration.
+        limits: The limits of the process.
+        buckets: The buckets of histograms (``stats.buckets``).
+    """
+    result: Json = {
+        "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},
+        "admin": {"address": {"pipe": {"path": sockets.admin, "mode": OWNER_ONLY}}},
+        "dynamic_resources": {
+            "lds_config": sockets.source("lds", ""),
+            "cds_config": sockets.source("cds", ""),
+            "ads_config": {
+                "api_type": "GRPC",
+                "transport_api_version": "V3",
+                "grpc_services": [{"envoy_grpc": {"cluster_name": ENDPOINTS_CLUSTER}}],
+                "set_node_on_first_message_only": True,
+            },
+        },
+        "static_resources": {
+            "clusters": [
+                _control_cluster(CONFIGURATION_CLUSTER, sockets),
+                _control_cluster(ENDPOINTS_CLUSTER, sockets) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
+            ]
+        },
+        "layered_runtime": {
+            "layers": [{"name": "meshd", "static_layer": {"re2.max_program_size.error_level": MAX_REGEX_SIZE}}]
+        },
+        "stats_config": {
+            "use_all_default_tags": False,
+            "stats_tags": [*_TAGS],
+            "histogram_bucket_settings": [*buckets],
+        },
+    }
+    if limits.connections or limits.memory:
+        result["overload_manager"] = _overload_manager(limits)
+    return result
+
+
+_NAME_TAGS: Final = {
+    "envoy.cluster_name": r"^cluster\.((.+?);\.)",
+    "envoy.http_conn_manager_prefix": r"^http\.((.+?);\.)",
+    "envoy.tcp_prefix": r"^tcp\.((.+?);\.)",
+}
+"""Extracts tags from the names of statistics.
+
+Names of clusters and listeners contain dots. So each ends in a semicolon in names of statistics, as in Istio.
+"""
+_DEFAULT_TAGS: Final = (
+    "envoy.response_code",
+    "envoy.response_code_class",
+    "envoy.listener_address",
+    "envoy.ssl_version",
+    "envoy.ssl_cipher",
+    "envoy.ssl_curve",
+    "envoy.ssl_sigalg",
+    "envoy.worker_id",
+)
+_TAGS: Final[tuple[Json, ...]] = (
+    *({"tag_name": name, "regex": regex} for name, regex in _NAME_TAGS.items()),
+    *({"tag_name": name} for name in _DEFAULT_TAGS),
+)
+
+
+def _overload_manager(limits: EnvoyLimits) -> Json:
+    monitors = []
+    if limits.connections:
+        kind = f"{_MONITORS}.downstream_connections.v3.DownstreamConnectionsConfig"
+        name = "envoy.resource_monitors.global_downstream_max_connections"
+        monitors.append(extension(name, kind, max_active_downstream_connections=limits.connections))
+    if not limits.memory:
+        return {"resource_monitors": monitors}
+    heap = "envoy.resource_monitors.fixed_heap"
+    monitors.append(extension(heap, f"{_MONITORS}.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=limits.memory))
+    actions = [
+        {"name": f"envoy.overload_actions.{action}", "triggers": [{"name": heap, "threshold": {"value": share}}]}
+        for action, share in (("shrink_heap", 0.9), ("stop_accepting_requests", 1.0))
+    ]
+    return {"resource_monitors": monitors, "actions": actions}
+
+
+_MONITORS: Final = "envoy.extensions.resource_monitors"
+_OPTIONS: Final = "typed_extension_protocol_options"
+_HTTP2: Final = typed(HTTP_OPTIONS, explicit_http_config={"http2_protocol_options": {}})
+
+
+def _control_cluster(name: str, sockets: EnvoySockets) -> Json:
+    """The cluster of the control process. Each resource has its own open request there."""
+    endpoint = {"endpoint": {"address": {"pipe": {"path": sockets.configuration}}}}
+    thresholds = {"max_connections": UNLIMITED, "max_pending_requests": UNLIMITED, "max_requests": UNLIMITED}
+    return {
+        "name": name,
+        "alt_stat_name": f"{name};",
+        "type": "STATIC",
+        "connect_timeout": "5s",
+        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [endpoint]}]},
+        "circuit_breakers": {"thresholds": [thresholds]},
+    }

@@ -1,0 +1,128 @@
+"""Format strings (``%OPERATOR%``) and header changes in Envoy's form. Pure.
+
+Some operators exist only in meshd, and some have another meaning in Envoy. Each format string that Envoy gets must
+pass one of these functions: Envoy rejects the whole resource if it does not know an operator.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from meshd.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, extension, header_option, non_empty
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.protocol.snapshot.names import is_editable_header
+from meshd.telemetry.logs.operators import OPERATOR
+
+_RENAMED_OPERATORS: Final = {
+    # Envoy's UPSTREAM_CLUSTER is the name in its statistics, which ends with ";".
+    "UPSTREAM_CLUSTER": "UPSTREAM_CLUSTER_RAW",
+    "VIRTUAL_HOST_NAME": f"METADATA(VIRTUAL_HOST:{METADATA_NAMESPACE}:name)",
+}
+"""Operators with the same value, but with another name in Envoy."""
+_SIMILAR_OPERATORS: Final = {"MESHD_REASON": "RESPONSE_CODE_DETAILS", "MESHD_FILTER": "RESPONSE_CODE_DETAILS"}
+"""Operators that Envoy does not have, and the most similar ones."""
+_WITHOUT_QUERY: Final = "REQ_WITHOUT_QUERY"
+_PATHS: Final = {":path": "PATH", "x-envoy-original-path": "ORIG", "x-envoy-original-path?:path": "ORIG_OR_PATH"}
+"""Headers that Envoy also has without the query."""
+_FORMATTERS: Final = {
+    _WITHOUT_QUERY: extension(
+        "envoy.formatter.req_without_query", "envoy.extensions.formatter.req_without_query.v3.ReqWithoutQuery"
+    ),
+    "CEL": extension("envoy.formatter.cel", "envoy.extensions.formatter.cel.v3.Cel"),
+}
+"""Operators that need an extension in Envoy."""
+
+
+def escape_format(text: str) -> str:
+    """A format whose value is this text."""
+    return text.replace("%", "%%")
+
+
+def value_format(text: str) -> str:
+    """The format of a header's value or of a trace tag: there, Envoy supports no extensions.
+
+    Raises:
+        ConfigError: The text has an operator that Envoy does not support.
+    """
+    return OPERATOR.sub(_without_extension, text)
+
+
+def log_format(text: str, omit: ReportOmission) -> str:
+    """The format of an access log, which also needs the ``formatters`` of the result."""
+
+    def translate(match: re.Match[str]) -> str:
+        similar = _SIMILAR_OPERATORS.get(match[1] or "")
+        if similar is not None:
+            omit(f"%{match[1]}% in access logs, for which Envoy uses %{similar}%")
+        return _rename_operator(match)
+
+    return OPERATOR.sub(translate, text)
+
+
+def formatters(*texts: str) -> list[Json]:
+    """The extensions that Envoy needs for these formats."""
+    used = {match[1] for text in texts for match in OPERATOR.finditer(text)}
+    return [each for name, each in _FORMATTERS.items() if name in used]
+
+
+def _rename_operator(match: re.Match[str]) -> str:
+    name, _, length = match.groups()
+    other = _RENAMED_OPERATORS.get(name or "") or _SIMILAR_OPERATORS.get(name or "")
+    return match[0] if other is None else _operator(other, length)
+
+
+def _without_extension(match: re.Match[str]) -> str:
+    name, argument, length = match.groups()
+    if name != _WITHOUT_QUERY:
+        return _rename_operator(match)
+    path = _PATHS.get((argument or "").lower())
+    if path is None:
+        raise ConfigError(
+            f"Envoy does not support {match[0]} for headers: use :path there, or start this proxy without --envoy"
+        )
+    return _operator(f"PATH(NQ:{path})", length)
+
+
+def _operator(name: str, length: str | None) -> str:
+    return f"%{name}%" if length is None else f"%{name}:{length}%"
+
+
+def header_edits(operations: HeaderOperations, side: str) -> Json:
+    """``request`` or ``response`` headers to add and remove, for routes, virtual hosts and weighted clusters.
+
+    ``%OPERATOR%`` and ``%%`` in a value have the same meaning for both, and neither writes an empty value.
+
+    Raises:
+        ConfigError: A value has an operator that Envoy does not support.
+    """
+    edits = non_empty(
+        remove=[name for name in operations.remove if is_editable_header(name)],
+        add=_header_value_options(operations, is_editable_header),
+    )
+    return {f"{side}_headers_to_{action}": value for action, value in edits.items()}
+
+
+def header_mutations(operations: HeaderOperations) -> list[Json]:
+    """The same changes as ``HeaderMutation`` values, for Envoy's filter of this name.
+
+    Raises:
+        ConfigError: A value has an operator that Envoy does not support.
+    """
+    return [
+        *({"remove": name} for name in operations.remove),
+        *({"append": each} for each in _header_value_options(operations)),
+    ]
+
+
+def _header_value_options(operations: HeaderOperations, predicate: Callable[[str], bool] = bool) -> list[Json]:
+    """``HeaderValueOption`` values for the headers whose names satisfy ``predicate``; by default, for all."""
+    actions = ((operations.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (operations.add, "APPEND_IF_EXISTS_OR_ADD"))
+    return [
+        header_option(name, value_format(value), action)
+        for changes, action in actions
+        for name, value in changes
+        if predicate(name)
+    ]

@@ -1,0 +1,341 @@
+"""The HTTP connection manager of a filter chain, and its filters for identity, timeout and retry headers. Pure.
+
+Envoy reads identity, timeout and retry headers, but removes them from every request that is not internal. Envoy
+cannot treat the application as internal without also changing the request for the server. So the headers are renamed
+before Envoy checks them, and renamed back afterwards.
+
+``proxy/http/headers.py`` has the rules for these headers. Envoy follows the rules only for the headers that it
+sets itself, and would forward the others.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import attrs
+
+from meshd.envoy import endpoints
+from meshd.envoy.context import EnvoyLimits, TranslationContext
+from meshd.envoy.filters.chain import http_filters, session_filters
+from meshd.envoy.filters.error_pages import local_reply_config
+from meshd.envoy.filters.ext_authz import route_authorizer_filters
+from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
+from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.formats import escape_format
+from meshd.envoy.routes.hosts import IDEMPOTENT
+from meshd.envoy.tracing import tracing
+from meshd.envoy.values import (
+    HEADER_MUTATION,
+    Json,
+    duration,
+    extension,
+    header_option,
+    non_empty,
+    request_mutation_filter,
+)
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
+from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
+from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
+from meshd.telemetry import peers
+from meshd.text import exclusion_regex
+
+OVERRIDE_HEADERS: Final = (
+    "x-envoy-max-retries",
+    "x-envoy-retriable-header-names",
+    "x-envoy-retriable-status-codes",
+    "x-envoy-retry-grpc-on",
+    "x-envoy-retry-on",
+    "x-envoy-upstream-rq-per-try-timeout-ms",
+    "x-envoy-upstream-rq-timeout-alt-response",
+    "x-envoy-upstream-rq-timeout-ms",
+)
+"""The headers with which an application sets timeouts and retries (``proxy/http/attempts.py``). Envoy's router does not forward them."""
+SAVED_PREFIX: Final = "x-meshd-said-"
+"""The prefix of the renamed headers.
+
+Clients cannot send these names, because ``x-meshd-*`` is always removed.
+"""
+
+
+def save_application_headers() -> Json:
+    """An early header mutation of a sidecar's outbound requests, after the one that removes ``x-meshd-*``."""
+    mutations = [_copy_header(_saved_name(name), name) for name in OVERRIDE_HEADERS]
+    return _early_mutation(mutations)
+
+
+def restore_application_headers() -> Json:
+    """The first filter of those requests."""
+    mutations = [_copy_header(name, _saved_name(name)) for name in OVERRIDE_HEADERS]
+    mutations.append({"remove_on_match": {"key_matcher": {"prefix": SAVED_PREFIX}}})
+    return request_mutation_filter("meshd.heard", mutations)
+
+
+def _early_mutation(mutations: list[Json]) -> Json:
+    kind = "envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation"
+    return extension("envoy.http.early_header_mutation.header_mutation", kind, mutations=mutations)
+
+
+def _saved_name(name: str) -> str:
+    return SAVED_PREFIX + name.removeprefix("x-envoy-")
+
+
+def _copy_header(name: str, source: str) -> Json:
+    """Headers that do not exist are not written."""
+    return {"append": header_option(name, f"%REQ({source})%")}
+
+
+WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*"
+"""Many servers treat ``x_forwarded_for`` as ``x-forwarded-for`` (``net/http/validation.py``)."""
+MESH_HEADERS: Final = f"x-meshd-.*|{WITH_UNDERSCORES}"
+"""Headers between meshd's own proxies."""
+RESERVED_HEADERS: Final = f"x-(envoy|meshd)-.*|{WITH_UNDERSCORES}"
+"""Headers that even a trusted proxy cannot set."""
+CHECKED_BY_ENVOY: Final = frozenset(("for", "proto", "client-cert"))
+"""The ``x-forwarded-*`` headers that Envoy itself checks."""
+UNTRUSTED_HEADERS: Final = f"forwarded|{RESERVED_HEADERS}|x-real-ip|x-forwarded-{exclusion_regex(CHECKED_BY_ENVOY)}"
+
+
+def remove_untrusted_headers(manager: HttpManager) -> Json:
+    """The extension of a chain's HTTP connection manager."""
+    at_edge = RESERVED_HEADERS if manager.trusted_hops else UNTRUSTED_HEADERS
+    names = at_edge if manager.use_remote_address else MESH_HEADERS
+    removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": names}}}}
+    return _early_mutation([removal])
+
+
+def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node: Peer) -> Json:
+    """Options of a cluster whose servers get the caller's identity in headers, as from meshd's own proxy.
+
+    {} if the proxy does not reach all of them over the mesh's mutual TLS: such servers cannot trust the headers.
+    """
+    if group is None or not group.endpoints or not all(cluster.uses_mesh_mtls(each) for each in group.endpoints):
+        return {}
+    mutation = {"append": header_option(peers.HEADER.decode(), escape_format(peers.encode(node).decode()))}
+    codec = extension(
+        "envoy.filters.http.upstream_codec", "envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec"
+    )
+    return {"http_filters": [request_mutation_filter("envoy.filters.http.header_mutation", [mutation]), codec]}
+
+
+_RETRY_ON: Final = {"append": header_option("x-envoy-retry-on", "reset", "ADD_IF_ABSENT")}
+_SKIP: Final = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
+
+
+def _header_input(name: str) -> Json:
+    return extension(name.removeprefix(":"), "envoy.type.matcher.v3.HttpRequestHeaderMatchInput", header_name=name)
+
+
+def _with_skip_matcher(predicate: Json, http_filter: Json) -> Json:
+    return extension(
+        http_filter["name"],
+        "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
+        extension_config=http_filter,
+        xds_matcher={"matcher_list": {"matchers": [{"predicate": predicate, "on_match": {"action": _SKIP}}]}},
+    )
+
+
+def retry_after_reset() -> Json:
+    """The HTTP filter that retries safe requests after a reset. It must be directly before the router.
+
+    A server may close an idle connection at the moment in which a proxy uses it again. meshd then uses another
+    connection if the request is safe to repeat (``proxy/http/retries.py``), with any retry policy of the route. Envoy
+    would respond with 503, but a header, which it does not forward, can enable the retry.
+    """
+    edit = request_mutation_filter("again", [_RETRY_ON])
+    methods = {
+        "input": _header_input(":method"),
+        "value_match": {"safe_regex": {"google_re2": {}, "regex": "|".join(IDEMPOTENT)}},
+    }
+    caller_retries = {"input": _header_input(CALLER_RETRIES_HEADER), "value_match": {"exact": "1"}}
+    exceptions = [{"not_matcher": {"single_predicate": methods}}, {"single_predicate": caller_retries}]
+    return _with_skip_matcher({"or_matcher": {"predicate": exceptions}}, edit)
+
+
+def report_failures() -> Json:
+    """The HTTP filter with which a sidecar tells the caller that its application has not responded.
+
+    The caller then retries as it would without the sidecar. Only responses of the application have a service time.
+    """
+
+    def has_header(name: str, pattern: str) -> Json:
+        header = extension(name, "envoy.type.matcher.v3.HttpResponseHeaderMatchInput", header_name=name)
+        return {
+            "single_predicate": {"input": header, "value_match": {"safe_regex": {"google_re2": {}, "regex": pattern}}}
+        }
+
+    reason = {"append": header_option("x-meshd-reason", "%RESPONSE_FLAGS%", "ADD_IF_ABSENT")}
+    edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
+    others = [{"not_matcher": has_header(":status", "503")}, has_header("x-envoy-upstream-service-time", ".+")]
+    return _with_skip_matcher({"or_matcher": {"predicate": others}}, edit)
+
+
+def add_websocket_key() -> Json:
+    """The HTTP filter for the WebSockets that browsers open with HTTP/2. Servers with HTTP/1.1 refuse them without a key.
+
+    The key can be constant, because no client checks its answer.
+    """
+    key = {"append": header_option("sec-websocket-key", "bWVzaGQgd2l0aCBFbnZveQ==", "ADD_IF_ABSENT")}
+    upgrade = {"input": _header_input("upgrade"), "value_match": {"exact": "websocket"}}
+    edit = request_mutation_filter("meshd.websocket", [key])
+    return _with_skip_matcher({"not_matcher": {"single_predicate": upgrade}}, edit)
+
+
+def private_connections() -> Json:
+    """The HTTP filter that keeps logins with NTLM or Negotiate out of the shared pool (``proxy/http/logins.py``).
+
+    Envoy has a pool for each value of a hashable filter state. An HTTP filter cannot keep a state for the next request,
+    so requests without credentials use the shared pool, and their client logs in again.
+    """
+    entry = {
+        "object_key": "meshd.login",
+        "factory_key": "envoy.hashable_string",
+        "format_string": {"text_format_source": {"inline_string": "%CONNECTION_ID% %REQ(x-forwarded-for)%"}},
+        "shared_with_upstream": "ONCE",
+    }
+    # Envoy joins repeated headers with commas. Unlike a dot, \C also matches bytes that are not UTF-8.
+    credentials = {"safe_regex": {"google_re2": {}, "regex": rf"(?i)(\C*,)?({LOGIN_SCHEMES})\C*"}}
+    logins = [
+        {"single_predicate": {"input": _header_input(name), "value_match": credentials}}
+        for name in ("authorization", "proxy-authorization")
+    ]
+    kind = "envoy.extensions.filters.http.set_filter_state.v3.Config"
+    state = extension("meshd.login", kind, on_request_headers=[entry])
+    return _with_skip_matcher({"not_matcher": {"or_matcher": {"predicate": logins}}}, state)
+
+
+KIND: Final = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
+ROUTER: Final = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router")
+
+_CLIENT_CERT_NAMES: Final = {mode: name for name, mode in CLIENT_CERT_MODES.items()}
+_PATH_NORMALIZATIONS: Final[dict[str, Json]] = {
+    "NONE": {"normalize_path": False},
+    "BASE": {"normalize_path": True},
+    "MERGE_SLASHES": {"normalize_path": True, "merge_slashes": True},
+    "DECODE_AND_MERGE_SLASHES": {
+        "normalize_path": True,
+        "merge_slashes": True,
+        "path_with_escaped_slashes_action": "UNESCAPE_AND_FORWARD",
+    },
+}
+
+
+@attrs.frozen
+class FilterChainContext:
+    """The origin of a filter chain's connections."""
+
+    name: str
+    """The prefix in statistics."""
+    direction: Direction
+    origin: ConnectionOrigin
+    host: str = ""
+    """The original address of all of them, "" if there are several."""
+
+
+_IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("tls/", "http/", "h2c")]
+"""Offers to encrypt a connection, or to use HTTP/2. Some clients send them in every request, and a server may ignore them
+(RFC 9110, section 7.8)."""
+
+
+def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, context: TranslationContext) -> Json:
+    """The last filter of a chain for HTTP."""
+    tables = _tables(manager, context)
+    upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.limits.connect else [])]
+    outbound = chain.direction is Direction.OUTBOUND
+    settings: Json = {
+        "stat_prefix": chain.name,
+        "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
+        "http_filters": [
+            *([restore_application_headers()] if outbound else []),
+            *http_filters(manager.filters, tables, context.omit, origin=chain.origin, by_table=True),
+            *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
+            *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
+            *session_filters(tables),
+            private_connections(),
+            *([add_websocket_key()] if chain.direction is Direction.GATEWAY and "websocket" in upgrades else []),
+            *([report_failures()] if chain.direction is Direction.INBOUND else []),
+            retry_after_reset(),
+            ROUTER,
+        ],
+        "use_remote_address": manager.use_remote_address,
+        "xff_num_trusted_hops": manager.trusted_hops,
+        "forward_client_cert_details": _CLIENT_CERT_NAMES[manager.forward_client_cert],
+        "set_current_client_cert_details": {
+            "subject": True,
+            "dns": True,
+            "uri": True,
+            # Istio's gateways also send the certificate itself.
+            **({"cert": True} if manager.use_remote_address else {}),
+        },
+        # The server decides whether a client sends its body.
+        "proxy_100_continue": True,
+        "early_header_mutation_extensions": [
+            remove_untrusted_headers(manager),
+            *([save_application_headers()] if outbound else []),
+        ],
+        "strip_trailing_host_dot": True,
+        # Envoy forwards the server header of the upstream, and does not add its own.
+        "server_header_transformation": "PASS_THROUGH",
+        "upgrade_configs": [{"upgrade_type": each} for each in upgrades],
+        **_PATH_NORMALIZATIONS[manager.path_normalization],
+        **_protocol_options(manager, context.limits),
+    }
+    settings |= non_empty(
+        tracing=tracing(manager.filters, context.omit, node=context.node, environment=context.environment),
+        local_reply_config=local_reply_config(manager.filters, context.omit),
+    )
+    settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
+    return extension("envoy.filters.network.http_connection_manager", KIND, **settings)
+
+
+def _destination_filters(clusters: set[str], context: TranslationContext, *, by_name: bool) -> list[Json]:
+    """The filters that determine the destination before the route: a selected workload, or an unknown host."""
+    workloads = endpoints.request_filters(context.clusters[name] for name in clusters if name in context.clusters)
+    by_name_clusters = {name + CLUSTER_SUFFIX for name in clusters} if by_name else set()
+    return [*workloads, *request_filters(clusters | by_name_clusters, context.caches)]
+
+
+def _tables(manager: HttpManager, context: TranslationContext) -> tuple[RouteTable, ...]:
+    if manager.route_by_port:
+        return tuple(context.tables.values())
+    return (context.tables[manager.route_table],)
+
+
+def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
+    """Timeouts and sizes: those of the configuration for this chain, else those of the process."""
+    overrides = (
+        {} if manager.limits is None else {k: v for k, v in attrs.asdict(manager.limits).items() if v is not None}
+    )
+    limits = attrs.evolve(
+        limits, **{name: overrides[name] for name in overrides.keys() & attrs.fields_dict(EnvoyLimits).keys()}
+    )
+    windows = {
+        "initial_stream_window_size": "h2_stream_window",
+        "initial_connection_window_size": "h2_connection_window",
+    }
+    idle_timeout = min(filter(None, (manager.idle_timeout, limits.idle_timeout)), default=0.0)
+    common: Json = {
+        "idle_timeout": duration(overrides.get("idle_timeout", idle_timeout if idle_timeout < math.inf else 0.0)),
+        "max_headers_count": limits.max_headers,
+        "headers_with_underscores_action": "ALLOW" if limits.underscores else "REJECT_REQUEST",
+    }
+    if limits.connection_age:
+        common["max_connection_duration"] = duration(limits.connection_age)
+    return {
+        "common_http_protocol_options": common,
+        "http_protocol_options": {
+            "accept_http_10": True,
+            "ignore_http_11_upgrade": _IGNORED_UPGRADES,
+        },
+        "http2_protocol_options": {
+            "max_concurrent_streams": limits.h2_max_streams,
+            "allow_connect": bool(manager.upgrades),
+            **{field: overrides[name] for field, name in windows.items() if name in overrides},
+        },
+        "stream_idle_timeout": duration(manager.stream_idle_timeout or limits.stream_idle_timeout),
+        "request_headers_timeout": duration(manager.request_headers_timeout or limits.header_timeout),
+        "max_request_headers_kb": max(1, limits.max_head // 1024),
+    }

@@ -1,0 +1,112 @@
+"""Access logs of requests and connections as Envoy's access loggers. Pure.
+
+meshd's formats have Envoy's operators, and two operators that Envoy does not know. Envoy uses the most similar
+operators for these.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.envoy.formats import formatters, log_format
+from meshd.envoy.grpc import grpc_service
+from meshd.envoy.values import Json, ReportOmission, extension, non_empty
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import LogCollector, LogForm, LogTarget, Telemetry
+from meshd.telemetry.logs.formatter import json_shape
+
+KINDS: Final = "envoy.extensions.access_loggers"
+COLLECTOR_TIMEOUT: Final = 10.0
+"""The timeout of a collector in seconds."""
+
+
+@attrs.frozen
+class LogOutput:
+    """The path and default format of the process's own access log."""
+
+    path: str
+    """``-`` means standard output; "" means no log."""
+    text_format: str
+    json_format: Mapping[str, str]
+
+
+def access_loggers(telemetry: Telemetry, defaults: LogOutput, omit: ReportOmission) -> dict[Direction, list[Json]]:
+    """The access loggers of each direction's listeners.
+
+    Raises:
+        ConfigError: A JSON format is invalid.
+    """
+    if not telemetry.access_log.enabled:
+        return {}
+    targets = telemetry.access_logs
+    if targets is None:
+        default = [*_logger(LogTarget(), telemetry, defaults, omit)]
+        return dict.fromkeys(Direction, default)
+    client = [result for each in targets.client for result in _logger(each, telemetry, defaults, omit)]
+    server = [result for each in targets.server for result in _logger(each, telemetry, defaults, omit)]
+    return {Direction.INBOUND: server, Direction.OUTBOUND: client, Direction.GATEWAY: client}
+
+
+def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, omit: ReportOmission) -> Iterator[Json]:
+    if target.collector is not None:
+        result = _collector_logger(target.collector, target.layout, omit)
+    else:
+        path = target.path or defaults.path
+        if not path:
+            return
+        default = telemetry.access_log
+        encoding = target.encoding or default.encoding
+        layout = target.layout if target.encoding else default.layout or default.format
+        form = _format(encoding, layout, defaults, omit) | {"omit_empty_values": target.omit_empty}
+        if path in {"-", "/dev/stdout"}:
+            result = extension("envoy.access_loggers.stdout", f"{KINDS}.stream.v3.StdoutAccessLog", log_format=form)
+        else:
+            result = extension(
+                "envoy.access_loggers.file", f"{KINDS}.file.v3.FileAccessLog", path=path, log_format=form
+            )
+    if target.condition:
+        kind = f"{KINDS}.filters.cel.v3.ExpressionFilter"
+        condition = extension("envoy.access_loggers.extension_filters.cel", kind, expression=target.condition)
+        result["filter"] = {"extension_filter": condition}
+    yield result
+
+
+def _format(encoding: str, layout: str, defaults: LogOutput, omit: ReportOmission) -> Json:
+    """A ``SubstitutionFormatString``."""
+    layout = log_format(layout, omit)
+    result: Json
+    if encoding == "JSON":
+        result = {"json_format": json_shape(layout) if layout else dict(defaults.json_format)}
+    else:
+        text = layout or defaults.text_format
+        result = {"text_format_source": {"inline_string": text if text.endswith("\n") else f"{text}\n"}}
+    return result | non_empty(formatters=formatters(layout))
+
+
+def _collector_logger(collector: LogCollector, layout: str, omit: ReportOmission) -> Json:
+    service = grpc_service(collector.cluster, collector.host, COLLECTOR_TIMEOUT)
+    common = {"log_name": collector.log_name, "grpc_service": service, "transport_api_version": "V3"}
+    if collector.form is LogForm.OTLP:
+        kind = f"{KINDS}.open_telemetry.v3.OpenTelemetryAccessLogConfig"
+        body, labels = log_format(layout, omit), [(name, log_format(value, omit)) for name, value in collector.labels]
+        attributes = [{"key": name, "value": {"string_value": value}} for name, value in labels]
+        settings: Json = {"common_config": common, "attributes": {"values": attributes}}
+        settings |= non_empty(
+            formatters=formatters(body, *(value for _, value in labels)), body=non_empty(string_value=body)
+        )
+        return extension("envoy.access_loggers.open_telemetry", kind, **settings)
+    common["filter_state_objects_to_log"] = list(collector.states)
+    if collector.form is LogForm.ENVOY_TCP:
+        kind = f"{KINDS}.grpc.v3.TcpGrpcAccessLogConfig"
+        return extension("envoy.access_loggers.tcp_grpc", kind, common_config=common)
+    return extension(
+        "envoy.access_loggers.http_grpc",
+        f"{KINDS}.grpc.v3.HttpGrpcAccessLogConfig",
+        common_config=common,
+        additional_request_headers_to_log=list(collector.request_headers),
+        additional_response_headers_to_log=list(collector.response_headers),
+        additional_response_trailers_to_log=list(collector.response_trailers),
+    )

@@ -1,0 +1,139 @@
+"""Applies all patches of a snapshot to its translation, and finds the resources that cannot be applied. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.envoy.listeners import matched_chains
+from meshd.envoy.patches import listeners, routes
+from meshd.envoy.patches.attempt import PatchAttempt
+from meshd.envoy.patches.clusters import patch_clusters
+from meshd.envoy.patches.extensions import Download, WasmModule, complete_patches
+from meshd.envoy.patches.merge import get, messages
+from meshd.envoy.patches.places import TablePlace, chain_place, listener_place, ports_in_name
+from meshd.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route_upgrades
+from meshd.envoy.resources import LISTENERS, Resource, Resources, discovery_response, encode_resource
+from meshd.envoy.values import Json, ReportOmission
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+
+APPLY_TO: Final = {
+    "listeners": (*listeners.APPLY_TO, "EXTENSION_CONFIG"),
+    "routes": routes.APPLY_TO,
+    "clusters": ("CLUSTER",),
+}
+"""The values of ``applyTo`` that change each kind of resources."""
+
+
+@attrs.frozen
+class PatchResult:
+    """The result. ``problems`` has the reason for each resource whose patches are not applied."""
+
+    resources: Resources
+    problems: Mapping[str, str]
+
+
+def apply_patches(
+    resources: Resources,
+    snapshot: Snapshot,
+    omit: ReportOmission,
+    downloads: Mapping[WasmModule, Download],
+    rejected: Mapping[str, str],
+) -> PatchResult:
+    """The resources with the patches of their snapshot.
+
+    Args:
+        resources: The translation of the snapshot.
+        snapshot: The snapshot.
+        omit: Called for each patch without effect that does not affect security.
+        downloads: The Wasm modules.
+        rejected: The resources whose patches Envoy has rejected, with the reasons.
+    """
+    problems = dict(rejected)
+    while True:
+        patches, new_problems = complete_patches(snapshot.envoy.patches if snapshot.envoy else (), downloads, problems)
+        if new_problems.keys() <= problems.keys():
+            attempt = PatchAttempt(patches, problems)
+            result = _apply(resources, snapshot, attempt, omit)
+            for patch, anchor in attempt.without_anchor():
+                if patch.protects:
+                    new_problems[patch.resource] = (
+                        f"{patch.path} needs {anchor}, which does not exist: correct its match"
+                    )
+                else:
+                    omit(f"{patch.path} of {patch.resource}: it needs {anchor}, which does not exist")
+            if new_problems.keys() <= problems.keys():
+                return PatchResult(result, problems)
+        # Other patches may need those that have failed.
+        problems = new_problems | problems
+
+
+def _content(resource: Resource) -> list[Json]:
+    resources: list[Json] = json.loads(resource.body)["resources"]
+    return resources
+
+
+def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit: ReportOmission) -> Resources:
+    clusters = {each.name: each for each in snapshot.clusters}
+    tables: dict[str, tuple[TablePlace, bool]] = {}
+    result: list[Json] = []
+    # In Envoy, the listener for captured IPv6 is a second address of that for IPv4.
+    translated = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
+    for spec, listener in zip(translated, _content(resources.others[LISTENERS]), strict=True):
+        place = listener_place(spec, translated)
+        port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0
+        specs = [(each.chain, each.port) for each in matched_chains(spec, port, clusters)]
+        specs += [(spec.default_chain, 0)] if spec.default_chain is not None else []
+        chains = []
+        for chain, (chain_spec, policy_port) in zip(_chains(listener), specs, strict=True):
+            chains.append((chain, chain_place(place, chain_spec, policy_port)))
+            tables |= {name: _table_place(spec, chain_spec, place.ports) for name in _table_names(chain)}
+        if listeners.patch_listener(listener, place, chains, attempt):
+            result.append(listener)
+    gateway = any(each.direction is Direction.GATEWAY for each in snapshot.listeners) or any(
+        Direction.GATEWAY in each.directions and Direction.OUTBOUND not in each.directions for each in attempt.patches
+    )
+    outbound = Direction.GATEWAY if gateway else Direction.OUTBOUND
+    result += attempt.added("LISTENER", outbound)
+    for chain in (chain for listener in result for chain in _chains(listener)):
+        restrict_chain_upgrades(chain, omit)
+    others = {key: each for key, each in resources.others.items() if key[0] != "routes"}
+    others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in result))
+    # Envoy never requests the routes of a removed filter chain, so it would never confirm them.
+    used = {name for listener in result for chain in _chains(listener) for name in _table_names(chain)}
+    for name, (table_place, explicit) in tables.items():
+        if name in used:
+            (table,) = _content(resources.others["routes", name])
+            routes.patch_table(table, table_place, attempt, explicit=explicit)
+            restrict_route_upgrades(table, omit)
+            if explicit:
+                routes.close_bypasses(table, attempt, omit)
+            others["routes", name] = discovery_response("routes", [encode_resource("routes", table | {"name": name})])
+    patched = patch_clusters(resources.clusters, snapshot.telemetry.served, outbound, attempt)
+    return Resources(resources.version, patched, others)
+
+
+def _chains(listener: Json) -> list[Json]:
+    default = get(listener, "default_filter_chain")
+    return [*messages(listener, "filter_chains"), *([default] if isinstance(default, dict) else [])]
+
+
+def _table_names(chain: Json) -> Iterator[str]:
+    names = (get(each, "typed_config", "rds", "route_config_name") for each in messages(chain, "filters"))
+    return (each for each in names if isinstance(each, str))
+
+
+def _table_place(listener: Listener, chain: FilterChain, ports: frozenset[int]) -> tuple[TablePlace, bool]:
+    """The place of the routes of a chain, and whether they belong to an explicit proxy."""
+    assert chain.http is not None
+    name = chain.http.route_table
+    if chain.http.route_by_port:
+        return TablePlace(listener.direction, "", frozenset()), True
+    table_ports = ports if listener.direction is Direction.GATEWAY else ports_in_name(name)
+    return TablePlace(listener.direction, name, table_ports), False

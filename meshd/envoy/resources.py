@@ -1,0 +1,199 @@
+"""All resources of a snapshot that Envoy requests (xDS), with their versions. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, TypeVar, cast
+
+import attrs
+
+from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
+from meshd.envoy.context import TranslationContext
+from meshd.envoy.endpoints import encode_load_assignment, load_assignment
+from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
+from meshd.envoy.grpc import extra_clusters
+from meshd.envoy.http import identity_header_options
+from meshd.envoy.listeners import address, listener
+from meshd.envoy.routes.tables import Routing, routing
+from meshd.envoy.stats import add_endpoint_identities
+from meshd.envoy.values import Json, typed
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.root import Snapshot
+
+T = TypeVar("T")
+Key = tuple[str, str]
+"""Envoy's name for a kind of resources (``clusters``), and the name of one; "" if all of a kind come together."""
+
+CLUSTERS: Final[Key] = ("clusters", "")
+LISTENERS: Final[Key] = ("listeners", "")
+KINDS: Final = {
+    "clusters": "envoy.config.cluster.v3.Cluster",
+    "listeners": "envoy.config.listener.v3.Listener",
+    "routes": "envoy.config.route.v3.RouteConfiguration",
+    "secrets": "envoy.extensions.transport_sockets.tls.v3.Secret",
+}
+
+
+@attrs.frozen
+class Resource:
+    """A response to Envoy. Its version is derived from its content."""
+
+    version: str
+    body: bytes = attrs.field(repr=False)
+    """A response in JSON. For endpoints, it is the load assignment itself, as protocol buffers."""
+
+
+@attrs.frozen
+class Resources:
+    """The translation of a snapshot."""
+
+    version: str
+    """The version of the snapshot."""
+    clusters: Mapping[str, bytes]
+    """The clusters by name. While a new configuration replaces an old one, both are included."""
+    others: Mapping[Key, Resource]
+
+
+def discovery_response(kind: str, resources: Iterable[bytes]) -> Resource:
+    """A response with resources of a kind, which ``encode_resource`` creates."""
+    body = b",".join(resources)
+    version = hashlib.sha256(body).hexdigest()[:16]
+    url = f"type.googleapis.com/{KINDS[kind]}".encode()
+    return Resource(version, b'{"version_info":"%b","type_url":"%b","resources":[%b]}' % (version.encode(), url, body))
+
+
+def encode_resource(kind: str, resource: Json) -> bytes:
+    """One resource in a response."""
+    return json.dumps(typed(KINDS[kind]) | resource, separators=(",", ":")).encode()
+
+
+@attrs.frozen
+class EndpointIdentity:
+    """The identity of an endpoint, for metrics."""
+
+    peer: Peer
+    mutual: bool
+    """Whether the proxy uses the mesh's mutual TLS for it."""
+
+
+class Translator:
+    """Creates the resources of successive snapshots. Unchanged parts are not created again."""
+
+    def __init__(self) -> None:
+        self._previous: dict[Key, tuple[tuple[object, ...], Any]] = {}
+        self._current: dict[Key, tuple[tuple[object, ...], Any]] = {}
+        self._names: dict[EndpointIdentity, str] = {}
+
+    def translate(
+        self, snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
+    ) -> Resources:
+        """All resources of a snapshot.
+
+        Args:
+            snapshot: The snapshot.
+            addresses: Host and port to which listeners are bound, by name.
+            context: The parameters of the translation.
+
+        Raises:
+            ConfigError: Envoy does not support a security feature of the snapshot.
+        """
+        self._current = {}
+        clusters: dict[str, bytes] = {}
+        others: dict[Key, Resource] = {}
+        dns_caches: dict[str, Json] = {}
+        for each, group in all_clusters(snapshot):
+            clusters[each.name], dns_cache = self._cluster(each, group, context)
+            if dns_cache is not None:
+                dns_caches[each.name] = dns_cache
+            if group is not None and uses_eds(each, group):
+                others["endpoints", each.name] = self._endpoints(each, group)
+        context = attrs.evolve(context, caches=dns_caches)
+        listeners = [listener(each, *addresses.get(each.name, ("", 0)), context) for each in snapshot.listeners]
+        if VIRTUAL_OUTBOUND_IPV6 in addresses:
+            additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
+            listeners = [each | additional if each["name"] == VIRTUAL_OUTBOUND else each for each in listeners]
+        others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
+        for name, routes in _routings(snapshot, addresses, context).items():
+            others["routes", name] = discovery_response("routes", [encode_resource("routes", routes.make(context))])
+        self._previous = self._current
+        return Resources(snapshot.version, clusters, others)
+
+    def _cluster(
+        self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext
+    ) -> tuple[bytes, Json | None]:
+        def make() -> tuple[bytes, Json | None]:
+            result = cluster(spec, group, context.sockets, context.omit, context.peers)
+            result["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(
+                spec, group, context.node
+            )
+            if "load_assignment" in result and group is not None:
+                result["load_assignment"] = self._with_identities(result["load_assignment"], spec, group)
+            return encode_resource("clusters", result), dns_cache_settings(result)
+
+        return self._cached(("clusters", spec.name), (spec, group, context.peers, context.node), make)
+
+    def _endpoints(self, spec: Cluster, group: EndpointGroup) -> Resource:
+        def make() -> Resource:
+            body = encode_load_assignment(self._with_identities(load_assignment(spec, group), spec, group))
+            return Resource(hashlib.sha256(body).hexdigest()[:16], body)
+
+        return self._cached(("endpoints", spec.name), (spec, group), make)
+
+    def _with_identities(self, assignment: Json, spec: Cluster, group: EndpointGroup) -> Json:
+        def name_of(endpoint: Endpoint) -> str:
+            identity = EndpointIdentity(endpoint.peer, spec.uses_mesh_mtls(endpoint))
+            return self._names.setdefault(identity, str(len(self._names)))
+
+        return add_endpoint_identities(assignment, group, name_of)
+
+    @property
+    def known(self) -> dict[str, EndpointIdentity]:
+        """The identities of endpoints, by their names in statistics."""
+        return {name: each for each, name in self._names.items()}
+
+    def _cached(self, key: Key, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
+        """The result for the same inputs from the cache, or a new one."""
+        before = self._previous.get(key)
+        if before is None or any(old is not other for old, other in zip(before[0], inputs, strict=True)):
+            before = (inputs, make())
+        self._current[key] = before
+        return cast("T", before[1])
+
+
+def all_clusters(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | None]]:
+    """The clusters of a snapshot with their endpoints, and the additional ones that Envoy needs."""
+    clusters = {each.name: each for each in snapshot.clusters}
+    groups = {each.cluster: each for each in snapshot.endpoints}
+    yield from ((each, groups.get(name)) for name, each in clusters.items())
+    chains = [chain for each in snapshot.listeners for chain in each.every_chain]
+    if any(each.http is not None and each.http.route_by_port for each in chains):
+        yield from (
+            (result, None) for each in snapshot.clusters if (result := dynamic_forward_proxy_cluster(each)) is not None
+        )
+    filters = [one for each in chains for one in (*each.filters, *(each.http.filters if each.http is not None else ()))]
+    hosts = (host for table in snapshot.route_tables for host in table.virtual_hosts)
+    filters += (each for host in hosts for route in host.routes for each in route.filters)
+    logs = snapshot.telemetry.access_logs
+    yield from extra_clusters(filters, clusters, groups, () if logs is None else (*logs.client, *logs.server))
+
+
+def _routings(
+    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
+) -> dict[str, Routing]:
+    refuses = context.limits.refuse_misdirected
+    routings = (
+        routing(each, chain, chain.http, port=addresses.get(each.name, ("", 0))[1], refuse_misdirected=refuses)
+        for each in snapshot.listeners
+        for chain in each.every_chain
+        if chain.http is not None
+    )
+    result: dict[str, Routing] = {}
+    for each in routings:
+        before = result.get(each.name, each)
+        additional = tuple(item for item in each.filters if item not in before.filters)
+        result[each.name] = attrs.evolve(before, filters=before.filters + additional) if additional else before
+    return result

@@ -1,0 +1,340 @@
+"""Virtual hosts with their routes and route matches. One route of meshd can become several routes of Envoy. Pure.
+
+The results of the split are routes of a snapshot, too. Each has the same effect on its requests as the original
+route.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Container, Iterable, Iterator, Mapping
+from types import MappingProxyType
+from typing import Final
+
+import attrs
+
+from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
+from meshd.envoy.filters.rbac_matchers import claim_principal
+from meshd.envoy.formats import escape_format, header_edits
+from meshd.envoy.routes.actions import (
+    direct_response,
+    forward_action,
+    redirect_action,
+    retries_processed_requests,
+    safe_retry_policy,
+    split_by_timeout,
+    split_header_operations,
+)
+from meshd.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, header_matcher, non_empty, string_matcher
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.claims import claim_path
+from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.filters import Cors
+from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
+from meshd.protocol.snapshot.route import (
+    CALLER_RETRIES_HEADER,
+    DirectResponse,
+    Forward,
+    Redirect,
+    Route,
+    RouteMatch,
+    Session,
+    VirtualHost,
+    WeightedCluster,
+    operation_name,
+)
+
+IDEMPOTENT: Final = ("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE")
+"""Methods that are safe to repeat (RFC 9110, section 9.2.2)."""
+WITHOUT_PORT: Final = StringMatch(MatchKind.REGEX, r"[^:]*|\[.*\]")
+"""An authority without a port."""
+
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+
+
+def split_route(route: Route, port: int, scheme: str) -> Iterator[Route]:
+    """The routes that Envoy needs for a route whose requests arrive with this port and scheme. The first match applies."""
+    action = route.action
+    if isinstance(action, Redirect):
+        yield from _split_redirect(route, action, port, scheme)
+    elif isinstance(action, Forward):
+        for each in _split_by_session(route, action, tls=scheme == "https"):
+            yield from _split_by_method(each)
+    else:
+        yield route
+
+
+def add_header_condition(route: Route, name: str, condition: StringMatch) -> Route:
+    """A route with one more header condition."""
+    headers = (*route.match.headers, HeaderMatch(name, condition))
+    return attrs.evolve(route, match=attrs.evolve(route.match, headers=headers))
+
+
+def _split_redirect(route: Route, redirect: Redirect, port: int, scheme: str) -> Iterator[Route]:
+    """Envoy writes every port of a redirect, as in ``http://shop:80/``. So it gets no default port."""
+    new_port = port if redirect.port_from_request else redirect.port
+    with_port = attrs.evolve(route, action=attrs.evolve(redirect, port=new_port, port_from_request=False))
+    if not new_port or new_port != _DEFAULT_PORTS.get(redirect.scheme or scheme):
+        yield with_port
+        return
+    without_port = attrs.evolve(route, action=attrs.evolve(redirect, port=0, port_from_request=False))
+    if redirect.host:
+        yield without_port
+        return
+    yield add_header_condition(without_port, ":authority", WITHOUT_PORT)
+    yield with_port
+
+
+def _split_by_method(route: Route) -> Iterator[Route]:
+    """Requests that the server may have processed are only repeated if this is safe."""
+    assert isinstance(route.action, Forward)
+    retry, method = route.action.retry, route.match.method
+    # With the condition ``reset`` below, Envoy would also repeat a try that has timed out.
+    if retry is None or not (retries_processed_requests(retry) or (retry.is_exclusive and not retry.per_try_timeout)):
+        yield route
+        return
+    safe = route
+    if retries_processed_requests(retry):
+        safe = attrs.evolve(route, action=attrs.evolve(route.action, retry=safe_retry_policy(retry)))
+    else:
+        # ``retry_after_reset`` adds this condition anyway. Here, it also covers the resets that a sidecar reports.
+        with_resets = attrs.evolve(retry, on=(*retry.on, "reset"))
+        route = attrs.evolve(route, action=attrs.evolve(route.action, retry=with_resets))
+    if retry.is_exclusive:
+        edits = attrs.evolve(route.request_headers, set=(*route.request_headers.set, (CALLER_RETRIES_HEADER, "1")))
+        route = attrs.evolve(route, request_headers=edits)
+    if method is not None and method.kind is MatchKind.EXACT:
+        yield route if method.value in IDEMPOTENT else safe
+        return
+    yield add_header_condition(route, ":method", StringMatch(MatchKind.REGEX, "|".join(IDEMPOTENT)))
+    yield safe
+
+
+def _split_by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[Route]:
+    """A session also stays with one of several destinations.
+
+    Envoy first selects the destination, and only then the session's server in it. So a second cookie contains the
+    destination, and each destination has a route for its cookie.
+    """
+    session = forward.session
+    if session is None or not session.cookie or len(forward.clusters) == 1:
+        yield route
+        return
+    for each in forward.clusters:
+        single = attrs.evolve(forward, clusters=(each,))
+        cookie = rf"(?:.*;)? *{re.escape(_destination_cookie(session))}={_destination_token(each)}(?:;.*)?"
+        yield add_header_condition(attrs.evolve(route, action=single), "cookie", StringMatch(MatchKind.REGEX, cookie))
+    marked = attrs.evolve(
+        forward, clusters=tuple(_with_destination_cookie(each, session, tls=tls) for each in forward.clusters)
+    )
+    yield attrs.evolve(route, action=marked)
+
+
+def _destination_cookie(session: Session) -> str:
+    return f"{session.cookie}-to"
+
+
+def _destination_token(weighted: WeightedCluster) -> str:
+    """An opaque name for a destination. It does not depend on the other destinations of the route."""
+    return hashlib.sha256(weighted.cluster.encode()).hexdigest()[:12]
+
+
+def _with_destination_cookie(weighted: WeightedCluster, session: Session, *, tls: bool) -> WeightedCluster:
+    """A destination whose responses identify it."""
+    parts = [
+        f"{_destination_cookie(session)}={_destination_token(weighted)}",
+        escape_format(f"Path={session.path}"),
+        "HttpOnly",
+    ]
+    parts += [f"Max-Age={max(1, round(session.lifetime))}"] if session.lifetime else []
+    parts += ["SameSite=Lax", *(["Secure"] if tls else [])] if session.guarded else []
+    before = weighted.response_headers
+    edits = HeaderOperations(before.remove, before.set, (*before.add, ("set-cookie", "; ".join(parts))))
+    return attrs.evolve(weighted, response_headers=edits)
+
+
+# The conditions of a route, as Envoy's ``RouteMatch``.
+
+_ANY_PATH: Final = {"prefix": "/"}
+_SEGMENTS: Final = re.compile(r"[^?#]+[^?#/]")
+"""Paths that Envoy's prefix match by segments accepts."""
+
+
+def route_match(match: RouteMatch) -> Json:
+    """A ``RouteMatch`` for the same requests."""
+    pseudo_headers = ((":method", match.method), (":authority", match.authority), (":scheme", match.scheme))
+    headers = [header_matcher(each) for each in match.headers]
+    headers += [
+        header_matcher(HeaderMatch(name, condition)) for name, condition in pseudo_headers if condition is not None
+    ]
+    return path_match(match.path) | non_empty(
+        headers=headers,
+        query_parameters=[_query_matcher(each) for each in match.query],
+        dynamic_metadata=[_claim_matcher(each) for each in match.claims],
+    )
+
+
+def path_match(path: StringMatch | None) -> Json:
+    """A path without its query."""
+    if path is None or path.kind is MatchKind.PRESENT:
+        return dict(_ANY_PATH)
+    result: Json
+    if path.kind is MatchKind.EXACT:
+        result = {"path": path.value}
+    elif path.kind is MatchKind.PREFIX:
+        result = {"prefix": path.value}
+    elif path.kind is MatchKind.PATH_PREFIX and not path.value.rstrip("/"):
+        return dict(_ANY_PATH)
+    elif path.kind is MatchKind.PATH_PREFIX and _SEGMENTS.fullmatch(path.value.rstrip("/")):
+        result = {"path_separated_prefix": path.value.rstrip("/")}
+    else:
+        return {"safe_regex": {"regex": _path_regex(path)}}
+    if path.ignore_case:
+        result["case_sensitive"] = False
+    return result
+
+
+def _path_regex(path: StringMatch) -> str:
+    if path.kind is MatchKind.SUFFIX:
+        return f"{'(?i)' if path.ignore_case else ''}.*{re.escape(path.value)}"
+    regex: str = string_matcher(path)["safe_regex"]["regex"]
+    return regex
+
+
+def _query_matcher(parameter: QueryMatch) -> Json:
+    if parameter.match.kind is MatchKind.PRESENT:
+        return {"name": parameter.name, "present_match": True}
+    return {"name": parameter.name, "string_match": string_matcher(parameter.match)}
+
+
+def _claim_matcher(condition: HeaderMatch) -> Json:
+    """A condition on a verified token. Requests without a token have no values."""
+    result: Json = claim_principal(claim_path(condition.name), condition.match)["sourced_metadata"]["metadata_matcher"]
+    return result | non_empty(invert=condition.invert)
+
+
+# Virtual hosts and their routes in Envoy's form.
+
+NO_HASHING: Final[Mapping[str, Hashing]] = MappingProxyType({})
+TLS_REDIRECT: Final = Route(
+    "",
+    RouteMatch(headers=(HeaderMatch("x-forwarded-proto", StringMatch(MatchKind.EXACT, "https"), invert=True),)),
+    Redirect(scheme="https"),
+)
+"""For virtual hosts that require TLS.
+
+Envoy's own option (``require_tls``) redirects clients to ``https://shop:80/``.
+"""
+_MAX_DIRECT_BODY_SIZE: Final = 4096
+"""The largest body of a direct response in Envoy's default settings."""
+
+
+@attrs.frozen
+class RouteContext:
+    """The parameters for the translation of a route."""
+
+    omit: ReportOmission
+    hashing: Mapping[str, Hashing] = NO_HASHING
+    """The hash settings of clusters, by their names. In Envoy, they belong to routes."""
+    port: int = 0
+    """The port on which requests of the table arrive."""
+    scheme: str = "http"
+    """Their scheme."""
+    virtual_host: str = ""
+
+
+def configuration(name: str, virtual_hosts: list[Json]) -> Json:
+    """A ``RouteConfiguration``."""
+    bodies = (
+        len(text.encode())
+        for host in virtual_hosts
+        for route in host["routes"]
+        for text in route.get("direct_response", {}).get("body", {}).values()
+    )
+    longest = max(bodies, default=0)
+    result: Json = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": False}
+    return result | ({"max_direct_response_body_size_bytes": longest} if longest > _MAX_DIRECT_BODY_SIZE else {})
+
+
+def virtual_host(host: VirtualHost, domains: list[str], context: RouteContext) -> Json:
+    """A ``VirtualHost`` for these domains.
+
+    Raises:
+        ConfigError: Envoy does not support a setting that changes the result of requests.
+    """
+    context = attrs.evolve(context, virtual_host=host.name)
+    listed = (TLS_REDIRECT, *host.routes) if host.require_tls else host.routes
+    return {
+        "name": host.name,
+        "domains": domains,
+        "routes": [
+            result
+            for route in listed
+            for each in split_route(route, context.port, context.scheme)
+            for result in _routes(each, context)
+        ],
+        "include_request_attempt_count": True,
+        **({"request_headers_to_remove": [CALLER_RETRIES_HEADER]} if host.name.startswith("inbound|") else {}),
+        "metadata": {"filter_metadata": {METADATA_NAMESPACE: {"name": host.name}}},
+    }
+
+
+def domains_of(host: Json) -> list[str]:
+    """The domains of a ``VirtualHost``. One from a patch may have any value there."""
+    domains = host.get("domains")
+    return [str(each) for each in domains] if isinstance(domains, list) else []
+
+
+def without_domains(hosts: Iterable[Json], taken: Container[str]) -> Iterator[Json]:
+    """The virtual hosts without some domains. Those that have no others are left out."""
+    for host in hosts:
+        if rest := [each for each in domains_of(host) if each not in taken]:
+            yield host | {"domains": rest}
+
+
+def _routes(route: Route, context: RouteContext) -> list[Json]:
+    if isinstance(route.action, Forward) and route.action.retry is not None and route.action.retry.min_interval:
+        context.omit("a minimum pause before retries: Envoy uses the backoff of an HTTPRoute as the first maximum")
+    result = _route(route, context)
+    return split_by_timeout(result, route.action) if isinstance(route.action, Forward) else [result]
+
+
+def _route(route: Route, context: RouteContext) -> Json:
+    action, path = route.action, route.match.path
+    request, response = route.request_headers, route.response_headers
+    early_request = early_response = HeaderOperations()
+    if isinstance(action, Forward):
+        early_request, request = split_header_operations(request, "request")
+        early_response, response = split_header_operations(response, "response")
+    if any(isinstance(each, Cors) and each.origins for each in route.filters):
+        # Caches must store the responses for different origins separately.
+        response = attrs.evolve(response, add=(*response.add, ("vary", "origin")))
+    result: Json = {"name": route.name, "match": route_match(route.match)}
+    try:
+        result |= header_edits(request, "request") | header_edits(response, "response")
+        match action:
+            case Forward():
+                result["route"] = forward_action(action, path, context.hashing, (early_request, early_response))
+                result["decorator"] = {"operation": operation_name(route, context.virtual_host)}
+            case Redirect():
+                result["redirect"] = redirect_action(action, path)
+            case DirectResponse():
+                result["direct_response"] = direct_response(action)
+    except ConfigError as error:
+        raise ConfigError(error.message, origin=route.origin.resource or f"route {route.name}") from error
+    origin = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
+    return result | non_empty(
+        typed_per_filter_config=_filters(route, context),
+        metadata={"filter_metadata": {METADATA_NAMESPACE: origin}} if route.origin.resource else None,
+        stat_prefix=route.stat_prefix,
+    )
+
+
+def _filters(route: Route, context: RouteContext) -> Json:
+    result = route_filters(route.filters, context.omit)
+    if isinstance(route.action, Forward) and route.action.session is not None:
+        if route.action.session.header and len(route.action.clusters) > 1:
+            context.omit("sessions by a header that stay with one of several destinations: use a cookie instead")
+        result[SESSION_FILTER] = route_session(route.action.session, tls=context.scheme == "https")
+    return result

@@ -1,0 +1,329 @@
+"""The Envoy process: starts and restarts it, reads its log, and updates its configuration in order.
+
+A new configuration replaces the old one without a gap: first clusters and their endpoints, then listeners and routes,
+and finally the removal of old resources.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import subprocess
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.certs.x509.keygen import child_environment
+from meshd.children import RestartBackoff, describe_exit, die_with_parent, wait_exit
+from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resource, Resources, discovery_response
+from meshd.envoy.runtime.admin import EnvoyAdmin
+from meshd.envoy.runtime.xds import XdsServer
+from meshd.errors import StartError, describe_os_error
+from meshd.net.http.abc import ServerStream
+from meshd.units import KIB, SECONDS
+
+logger = logging.getLogger(__name__)
+
+
+MAX_LINE_SIZE = 64 * KIB
+"""Maximum bytes of a log line. Longer lines are split."""
+MAX_ERROR_LINES = 20
+"""Number of error lines to keep.
+
+They contain the reason of a rejected configuration, or of the end of Envoy.
+"""
+UNANSWERED_PREFIXES = ("REST update for ", "REST config: initial fetch timeout for /v3/discovery:secrets")
+"""The beginnings of lines about unanswered requests for configuration.
+
+Envoy repeats these requests, and they fail when it ends. A certificate that does not exist yet gets no answer, and the
+supervisor itself reports missing certificates.
+"""
+LEVELS = {
+    "trace": logging.DEBUG,
+    "debug": logging.DEBUG,
+    "info": logging.DEBUG,
+    "warning": logging.WARNING,
+    "warn": logging.WARNING,
+    "error": logging.ERROR,
+    "critical": logging.ERROR,
+}
+APPLY_TIMEOUT = 10 * SECONDS
+"""Seconds for Envoy to apply a part of a configuration.
+
+It may wait for a certificate that does not exist yet.
+"""
+MIN_POLL_INTERVAL = 0.002 * SECONDS
+MAX_POLL_INTERVAL = 0.1 * SECONDS
+"""Seconds between checks whether it is ready; doubled each time."""
+EXIT_TIMEOUT = 2 * SECONDS
+"""Seconds for Envoy to write its last log lines and end. Then it is killed."""
+WARMING_STATISTICS: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
+STARTED_STATISTICS: Final = "^listener_manager[.]workers_started$"
+NO_REASON: Final = "it gives no reason"
+STARTING: Final = "Envoy is starting"
+
+
+class EnvoyProcess:
+    """One run of Envoy, with the last errors of its log."""
+
+    def __init__(self) -> None:
+        self.pid = 0
+        self.ended = trio.Event()
+        self.errors: deque[str] = deque(maxlen=MAX_ERROR_LINES)
+
+    async def run_once(self, command: list[str]) -> str:
+        """Start Envoy and read its log until it ends. Returns how it ended.
+
+        Raises:
+            OSError: it cannot be started.
+
+        Cancellation: the process ends at once.
+        """
+        reading, writing = os.pipe()
+        try:
+            # See ``die_with_parent``: trio would fork in a worker thread.
+            process = subprocess.Popen(  # noqa: ASYNC220, S603 - a few milliseconds; our own command line
+                command,
+                stdin=subprocess.DEVNULL,
+                stderr=writing,
+                env={name: value for name, value in child_environment().items() if not name.startswith("MESHD_")},
+                # The supervisor gets the signals of a terminal, and lets requests finish first.
+                start_new_session=True,
+                preexec_fn=die_with_parent(),  # noqa: PLW1509 - one system call, nothing that a thread could hold
+            )
+        except BaseException:
+            os.close(reading)
+            raise
+        finally:
+            os.close(writing)
+        self.pid = process.pid
+        try:
+            async with trio.lowlevel.FdStream(reading) as stream:
+                await self._read_log(stream)
+            return describe_exit(await wait_exit(process))
+        finally:
+            process.kill()
+            process.wait()
+            self.pid = 0
+            self.ended.set()
+
+    async def _read_log(self, stream: trio.lowlevel.FdStream) -> None:
+        tail = b""
+        async for piece in stream:
+            *lines, tail = (tail + piece).split(b"\n")
+            if len(tail) > MAX_LINE_SIZE:
+                lines, tail = [*lines, tail], b""
+            for line in lines:
+                self._log_line(line.decode("utf-8", "replace"))
+
+    def _log_line(self, line: str) -> None:
+        level, _, more = line.partition(" ")
+        name, space, message = more.partition(" ")
+        if level not in LEVELS or not space:
+            # Envoy writes such lines before it has read its flags, and when it crashes.
+            level, name, message = "warning", "", line
+        if not message.strip():
+            return
+        number = logging.DEBUG if message.startswith(UNANSWERED_PREFIXES) else LEVELS[level]
+        if number >= logging.WARNING:
+            self.errors.append(message)
+        logger.log(number, "Envoy: %s", message, extra={"component": name} if name else {})
+
+
+@attrs.frozen
+class EnvoyConfiguration:
+    """The desired configuration of Envoy. ``serial`` grows with each change."""
+
+    serial: int
+    resources: Resources
+    secrets: Mapping[Key, Resource]
+
+    @property
+    def all_resources(self) -> dict[Key, Resource]:
+        """All resources that Envoy may request."""
+        return {
+            CLUSTERS: discovery_response("clusters", self.resources.clusters.values()),
+            **self.resources.others,
+            **self.secrets,
+        }
+
+
+@attrs.define
+class SentConfiguration:
+    """The resources that Envoy has received."""
+
+    clusters: Mapping[str, bytes] = attrs.field(factory=dict)
+    listeners: str = ""
+    """Their version."""
+
+
+@attrs.define(eq=False)
+class EnvoyManager:
+    """Keeps an Envoy running with the desired configuration."""
+
+    _admin: EnvoyAdmin
+    _command: Callable[[], list[str]]
+    """The command that starts an Envoy."""
+    _refused: Callable[[str, str], None]
+    """Called with a kind of resources and the reason why Envoy rejects them, "" when it accepts them."""
+    on_rejected: Callable[[], None] = lambda: None
+    """Called when Envoy has not accepted the desired configuration. It may set another one."""
+    xds: XdsServer = attrs.field(factory=XdsServer, init=False)
+    process: EnvoyProcess = attrs.field(factory=EnvoyProcess, init=False)
+    """The current Envoy. Each one has its own configuration server."""
+    waiting: str = attrs.field(default=STARTING, init=False)
+    """Why Envoy does not serve, "" when it does."""
+    ending: bool = attrs.field(default=False, init=False)
+    _wanted: EnvoyConfiguration | None = attrs.field(default=None, init=False)
+    _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _applied_serial: int = attrs.field(default=-1, init=False)
+    _progress: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _has_served: bool = attrs.field(default=False, init=False)
+
+    def want(self, resources: Resources, secrets: Mapping[Key, Resource]) -> None:
+        """Set the desired configuration."""
+        self._wanted = EnvoyConfiguration(
+            self._wanted.serial + 1 if self._wanted is not None else 0, resources, secrets
+        )
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Respond to a request of the current Envoy for its configuration."""
+        await self.xds.handle(stream)
+
+    async def wait_done(self) -> None:
+        """Wait until Envoy runs the desired configuration."""
+        serial = self._wanted.serial if self._wanted is not None else -1
+        while self._applied_serial < serial:
+            await self._progress.wait()
+
+    async def run(self, on_restart: Callable[[], None]) -> None:
+        """Run an Envoy until cancelled, or until it ends on request. ``on_restart`` is called for each new process.
+
+        Raises:
+            StartError: it cannot be started at all.
+        """
+        while self._wanted is None:
+            await self._changed.wait()
+        backoff = RestartBackoff()
+        while True:
+            started = trio.current_time()
+            exit_reason = await self._run_once()
+            if self.ending:
+                return
+            on_restart()
+            delay = backoff.record_exit(trio.current_time() - started)
+            if backoff.exhausted and not self._has_served:
+                raise StartError(
+                    f"Envoy does not start ({exit_reason}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
+                )
+            logger.warning("Envoy has ended; a new process replaces it", extra={"reason": exit_reason, "delay": delay})
+            await trio.sleep(delay)
+
+    async def _run_once(self) -> str:
+        """Run one Envoy until it ends. Returns how it ended."""
+        self.xds, self.process, self._applied_serial, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
+        exit_reason = ""
+        # Every failure in this nursery is a bug. The end of an Envoy is not a failure.
+        async with trio.open_nursery() as process_nursery:
+            process_nursery.start_soon(self._configure, self.xds)
+            try:
+                exit_reason = await self.process.run_once(self._command())
+            except OSError as error:
+                exit_reason = f"it cannot be started: {describe_os_error(error)}"
+            process_nursery.cancel_scope.cancel()
+        self.waiting = "Envoy has ended"
+        return exit_reason
+
+    async def end(self) -> None:
+        """Stop Envoy, and let it write its last log lines."""
+        self.ending = True
+        if self.process.pid and await self._admin.post("/quitquitquit"):
+            with trio.move_on_after(EXIT_TIMEOUT):
+                await self.process.ended.wait()
+
+    async def _configure(self, xds: XdsServer) -> None:
+        sent, done = SentConfiguration(), -1
+        while True:
+            wanted, changed = self._wanted, self._changed
+            assert wanted is not None
+            if wanted.serial == done:
+                await changed.wait()
+                continue
+            accepted = await self.change(xds, sent, wanted)
+            done = wanted.serial
+            if not accepted and wanted is self._wanted:
+                self.on_rejected()
+                if wanted is not self._wanted:
+                    continue
+            self._applied_serial = done
+            if accepted and self.waiting:
+                await self._wait_for_stats(STARTED_STATISTICS, 1)
+                self.waiting, self._has_served = "", True
+            self._progress.set()
+            self._progress = trio.Event()
+
+    async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
+        """Replace the configuration. Returns whether Envoy has accepted it."""
+        all_resources, sent_clusters = wanted.all_resources, sent.clusters
+        sent.clusters = clusters = {**sent_clusters, **wanted.resources.clusters}
+        first = {key: each for key, each in all_resources.items() if key[0] in {"endpoints", "secrets"}}
+        changed = [name for name, each in clusters.items() if sent_clusters.get(name) != each]
+        xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
+        accepted = await self._wait_accepted(xds, [CLUSTERS])
+        if not accepted:
+            # Otherwise each later response would contain the rejected cluster.
+            sent.clusters = sent_clusters
+        if changed:
+            xds.endpoints.repeat(name for name in changed if name in sent_clusters)
+            await self._wait_warm()
+        xds.show({key: each for key, each in all_resources.items() if key != CLUSTERS})
+        if not await self._wait_accepted(xds, [LISTENERS]):
+            # Envoy does not request the routes of rejected listeners.
+            return False
+        if sent.listeners != all_resources[LISTENERS].version:
+            sent.listeners = all_resources[LISTENERS].version
+            await self._wait_warm()
+        accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
+        if accepted:
+            # Otherwise the remaining resources could still lead to removed ones.
+            sent.clusters = dict(wanted.resources.clusters)
+            xds.show(all_resources)
+            xds.keep_only(all_resources)
+        return accepted
+
+    async def _wait_accepted(self, xds: XdsServer, keys: list[Key]) -> bool:
+        """Wait until Envoy has received these resources, but not longer than a limit."""
+        with trio.move_on_after(APPLY_TIMEOUT):
+            for key in keys:
+                accepted = await xds.wait_acknowledged(key)
+                while not accepted and key[0] == "routes" and not self._rejections(key[0]):
+                    # A new listener also requests routes again, so only the log shows a rejection.
+                    await trio.sleep(MAX_POLL_INTERVAL)
+                    accepted = await xds.wait_acknowledged(key)
+                self._refused(key[0], "" if accepted else [NO_REASON, *self._rejections(key[0])][-1])
+                if not accepted:
+                    return False
+            return True
+        return False
+
+    async def _wait_warm(self) -> None:
+        """Wait until the new resources are usable, but not longer than a limit."""
+        with trio.move_on_after(APPLY_TIMEOUT):
+            await self._wait_for_stats(WARMING_STATISTICS, 0)
+
+    async def _wait_for_stats(self, pattern: str, wanted: int) -> None:
+        delay = MIN_POLL_INTERVAL
+        while True:
+            stats = await self._admin.stats(pattern)
+            if stats and all(value == wanted for value in stats.values()):
+                return
+            await trio.sleep(delay)
+            delay = min(2 * delay, MAX_POLL_INTERVAL)
+
+    def _rejections(self, kind: str) -> list[str]:
+        return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]

@@ -1,0 +1,246 @@
+"""The xDS server for Envoy: resources over REST, and endpoints over one aggregated stream (ADS).
+
+Envoy requests each resource by HTTP (``api_type: REST``) and sends the version that it has. The response comes when
+there is a newer version. The next request shows whether Envoy accepted it. The reason of a rejection is only in
+Envoy's log.
+
+For endpoints, Envoy sends the names of the clusters that it needs over the stream, and gets only the changes. Without
+the stream, each cluster would request its own endpoints and send 80 kB about Envoy each time. With hundreds of
+clusters, this takes longer than Envoy waits.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.children import restart_delay
+from meshd.envoy.context import POLL_TIMEOUT
+from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resource
+from meshd.errors import MeshdError, ProtocolError
+from meshd.net.grpc.calls import GrpcServer, ServerCall
+from meshd.net.http.abc import ServerStream, read_all
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.protobuf import field, read
+from meshd.units import MIB, SECONDS
+
+logger = logging.getLogger(__name__)
+
+METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
+KIND: Final = b"type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
+_NAMES, _KIND, _ERROR_DETAIL = 3, 4, 6
+"""Fields of a ``DiscoveryRequest``."""
+PATH = "/v3/discovery:"
+MAX_REQUEST_SIZE = 1 * MIB
+"""Maximum bytes of a request. Envoy 1.40 sends 80 kB about itself each time."""
+HOLD_TIMEOUT = 0.9 * POLL_TIMEOUT
+"""Seconds to hold a request. Then Envoy gets "no change" and asks again."""
+FIRST_RETRY_DELAY = 0.1 * SECONDS
+"""Seconds until a rejected resource is sent again; doubled each time."""
+SINGLE_SUBSCRIBER_TYPES = (CLUSTERS, LISTENERS)
+"""Resource types with exactly one subscriber during Envoy's lifetime."""
+
+
+@attrs.define(eq=False)
+class Endpoints:
+    """The stream of endpoints for one run of an Envoy. ``shown`` has the current endpoints."""
+
+    shown: Mapping[Key, Resource]
+    _wanted: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    _sent_versions: dict[str, str] = attrs.field(factory=dict, init=False)
+    _sent: int = attrs.field(default=0, init=False)
+    _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _failure: MeshdError | None = attrs.field(default=None, init=False)
+    _ended: bool = attrs.field(default=False, init=False)
+
+    def wake(self) -> None:
+        """The endpoints may have changed."""
+        self._changed.set()
+
+    def repeat(self, clusters: Iterable[str]) -> None:
+        """These clusters were created again, and do not have the endpoints of the old ones."""
+        for name in clusters:
+            self._sent_versions.pop(name, None)
+        self._changed.set()
+
+    async def serve(self, call: ServerCall) -> None:
+        """Send changes until Envoy ends the stream (a ``Method``)."""
+        self._sent_versions, self._ended, self._failure = {}, False, None
+        # A task that reads requests, and ends with this one.
+        async with trio.open_nursery() as receive_nursery:
+            receive_nursery.start_soon(self._receive_loop, call)
+            try:
+                await self._send_loop(call)
+            except MeshdError as error:
+                # Raised here, because a nursery would wrap it in an exception group.
+                self._failure = error
+            receive_nursery.cancel_scope.cancel()
+        if self._failure is not None:
+            raise self._failure
+
+    async def _send_loop(self, call: ServerCall) -> None:
+        while not self._ended:
+            self._changed = trio.Event()
+            found = {name: self.shown[key] for name in self._wanted if (key := ("endpoints", name)) in self.shown}
+            fresh = {name: each for name, each in found.items() if self._sent_versions.get(name) != each.version}
+            if fresh:
+                self._sent += 1
+                number = str(self._sent).encode()
+                resources = [field(2, field(1, KIND) + field(2, fresh[name].body)) for name in sorted(fresh)]
+                self._sent_versions |= {name: each.version for name, each in fresh.items()}
+                await call.send(field(1, number) + b"".join(resources) + field(4, KIND) + field(5, number))
+                continue
+            await self._changed.wait()
+
+    async def _receive_loop(self, call: ServerCall) -> None:
+        try:
+            while (message := await call.receive()) is not None:
+                self._handle(message)
+        except MeshdError as error:
+            self._failure = error
+        self._ended = True
+        self._changed.set()
+
+    def _handle(self, message: bytes) -> None:
+        names: set[str] = set()
+        kind = problem = b""
+        for number, _, value in read(message):
+            if not isinstance(value, bytes):
+                continue
+            if number == _NAMES:
+                names.add(value.decode("utf-8", "replace"))
+            elif number == _KIND:
+                kind = value
+            elif number == _ERROR_DETAIL:
+                problem = value
+        if problem:
+            reason = b"".join(value for number, _, value in read(problem) if number == 2 and isinstance(value, bytes))
+            logger.warning("Envoy rejects endpoints: %s", reason.decode("utf-8", "replace"))
+        if kind == KIND:
+            self._wanted = frozenset(names)
+            # A cluster that was removed and added again has no endpoints.
+            self._sent_versions = {name: version for name, version in self._sent_versions.items() if name in names}
+            self._changed.set()
+
+
+@attrs.define(eq=False)
+class _ResourceState:
+    """The state of one resource."""
+
+    changed: trio.Event = attrs.field(factory=trio.Event)
+    """Set when there is a new version, or when Envoy has accepted one."""
+    sent: str = ""
+    """The version of the last response."""
+    accepted: str = ""
+    refusals: int = 0
+
+    def notify(self) -> None:
+        self.changed.set()
+        self.changed = trio.Event()
+
+
+class XdsServer:
+    """One instance for each run of an Envoy. ``handle`` answers its requests."""
+
+    def __init__(self) -> None:
+        self._shown: dict[Key, Resource] = {}
+        self.endpoints = Endpoints(self._shown)
+        self._calls = GrpcServer({METHOD: self.endpoints.serve})
+        self._states: dict[Key, _ResourceState] = {}
+
+    def show(self, resources: Mapping[Key, Resource]) -> None:
+        """Add or replace these resources."""
+        for key, resource in resources.items():
+            before = self._shown.get(key)
+            if before is None or before.version != resource.version:
+                self._shown[key] = resource
+                self._state(key).notify()
+        self.endpoints.wake()
+
+    def keep_only(self, wanted: Mapping[Key, Resource]) -> None:
+        """Remove resources that Envoy no longer requests."""
+        for key in [key for key in self._shown if key not in wanted]:
+            del self._shown[key]
+            state = self._states.pop(key, None)
+            if state is not None:
+                state.changed.set()
+
+    async def wait_acknowledged(self, key: Key) -> bool:
+        """Wait until Envoy has accepted or rejected the current version. Returns whether it accepted it."""
+        state = self._state(key)
+        while True:
+            wanted = self._shown[key].version
+            if state.accepted == wanted:
+                return True
+            if state.sent == wanted and state.refusals:
+                return False
+            await state.changed.wait()
+
+    def _state(self, key: Key) -> _ResourceState:
+        return self._states.setdefault(key, _ResourceState())
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Answer a request when there is a new version (a ``Handler``)."""
+        path = stream.request.path.decode("ascii", "replace")
+        if path == METHOD:
+            await self._calls.handle(stream)
+            return
+        request = await _read_request(stream)
+        kind = path.removeprefix(PATH)
+        key = (kind, next(iter(request.get("resource_names", ())), ""))
+        resource: Resource | None = None
+        with trio.move_on_after(HOLD_TIMEOUT) as cancel_scope:
+            stream.on_abort = lambda _error: cancel_scope.cancel()
+            resource = await self.next_version(key, request.get("version_info", ""))
+        if stream.aborted:
+            return
+        if resource is None:
+            await stream.respond(ResponseHead(304, Headers(), length=0), end=True)
+            return
+        headers = Headers.of([(b"content-type", b"application/json")])
+        await stream.respond(ResponseHead(200, headers, length=len(resource.body)), resource.body, end=True)
+
+    async def next_version(self, key: Key, version: str) -> Resource:
+        """The current version, as soon as it differs from Envoy's."""
+        state = self._state(key)
+        if state.sent and version == state.sent:
+            state.accepted, state.refusals = version, 0
+            state.notify()
+        elif state.sent and (shown := self._shown.get(key)) and shown.version == state.sent:
+            # A new subscriber also needs it, for example after a cluster was created again. The pauses between
+            # repetitions grow.
+            state.refusals += 1
+            if key in SINGLE_SUBSCRIBER_TYPES or key[0] == "routes":
+                state.notify()
+            await self._wait_other(key, state)
+        # Envoy keeps the valid parts of a rejected response, so it needs its old version again, too.
+        partly_applied = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", version}
+        while (resource := self._shown.get(key)) is None or (resource.version == version and not partly_applied):
+            await self._state(key).changed.wait()
+        state = self._state(key)
+        if state.sent != resource.version:
+            state.sent, state.refusals = resource.version, 0
+        return resource
+
+    async def _wait_other(self, key: Key, state: _ResourceState) -> None:
+        refused = state.sent
+        with trio.move_on_after(restart_delay(state.refusals, FIRST_RETRY_DELAY)):
+            while (shown := self._shown.get(key)) is not None and shown.version == refused:
+                await self._state(key).changed.wait()
+        if shown is not None and shown.version != refused:
+            state.refusals = 0
+
+
+async def _read_request(stream: ServerStream) -> dict[str, Any]:
+    body = await read_all(stream.body, MAX_REQUEST_SIZE)
+    if body is None:
+        raise ProtocolError("the request has more than one megabyte", status=413, detail="question_too_large")
+    request: dict[str, Any] = json.loads(body)
+    # Nearly all of the body describes Envoy itself.
+    request.pop("node", None)
+    return request

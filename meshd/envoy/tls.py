@@ -1,0 +1,436 @@
+"""TLS contexts of listeners and clusters, and their certificates, keys and roots as Envoy's secrets (SDS). Pure.
+
+A secret has its name from the snapshot: ``default`` and ``ROOTCA`` (the workload's own certificate, and the mesh's
+root certificates), ``kubernetes://x``, ``file-cert:CERTIFICATE~KEY``. The names of other root certificates continue
+with ``|`` and their purpose, because one Secret may contain a certificate, root certificates and revocation lists,
+which are several secrets in Envoy:
+
+- ``clients``: to verify clients;
+- ``servers``: to verify servers, with the secret's revocation lists if it has any, and with the system's root
+  certificates if it has none;
+- the name of revocation lists: to verify clients with these lists, too.
+
+For files on this machine, Envoy gets the paths. It loads them again whenever another file replaces them.
+
+Certificates and root certificates are secrets, so they can change without other resources. The allowed peers are part
+of the transport socket (``sans.py``).
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import PurePath
+from typing import Final
+
+from meshd.certs.spiffe.federation import read_banned, read_federated_roots
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity, SecretMaterial
+from meshd.certs.x509.crl import read_lists
+from meshd.certs.x509.parser import certificates_of, leaf_first
+from meshd.envoy.context import EnvoySockets
+from meshd.envoy.sans import (
+    AcceptedIdentities,
+    spiffe_id_matchers,
+    subject_alt_name_matchers,
+    trust_domain_matchers,
+)
+from meshd.envoy.values import Json, extension, non_empty
+from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
+from meshd.protocol.snapshot.names import TCP_OFFER
+from meshd.protocol.snapshot.root import (
+    FILE_CERTIFICATE,
+    FILE_LISTS,
+    FILE_ROOT,
+    Snapshot,
+    certificate_files,
+    revocation_list_file,
+    root_file,
+)
+
+OWN_ROOTS: Final = "ROOTCA-alone"
+"""The mesh's roots without the mesh's data about other trust domains and revoked certificates: for a gateway's clients."""
+SYSTEM: Final = root_file("system")
+"""The root certificates of this machine (Istio's name)."""
+SYSTEM_ROOTS_FILE: Final = "/etc/ssl/certs/ca-certificates.crt"
+SERVERS: Final = "servers"
+CLIENTS: Final = "clients"
+
+
+# The names of secrets.
+
+
+def certificate_of_client(tls: UpstreamTls) -> str:
+    """The secret with the certificate that this proxy sends to servers, "" if there is none."""
+    if tls.mode in {TlsMode.ISTIO_MUTUAL, TlsMode.AUTO}:
+        return WORKLOAD
+    if tls.mode is not TlsMode.MUTUAL:
+        return ""
+    return tls.credential or certificate_files(tls.client_certificate, tls.private_key)
+
+
+def roots_of_servers(tls: UpstreamTls) -> str:
+    """The secret that verifies a server's certificate, "" if every certificate is accepted."""
+    if tls.mode in {TlsMode.ISTIO_MUTUAL, TlsMode.AUTO}:
+        return MESH_ROOTS
+    if tls.insecure_skip_verify or tls.mode is TlsMode.DISABLE:
+        return ""
+    if tls.validation:
+        return f"{tls.validation}|{SERVERS}"
+    roots = SYSTEM if tls.ca_certificates in {"", "system"} else root_file(tls.ca_certificates)
+    return f"{roots}|{revocation_list_file(tls.revocations) if tls.revocations else SERVERS}"
+
+
+def roots_of_clients(tls: DownstreamTls) -> str:
+    """The secret that verifies a client's certificate, "" if none is required, or if every certificate is accepted."""
+    if tls.trust_anyone:
+        return ""
+    if not tls.validation or (tls.of_the_mesh and not tls.revocations):
+        return tls.validation
+    roots = OWN_ROOTS if tls.validation == MESH_ROOTS and not tls.of_the_mesh else tls.validation
+    return f"{roots}|{tls.revocations or CLIENTS}"
+
+
+def names_of_mesh(snapshot: Snapshot) -> tuple[str, ...]:
+    """Every name of the mesh's own trust domain."""
+    domains = [domain for each in snapshot.clusters if each.tls is not None for domain in each.tls.trust_domains]
+    chains = (chain for listener in snapshot.listeners for chain in listener.every_chain)
+    domains += [domain for chain in chains if chain.tls is not None for domain in chain.tls.trust_domains]
+    return tuple(dict.fromkeys((snapshot.trust_domain, *domains)))
+
+
+def secrets_of(snapshot: Snapshot) -> frozenset[str]:
+    """Every secret that Envoy needs for a snapshot."""
+    names = {WORKLOAD, MESH_ROOTS}
+    for cluster in snapshot.clusters:
+        if cluster.tls is not None:
+            names |= {certificate_of_client(cluster.tls), roots_of_servers(cluster.tls)}
+    for tls in (chain.tls for listener in snapshot.listeners for chain in listener.every_chain):
+        if tls is not None:
+            names |= {tls.certificate, *tls.certificates, roots_of_clients(tls)}
+    return frozenset(names - {""})
+
+
+# The content of secrets.
+
+
+def secret(
+    name: str, identity: Identity | None, secrets: Mapping[str, SecretMaterial], *, trust_domains: Iterable[str] = ()
+) -> Json | None:
+    """One secret of ``secrets_of``; None if it is not available yet.
+
+    Envoy then opens no connection that needs it.
+
+    Args:
+        name: The name of the secret.
+        identity: The identity of the workload, None before it has one.
+        secrets: Secrets from the control plane.
+        trust_domains: The names of the mesh's own trust domain (``names_of_mesh``), besides that of ``identity``.
+
+    Raises:
+        ConfigError: Envoy does not support the verification that the mesh requires.
+        IdentityError: A certificate cannot be read.
+    """
+    if name != MESH_ROOTS and "|" not in name:
+        certificate = _certificate(name, identity, secrets)
+        return None if certificate is None else {"name": name, "tls_certificate": certificate}
+    roots, _, purpose = name.partition("|")
+    if roots in {MESH_ROOTS, OWN_ROOTS} and identity is None:
+        return None
+    if identity is not None and roots == MESH_ROOTS:
+        validation: Json | None = _mesh_roots(identity, trust_domains, has_user_lists=purpose != "")
+    elif identity is not None and roots == OWN_ROOTS:
+        validation = _trusted_roots(identity.bundle_pem, "")
+    elif roots.startswith(FILE_ROOT):
+        validation = {"trusted_ca": _file(SYSTEM_ROOTS_FILE if roots == SYSTEM else roots.removeprefix(FILE_ROOT))}
+    else:
+        validation = _secret_roots(roots, secrets, servers=purpose == SERVERS)
+    if validation is not None and purpose not in {"", SERVERS, CLIENTS}:
+        validation = _with_crls(validation, purpose, secrets)
+    return None if validation is None else {"name": name, "validation_context": validation}
+
+
+def accepted_identities(identity: Identity | None) -> AcceptedIdentities:
+    """The trusted domains and the bans in an identity.
+
+    Envoy refuses only clients with revoked certificates. It still accepts such servers, so the caller must report this.
+    """
+    if identity is None:
+        return AcceptedIdentities()
+    banned = read_banned(identity.banned)
+    return AcceptedIdentities(tuple(read_federated_roots(identity.foreign_pem)), banned.identities, banned.serials)
+
+
+def _certificate(name: str, identity: Identity | None, secrets: Mapping[str, SecretMaterial]) -> Json | None:
+    # Envoy notices only files that are moved into place, so it gets their content if the caller has it.
+    if name.startswith(FILE_CERTIFICATE) and name not in secrets:
+        chain, _, key = name.removeprefix(FILE_CERTIFICATE).partition("~")
+        # Kubernetes replaces mounted Secrets with a symbolic link beside them.
+        watched = {"path": str(PurePath(chain).parent)}
+        return {"certificate_chain": _file(chain), "private_key": _file(key), "watched_directory": watched}
+    if name == WORKLOAD:
+        return None if identity is None else _certificate_with_key(identity.chain_pem, identity.key_pem)
+    secret = secrets.get(name)
+    return None if secret is None else _certificate_with_key(secret.certificate_pem, secret.key_pem)
+
+
+def _certificate_with_key(chain: str, key: str) -> Json:
+    try:
+        chain = leaf_first(chain)
+    except ValueError as error:
+        raise IdentityError("the certificate chain is not readable: expected PEM certificates") from error
+    return {"certificate_chain": {"inline_string": chain}, "private_key": {"inline_string": key}}
+
+
+def _mesh_roots(identity: Identity, trust_domains: Iterable[str], *, has_user_lists: bool) -> Json:
+    """The data that verifies workloads. ``has_user_lists``: there are also revocation lists from the user."""
+    if not identity.foreign_pem:
+        validation = _trusted_roots(identity.bundle_pem, identity.crl_pem)
+        if identity.crl_pem and _revokes_only_leaves(identity):
+            validation["only_verify_leaf_cert_crl"] = True
+        return validation
+    if identity.crl_pem or has_user_lists:
+        raise ConfigError(
+            "Envoy cannot use revocation lists together with root certificates of other trust domains: "
+            "start this proxy without --envoy, or remove one of the two"
+        )
+    # The root certificates of each domain only verify its own workloads.
+    local_domain = SpiffeId.parse(identity.spiffe_id).trust_domain
+    bundles = dict.fromkeys((local_domain, *trust_domains), identity.bundle_pem) | dict(
+        read_federated_roots(identity.foreign_pem)
+    )
+    domains = [{"name": domain, "trust_bundle": {"inline_string": pem}} for domain, pem in bundles.items()]
+    kind = "envoy.extensions.transport_sockets.tls.v3.SPIFFECertValidatorConfig"
+    return {"custom_validator_config": extension("envoy.tls.cert_validator.spiffe", kind, trust_domains=domains)}
+
+
+def _revokes_only_leaves(identity: Identity) -> bool:
+    """Whether the mesh's revocation lists only contain workloads, and no CAs above them.
+
+    Envoy refuses every certificate whose CA has no revocation list. So it must know for which CAs there are none.
+    """
+    issuers_with_lists = {each.issuer for each in read_lists(identity.crl_pem)}
+    signer, *parents = (fields.issuer for _, fields in certificates_of(leaf_first(identity.chain_pem)))
+    if issuers_with_lists.issuperset((signer, *parents)):
+        return False
+    if signer not in issuers_with_lists or not issuers_with_lists.isdisjoint(parents):
+        raise ConfigError(
+            "Envoy refuses every certificate whose CA has no revocation list: add the lists of all CAs up "
+            "to the root, or start this proxy without --envoy"
+        )
+    return True
+
+
+def _secret_roots(names: str, secrets: Mapping[str, SecretMaterial], *, servers: bool) -> Json | None:
+    found = [secrets[each] for each in single_secrets(names) if each in secrets]
+    roots = "\n".join(each.ca_pem for each in found if each.ca_pem)
+    if roots:
+        lists = "\n".join(each.crl_pem for each in found if each.crl_pem) if servers else ""
+        return _trusted_roots(roots, lists)
+    return {"trusted_ca": _file(SYSTEM_ROOTS_FILE)} if servers and any(each.certificate_pem for each in found) else None
+
+
+def _with_crls(validation: Json, names: str, secrets: Mapping[str, SecretMaterial]) -> Json | None:
+    """With the required revocation lists. Without them, no certificate can be verified."""
+    if names.startswith(FILE_LISTS):
+        return validation | {"crl": _file(names.removeprefix(FILE_LISTS))}
+    lists = "\n".join(secrets[each].crl_pem for each in single_secrets(names) if each in secrets)
+    return validation | {"crl": {"inline_string": lists}} if lists.strip() else None
+
+
+def _trusted_roots(roots: str, lists: str) -> Json:
+    """Verification with root certificates and revocation lists in PEM.
+
+    If a root certificate was renewed with the same key, Envoy uses the first one, even if it has expired.
+    """
+    try:
+        certificates = sorted(certificates_of(roots), key=lambda each: -each[1].not_after)
+    except ValueError as error:
+        raise IdentityError("the root certificates are not readable: expected PEM certificates") from error
+    if not certificates:
+        # Without root certificates, Envoy would accept every certificate.
+        raise IdentityError("there are no root certificates")
+    text = "\n".join(each for each, _ in certificates)
+    return {"trusted_ca": {"inline_string": f"{text}\n{lists}" if lists else text}}
+
+
+def _file(path: str) -> Json:
+    return {"filename": path}
+
+
+# TLS as Envoy's transport sockets: for servers, and for clients inside and outside the mesh.
+
+CONTEXTS: Final = "envoy.extensions.transport_sockets.tls.v3"
+SOCKET: Final = "envoy.transport_sockets.tls"
+
+ANY_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
+"""For clusters that use the protocol of their clients: the first bytes show the protocol."""
+
+
+def opaque_alpn() -> Json:
+    """A network filter for chains that forward bytes, before their TCP proxy.
+
+    For requests, a cluster offers their protocol with ALPN. For opaque bytes over the mesh's mutual TLS, the ALPN
+    says that they are not HTTP. Servers with protocol detection use it.
+    """
+    entry = {
+        "object_key": "envoy.network.application_protocols",
+        "format_string": {"text_format_source": {"inline_string": ",".join(TCP_OFFER)}},
+        "shared_with_upstream": "ONCE",
+    }
+    kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
+    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[entry])
+
+
+def downstream_socket(
+    tls: DownstreamTls, sockets: EnvoySockets, peers: AcceptedIdentities = AcceptedIdentities()
+) -> Json:
+    """A server's transport socket.
+
+    Raises:
+        ConfigError: Envoy does not support these settings for client certificates.
+    """
+    common = _common_tls_context(tls.minimum_version, tls.maximum_version, tls.cipher_suites, tls.alpn, tls.ecdh_curves)
+    common["tls_certificate_sds_secret_configs"] = [
+        _sds_reference(each, sockets) for each in (tls.certificate, *tls.certificates)
+    ]
+    result: Json = {"common_tls_context": common}
+    if tls.trust_anyone:
+        if tls.of_the_mesh:
+            # Otherwise policies would either trust unverified identities, or ignore verified ones.
+            raise ConfigError(
+                "Envoy cannot distinguish verified callers from callers with any certificate: start this proxy "
+                "without --envoy, or remove insecureSkipVerify"
+            )
+        if tls.require_client_certificate:
+            raise ConfigError(
+                "Envoy cannot require a certificate without verifying it: start this proxy without --envoy, "
+                "remove insecureSkipVerify, or use OPTIONAL_MUTUAL"
+            )
+        common["validation_context"] = {"trust_chain_verification": "ACCEPT_UNTRUSTED"}
+    elif tls.validation:
+        allowed_peers = _allowed_clients(tls, peers)
+        if allowed_peers and not tls.require_client_certificate:
+            raise ConfigError(
+                "Envoy cannot accept clients without a certificate if others must have certain names in theirs: "
+                "start this proxy without --envoy, or require client certificates"
+            )
+        common |= _validation_context(roots_of_clients(tls), allowed_peers, sockets)
+        result["require_client_certificate"] = tls.require_client_certificate
+        # Envoy does not verify the client again in a resumed session.
+        result |= {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
+    return extension(SOCKET, f"{CONTEXTS}.DownstreamTlsContext", **result)
+
+
+def _allowed_clients(tls: DownstreamTls, peers: AcceptedIdentities) -> Json:
+    """The allowed clients among those with a valid certificate."""
+    if not tls.of_the_mesh:
+        names = subject_alt_name_matchers(tls.subject_alt_names)
+    elif tls.subject_alt_names:
+        names = spiffe_id_matchers(tls.subject_alt_names, peers)
+    else:
+        names = trust_domain_matchers(tls.trust_domains, peers)
+    return non_empty(
+        match_typed_subject_alt_names=names,
+        verify_certificate_hash=list(tls.certificate_hashes),
+        verify_certificate_spki=[_base64(each) for each in tls.key_hashes],
+    )
+
+
+def _base64(digest: str) -> str:
+    try:
+        return base64.b64encode(bytes.fromhex(digest)).decode()
+    except ValueError:
+        # The name was not readable when it was configured, so it matches no client.
+        return base64.b64encode(bytes(32)).decode()
+
+
+def mesh_client_socket(
+    tls: UpstreamTls, identities: Sequence[str], alpn: Sequence[str], sockets: EnvoySockets, peers: AcceptedIdentities
+) -> Json:
+    """A transport socket for the mesh's own mutual TLS.
+
+    Args:
+        tls: The cluster's settings, with ``sni``.
+        identities: The SPIFFE IDs of which the server must have one. Without any, every workload that the settings
+            allow is accepted.
+        alpn: The offered protocols.
+        sockets: The address from which Envoy loads secrets.
+        peers: The trusted domains and the bans.
+    """
+    common = _common_tls_context("TLSv1_2", "TLSv1_3", (), alpn)
+    common["tls_certificate_sds_secret_configs"] = [_sds_reference(WORKLOAD, sockets)]
+    # ISTIO_MUTUAL for a server without names also accepts other trust domains (Istio).
+    other_domains = peers.domains if tls.mode is TlsMode.ISTIO_MUTUAL else ()
+    allowed_peers = (
+        spiffe_id_matchers(identities, peers)
+        if identities
+        else trust_domain_matchers((*tls.trust_domains, *other_domains), peers)
+    )
+    common |= _validation_context(roots_of_servers(tls), {"match_typed_subject_alt_names": allowed_peers}, sockets)
+    kind = f"{CONTEXTS}.UpstreamTlsContext"
+    return extension(SOCKET, kind, common_tls_context=common, sni=tls.sni, max_session_keys=0)
+
+
+def web_client_socket(tls: UpstreamTls, service: str, sockets: EnvoySockets) -> Json:
+    """A transport socket for TLS with certificates from outside the mesh.
+
+    Envoy sets the ALPN itself: it offers the protocol that it will use, and nothing for opaque bytes.
+
+    Args:
+        tls: The cluster's settings.
+        service: The server name if neither the settings nor a request have one; "" or a pattern means no name.
+        sockets: The address from which Envoy loads secrets.
+    """
+    common = _common_tls_context(tls.minimum_version, "TLSv1_3", tls.cipher_suites, (), tls.ecdh_curves)
+    certificate, roots = certificate_of_client(tls), roots_of_servers(tls)
+    if certificate:
+        common["tls_certificate_sds_secret_configs"] = [_sds_reference(certificate, sockets)]
+    name = tls.sni or ("" if service.startswith("*") else service)
+    result = non_empty(common_tls_context=common, sni=name)
+    if not roots:
+        common["validation_context"] = {}
+    elif tls.subject_alt_names:
+        common |= _validation_context(
+            roots, {"match_typed_subject_alt_names": subject_alt_name_matchers(tls.subject_alt_names)}, sockets
+        )
+    else:
+        common |= _validation_context(roots, _wildcard_matchers(service) if not name else {}, sockets)
+        result |= non_empty(auto_sni_san_validation=bool(name))
+    return extension(SOCKET, f"{CONTEXTS}.UpstreamTlsContext", **result)
+
+
+def _wildcard_matchers(service: str) -> Json:
+    """For ``*.example.com``, every name that it covers is accepted."""
+    if not service:
+        return {}
+    return {"match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"suffix": service.removeprefix("*")}}]}
+
+
+def _common_tls_context(
+    minimum: str, maximum: str, ciphers: Sequence[str], alpn: Sequence[str], curves: Sequence[str] = ()
+) -> Json:
+    versions = non_empty(
+        tls_minimum_protocol_version=minimum or "TLSv1_2",
+        tls_maximum_protocol_version=maximum or "TLSv1_3",
+        # The cipher suites of TLS 1.3 are fixed, and Envoy rejects a list that contains them.
+        cipher_suites=[each for each in ciphers if not each.startswith("TLS_")],
+        ecdh_curves=list(curves),
+    )
+    return non_empty(tls_params=versions, alpn_protocols=list(alpn))
+
+
+def _validation_context(roots: str, allowed_peers: Json, sockets: EnvoySockets) -> Json:
+    return {
+        "combined_validation_context": {
+            "default_validation_context": allowed_peers,
+            "validation_context_sds_secret_config": _sds_reference(roots, sockets),
+        }
+    }
+
+
+def _sds_reference(name: str, sockets: EnvoySockets) -> Json:
+    return {"name": name, "sds_config": sockets.source("sds", name)}

@@ -1,1 +1,0 @@
-"""Transparent capture: the iptables rules and the DNS proxy."""

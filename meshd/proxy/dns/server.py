@@ -1,0 +1,230 @@
+"""The DNS proxy of a sidecar: answers queries for names of the mesh, and forwards all others.
+
+*Limits.* The number of forwarded queries, the number of TCP connections and the time for each are limited. Beyond a
+limit the client gets an error immediately, and may repeat the query or use another server. *Errors.* Invalid data
+from a client or a server can only end its own query.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+import struct
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net import abc as net
+from meshd.net.address import Address
+from meshd.net.dns.client import MAX_MESSAGE_SIZE, PORT, ResolvConf, SendQuery, query_servers, query_udp, server_order
+from meshd.net.dns.message import HEADER, Code, denies_name, is_response_to, make_error_response
+from meshd.proxy.dns.records import Names, Reply, reply_to
+from meshd.proxy.limits import DnsLimits
+from meshd.telemetry.metrics.prometheus import Registry
+
+RESOLV_CONF_TTL = 5.0
+"""Seconds. DHCP and VPN clients change the name servers of a running machine."""
+Peer = tuple[object, ...]
+"""The address of a client in the format of sockets."""
+_CLOSED = (OSError, ConnectionLost, trio.BrokenResourceError, trio.ClosedResourceError)
+
+
+class DnsServer:
+    """Created by the sidecar. ``serve_udp`` and ``serve_tcp`` run in its nursery until it is cancelled.
+
+    Args:
+        network: For queries over TCP.
+        read_resolv: Returns the DNS servers for all other names, and the search domains.
+        names: Returns the current names of the mesh, or None while there is no configuration.
+        rng: For the ids of forwarded queries.
+        registry: Counts the queries.
+        limits: The limits of queries and connections.
+    """
+
+    def __init__(
+        self,
+        network: net.Network,
+        read_resolv: Callable[[], ResolvConf],
+        names: Callable[[], Names | None],
+        *,
+        rng: random.Random,
+        registry: Registry,
+        limits: DnsLimits = DnsLimits(),
+        server_port: int = PORT,
+    ) -> None:
+        self._network = network
+        self._read_resolv = read_resolv
+        self._resolv, self._read_at = read_resolv(), -math.inf
+        self._names = names
+        self._rng = rng
+        self._limits = limits
+        self._server_port = server_port
+        self._results = registry.counter("meshd_dns_requests_total", "DNS queries, by result.", ("result",))
+        self._forwarding = 0
+        self._connections = 0
+        self._turn = itertools.count()
+        self._receiving: list[trio.CancelScope] = []
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Accept no more queries over UDP. Running ones still get their response."""
+        self._is_stopped = True
+        for scope in self._receiving:
+            scope.cancel()
+
+    async def serve_udp(self, sock: trio.socket.SocketType) -> None:
+        """Answer queries over UDP, and close the socket at the end. Each forwarded query has its own task."""
+        with sock:
+            await self._serve_udp(sock)
+
+    async def _serve_udp(self, sock: trio.socket.SocketType) -> None:
+        # A failure in this nursery concerns a single query.
+        async with trio.open_nursery() as query_nursery:
+            with trio.CancelScope() as scope:
+                self._receiving.append(scope)
+                while not self._is_stopped:
+                    await self._serve_query(sock, query_nursery)
+
+    async def _serve_query(self, sock: trio.socket.SocketType, query_nursery: trio.Nursery) -> None:
+        try:
+            message, client = await sock.recvfrom(MAX_MESSAGE_SIZE)
+        except ConnectionError:
+            # An earlier response could not be delivered because its client is gone.
+            return
+        reply = self._local_reply(message, udp=True)
+        if reply is None or reply.tentative:
+            if self._forwarding < self._limits.dns_questions:
+                self._forwarding += 1
+                query_nursery.start_soon(self._forward_udp, sock, message, client, reply)
+                return
+            reply = Reply("limit", make_error_response(message, Code.SERVER_FAILURE))
+        await self._send(sock, reply, client)
+
+    async def serve_tcp(self, listener: net.Listener) -> None:
+        """Answer queries over TCP, and close the listener at the end."""
+        with closing(listener):
+            await self._serve_tcp(listener)
+
+    async def _serve_tcp(self, listener: net.Listener) -> None:
+        # A failure in this nursery concerns a single client.
+        async with trio.open_nursery() as client_nursery:
+            while True:
+                try:
+                    connection = await listener.accept()
+                except trio.ClosedResourceError:
+                    break
+                if self._connections >= self._limits.dns_connections:
+                    self._results.labels("limit").inc()
+                    connection.close()
+                    continue
+                self._connections += 1
+                client_nursery.start_soon(self._serve_client, connection)
+
+    def _local_reply(self, message: bytes, *, udp: bool) -> Reply | None:
+        if trio.current_time() - self._read_at >= RESOLV_CONF_TTL:
+            self._resolv, self._read_at = self._read_resolv(), trio.current_time()
+        resolv = self._resolv
+        # With a counter, a client that sends two queries for each lookup would always get the same one of two addresses.
+        turn = self._rng.getrandbits(16)
+        return reply_to(message, self._names(), resolv.search, ndots=resolv.ndots, turn=turn, udp=udp)
+
+    async def _send(self, sock: trio.socket.SocketType, reply: Reply, client: Peer) -> None:
+        self._results.labels(reply.result).inc()
+        if reply.message:
+            try:
+                await sock.sendto(reply.message, client)
+            except OSError:
+                # The client is gone, or the system cannot send to its address.
+                self._results.labels("unsent").inc()
+
+    async def _forward_udp(
+        self, sock: trio.socket.SocketType, message: bytes, client: Peer, tentative: Reply | None
+    ) -> None:
+        try:
+            reply = await self._forward(message, partial(query_udp, port=self._server_port), tentative)
+        finally:
+            self._forwarding -= 1
+        await self._send(sock, reply, client)
+
+    async def _serve_client(self, connection: net.Connection) -> None:
+        """Serve one TCP client. Each message has a prefix of two bytes with its length (RFC 1035, section 4.2.2)."""
+        try:
+            while True:
+                message = b""
+                with trio.move_on_after(self._limits.dns_idle):
+                    message = await read_message(connection)
+                if not message:
+                    break
+                reply = self._local_reply(message, udp=False)
+                if reply is None or reply.tentative:
+                    reply = await self._forward_tcp(message, reply)
+                self._results.labels(reply.result).inc()
+                if not reply.message:
+                    break
+                with trio.fail_after(self._limits.dns_idle):
+                    await connection.send(struct.pack("!H", len(reply.message)) + reply.message)
+        except (*_CLOSED, trio.TooSlowError):
+            pass
+        finally:
+            self._connections -= 1
+            connection.close()
+
+    async def _forward_tcp(self, message: bytes, tentative: Reply | None) -> Reply:
+        if self._forwarding >= self._limits.dns_questions:
+            return Reply("limit", make_error_response(message, Code.SERVER_FAILURE))
+        self._forwarding += 1
+        try:
+            return await self._forward(message, self._query_tcp, tentative)
+        finally:
+            self._forwarding -= 1
+
+    async def _forward(self, message: bytes, send_query: SendQuery, tentative: Reply | None) -> Reply:
+        """Forward a query to the DNS servers of the machine. ``tentative`` is the reply if they do not know the name."""
+        ident = self._rng.getrandbits(16)
+        query = ident.to_bytes(2, "big") + message[2:]
+        response = b""
+        servers = server_order(self._resolv, next(self._turn))
+        # After an error, a client asks for the name without the search domain. After its own timeout, it gives up.
+        timeout = self._limits.dns_timeout if tentative is None else self._limits.dns_timeout / 2
+        server_timeout = min(self._resolv.timeout, timeout / max(1, len(servers)))
+        with trio.move_on_after(timeout):
+            response = await query_servers(query, servers, send_query, server_timeout)
+        if tentative is not None and (not servers or (response and denies_name(response))):
+            return tentative
+        if not response:
+            return Reply("failed", make_error_response(message, Code.SERVER_FAILURE))
+        return Reply("forwarded", message[:2] + response[2:])
+
+    async def _query_tcp(self, server: str, query: bytes) -> bytes:
+        try:
+            connection = await self._network.connect(Address(server, self._server_port))
+        except _CLOSED:
+            return b""
+        try:
+            await connection.send(struct.pack("!H", len(query)) + query)
+            message = await read_message(connection, max_size=0xFFFF)
+            return message if is_response_to(message, query) else b""
+        except _CLOSED:
+            return b""
+        finally:
+            connection.close()
+
+
+async def read_message(connection: net.Connection, max_size: int = MAX_MESSAGE_SIZE) -> bytes:
+    """The next message over TCP. b"" at the end of the connection, and for messages longer than ``max_size``."""
+    data = b""
+    while len(data) < 2 or len(data) < 2 + int.from_bytes(data[:2], "big"):
+        piece = await connection.receive()
+        if not piece:
+            return b""
+        data += piece
+        if len(data) >= 2 and not HEADER.size <= int.from_bytes(data[:2], "big") <= max_size:
+            return b""
+    end = 2 + int.from_bytes(data[:2], "big")
+    if data[end:]:
+        connection.unread(data[end:])
+    return data[2:end]

@@ -1,0 +1,167 @@
+"""What ``meshd check`` says about a Docker machine."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.capture.docker import problems
+from meshd.capture.docker.containers import (
+    COMPOSE_DEPENDENCIES,
+    COMPOSE_PROJECT,
+    HOST,
+    INJECT,
+    INTERCEPTION_MODE,
+    KNOWN_LABELS,
+    PORTS,
+    workload_of,
+)
+from meshd.capture.docker.messages import Policies
+from meshd.capture.docker.plan import Failure, Plan, make_plan
+from meshd.capture.docker.problems import MachineState
+from meshd.capture.docker.rules import NftFeatures
+from tests.support.builders.containers import LABELLED, container, state_of
+
+MACHINE = MachineState(features=NftFeatures(has_owners=True))
+WAITING = {**LABELLED, COMPOSE_DEPENDENCIES: "db:service_started:false,mesh-ready:service_started:false"}
+
+
+def says(found, expected):
+    text = "".join(found)
+    return expected in text if expected else not text
+
+
+@pytest.mark.parametrize(
+    ("fields", "machine", "expected"),
+    [
+        ({}, {}, ""),
+        ({"network": "back"}, {}, "docker compose down"),
+        ({"network": "back", "labels": WAITING}, {}, ""),
+        ({"network": "back", "labels": {INJECT: "true", COMPOSE_PROJECT: "blog"}}, {}, ""),
+        ({"network": "back", "labels": WAITING, "starts_at_boot": True}, {}, "the network back is open"),
+        ({"network": "lan"}, {}, "use a bridge"),
+        ({}, {"filters_ipv4": False}, "bridge-nf-call-iptables=1"),
+        ({}, {"features": None}, "install nftables"),
+        ({}, {"features": NftFeatures()}, "nft flush ruleset"),
+    ],
+)
+def test_each_gap_has_a_warning(fields, machine, expected):
+    state = state_of(container("db", **fields))
+    assert says(problems.find_gaps(state, make_plan(state), attrs.evolve(MACHINE, **machine)), expected)
+
+
+PUBLISHED = {"published": (25,), "bound": ("25/tcp",)}
+
+
+@pytest.mark.parametrize(
+    ("fields", "has_ipv6", "policy", "expected"),
+    [
+        ({"starts_at_boot": True}, False, {"allows_egress": False}, "calls to the outside"),
+        ({**PUBLISHED, "starts_at_boot": True}, False, {"checks_callers": True}, "published port 25 is open"),
+        ({**PUBLISHED, "labels": WAITING, "published_ipv6": (25,)}, True, {"checks_callers": True}, "0.0.0.0:25:25"),
+        ({**PUBLISHED, "labels": WAITING, "published_ipv6": (25,)}, False, {"checks_callers": True}, ""),
+        ({**PUBLISHED, "labels": WAITING}, True, {"checks_callers": True}, ""),
+    ],
+)
+def test_a_way_past_the_sidecar_is_a_warning_only_with_a_policy(fields, has_ipv6, policy, expected):
+    state = state_of(container("mail", **fields))
+    for policies in (Policies(), Policies(**policy)):
+        notes = list(problems.find_notes(state, make_plan(state), MachineState(has_ipv6=has_ipv6), {"mail": policies}))
+        assert says((each.text for each in notes), expected)
+        assert says((each.text for each in notes if each.is_warning), expected if policies != Policies() else "")
+
+
+@pytest.mark.parametrize(
+    ("labels", "policies", "expected"),
+    [
+        ({}, Policies(), ""),
+        ({}, Policies(is_strict=True), "port 25: add it to the label meshd.dev/permissive-ports"),
+        ({}, Policies(is_strict=True, exceptions=(25,)), ""),
+        ({"meshd.dev/permissive-ports": "25"}, Policies(exceptions=(25,)), "portLevelMtls"),
+        ({"traffic.sidecar.istio.io/excludeInboundPorts": "25"}, Policies(is_strict=True), ""),
+    ],
+)
+def test_a_published_port_that_refuses_all_visitors_is_an_error(labels, policies, expected):
+    mail = container("mail", labels, bound=("25/tcp", "53/udp", "15090/tcp"))
+    assert says(problems.find_refused_visitors(mail, workload_of(mail), policies), expected)
+
+
+def test_the_agent_of_the_package_has_no_gap_at_boot():
+    state = state_of(container("db", network="back", starts_at_boot=True, published=(80,)), project=None)
+    assert not list(problems.find_gaps(state, make_plan(state), MACHINE))
+    assert not list(problems.find_notes(state, make_plan(state), MACHINE, {"db": Policies()}))
+
+
+def test_rules_without_effect_are_an_error():
+    assert says(problems.find_machine_errors(Plan(), MachineState(filters_ipv4=False)), "are open")
+    assert says(problems.find_machine_errors(Plan(), attrs.evolve(MACHINE, filters_ipv4=False)), "")
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"),
+    [("back", False), ("none", False), ("container:db", False), ("lan", True), ("host", True), ("container:vpn", True)],
+)
+def test_a_container_that_is_neither_captured_nor_held_is_open(mode, expected):
+    failed = container("failed", network=mode, network_mode=mode)
+    wanted = make_plan(state_of(failed, container("db"), container("vpn", {})))
+    assert problems.is_open(Failure(failed, ""), wanted) == expected
+
+
+@pytest.mark.parametrize(
+    ("labels", "mode", "expected"),
+    [
+        *(({each: "1"}, "", INJECT) for each in sorted(KNOWN_LABELS - {INJECT})),
+        ({"sidecar.istio.io/injcet": "true"}, "", f"did you mean {INJECT}?"),
+        ({"istio-injection": "enabled"}, "", INJECT),
+        ({**LABELLED, "meshd.dev/hosts": "a.test"}, "", f"did you mean {HOST}?"),
+        ({**LABELLED, "proxy.istio.io/config": "{}"}, "", "does not support"),
+        ({**LABELLED, INTERCEPTION_MODE: "NONE"}, "", "TPROXY"),
+        ({**LABELLED, HOST: "a.test"}, "container:db", "move it"),
+        ({**LABELLED, HOST: "a.test", "version": "v1"}, "", ""),
+        ({INJECT: "false"}, "", ""),
+    ],
+)
+def test_a_label_without_effect_has_a_warning(labels, mode, expected):
+    state = state_of(container("db"), container("web", labels, network_mode=mode))
+    assert says(problems.find_unused_labels(state, make_plan(state)), expected)
+
+
+@pytest.mark.parametrize(
+    ("exposed", "labels", "listening", "port", "expected"),
+    [
+        ((22, 3000), {}, {22, 3000}, 3000, ""),
+        ((22,), {}, {2222, 3000}, 3000, ""),
+        ((80, 9000), {}, {80, 9000}, 80, ""),
+        ((3000,), {}, {9090}, 3000, "no program listens"),
+        ((), {}, {7000, 8080}, 7000, "also listens at 8080"),
+        ((), {PORTS: "8080,7000"}, {7000, 8080}, 8080, ""),
+        ((), {PORTS: "22,3000"}, {22, 3000}, 22, "not for HTTP"),
+        ((), {}, set(), None, "no port"),
+    ],
+)
+def test_a_published_host_gets_the_port_for_http_or_a_warning(exposed, labels, listening, port, expected):
+    workload = workload_of(container("git", {HOST: "git.test", **labels}, exposed=[f"{each}/tcp" for each in exposed]))
+    assert next((number for number, _ in workload.with_listening(listening)), None) == port
+    assert says(problems.find_site_problem(workload, listening, listening), expected)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"exposed": ("443/udp",), "bound": ("443/tcp",)}, ""),
+        ({"bound": ("443/udp",)}, "443/udp is closed, because it is not TCP: add it"),
+        ({"bound": ("9/sctp",)}, "9/sctp is closed, because it is not TCP or UDP"),
+        ({"is_router": True}, "should forward"),
+        ({"link_local_addresses": ("169.254.8.8",)}, "169.254.8.8"),
+    ],
+)
+def test_a_setting_that_does_not_work_has_a_warning(fields, expected):
+    web = container("web", **fields)
+    assert says(problems.find_port_problems(web, workload_of(web)), expected)
+
+
+@pytest.mark.parametrize(("labels", "expected"), [({}, "docker network create"), (LABELLED, "declare it")])
+def test_the_hint_for_an_open_network_fits_its_creator(labels, expected):
+    network = {"Name": "back", "Id": "b0", "Driver": "bridge", "Labels": labels}
+    state = attrs.evolve(state_of(container("db", network="back")), networks=[network])
+    assert says(problems.find_gaps(state, make_plan(state), MACHINE), expected)

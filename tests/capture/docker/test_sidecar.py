@@ -1,0 +1,198 @@
+"""The state of a captured container, and the creation of its sidecar."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+from contextlib import contextmanager, nullcontext
+from unittest.mock import AsyncMock
+
+import attrs
+import pytest
+import trio
+import trio.testing
+
+from meshd.capture.docker.capture import container_rules
+from meshd.capture.docker.containers import HOST, OWNER, PORTS, SERVICE_ACCOUNT, workload_of
+from meshd.capture.docker.engine import EngineError
+from meshd.capture.docker.gateway import DockerGateway, remove_gateway
+from meshd.capture.docker.kernel import Kernel
+from meshd.capture.docker.messages import ProxyPlan
+from meshd.capture.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink, create_proxy
+from meshd.capture.docker.settings import DockerSettings
+from meshd.capture.docker.sidecar import ORIGINAL_SOURCE_LABEL, SIDECAR_TIMEOUT, CapturedContainer
+from meshd.errors import MeshdError
+from meshd.net.address import Address
+from meshd.net.handover import BoundSocket
+from meshd.protocol.messages.problems import NEVER_LISTENED
+from tests.support.builders.containers import LABELLED, container
+
+
+class EngineWithOneImage:
+    async def request(self, _method, _path, body):
+        if body["Image"] != "meshd:own":
+            raise EngineError(404, "No such image")
+        return {"Id": "created"}
+
+
+async def authorize(plan):
+    return plan
+
+
+CONTEXT = ProxyContext(EngineWithOneImage(), Kernel(), None, "sha256:gone", 1, None, authorize, image_name="meshd:own")
+
+
+async def test_a_proxy_uses_the_tag_when_the_image_of_the_agent_is_gone():
+    plan = ProxyPlan(hostname="db", namespace="shop", service="db", service_account="db")
+    assert await create_proxy(CONTEXT, "db-sidecar", plan, {"Labels": {}, "HostConfig": {}}) == "created"
+
+
+@pytest.mark.parametrize(
+    ("stop_signal", "sent", "expected"),
+    [("SIGTERM", "15", True), ("SIGTERM", "3", False), ("quit", "3", True), ("28", "28", True), ("SIGINT", "9", True)],
+)
+async def test_a_container_counts_as_stopping_only_for_a_while_after_its_stop_signal(
+    stop_signal, sent, expected, autojump_clock
+):
+    db = container("db", stop_signal=stop_signal, stop_timeout=20)
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None)
+    captured.note_signal(sent)
+    await trio.sleep(19)
+    assert captured.as_peer(db).is_stopping == expected
+    await trio.sleep(5)
+    assert not captured.as_peer(db).is_stopping
+
+
+async def test_an_exposed_number_that_is_no_port_is_ignored():
+    db = container("db", exposed=("0/tcp", "5432/tcp", "70000/tcp"))
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None)
+    captured.publish([captured], {})
+    assert [each.number for each in captured.workload.ports] == [5432]
+
+
+@contextmanager
+def running_container(stderr):
+    """Each list of control groups contains its ID."""
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stderr=stderr) as process:
+        yield container("db", id=":/", pid=process.pid)
+
+
+async def test_the_gateway_leaves_the_network_before_the_engine_reports_the_end(nursery):
+    gateway, changed = DockerGateway("gateway", "", CONTEXT, DockerSettings(), lambda: None), trio.Event()
+    with running_container(None) as db:
+        workload = attrs.evolve(workload_of(db), sites=("db.test",))
+        captured = CapturedContainer(db, workload, CONTEXT, "", changed.set)
+        nursery.start_soon(captured._wait_exit)
+        await trio.testing.wait_all_tasks_blocked()
+        gateway.update([captured], is_needed=True)
+        assert gateway._networks == {"default"}
+    await changed.wait()
+    gateway.update([captured], is_needed=True)
+    assert gateway._networks == set()
+
+
+def test_the_agent_writes_to_no_file_that_a_container_chooses(tmp_path):
+    (tmp_path / "file").touch()
+    with (tmp_path / "file").open() as file, running_container(file) as db:
+        Kernel().write_stderr(db, "text")
+    assert not (tmp_path / "file").read_text()
+
+
+@pytest.mark.parametrize("open_output", [os.pipe, os.openpty])
+async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(open_output, mock_clock, nursery):
+    reader, writer = open_output()
+    with running_container(writer) as db, socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(0)
+        captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None, problem="start the mesh")
+        captured._link.sockets = [BoundSocket(Address("", 0), listener)]
+        nursery.start_soon(captured._limit_waiting)
+        async with await trio.open_tcp_stream(*listener.getsockname()) as caller:
+            mock_clock.autojump_threshold = 0
+            assert await caller.receive_some() == b""
+    os.close(writer)
+    async with trio.lowlevel.FdStream(reader) as output:
+        assert (await output.receive_some()).splitlines() == [b"meshd: db: start the mesh"]
+    assert trio.current_time() >= SIDECAR_TIMEOUT
+
+
+@pytest.mark.parametrize("labels", [{}, {OWNER: "db"}])
+async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, labels):
+    engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
+    db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1"})
+    captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
+    engine.request.side_effect = [EngineError(409, "in use"), {"Id": "new"}, None]
+    with nullcontext() if labels else pytest.raises(MeshdError, match="another container"):
+        await captured._start_sidecar()
+    await remove_gateway(engine, "taken")
+    assert engine.remove.call_count == 2 * len(labels)
+    body = engine.request.call_args_list[0].args[2]
+    settings = [body["HostConfig"][each] for each in ("CapDrop", "SecurityOpt", "ReadonlyRootfs", "NetworkMode")]
+    assert (body["User"], settings) == ("65523:65523", [["ALL"], ["no-new-privileges"], True, "container:db"])
+    plan = json.loads(body["Env"][0].partition("=")[2])
+    assert (plan["namespace"], plan["service_account"], dict(plan["labels"])["version"]) == ("shop", "account", "1")
+
+
+async def test_a_caller_learns_the_identity_and_only_the_addresses_in_its_networks():
+    db = container("db", LABELLED | {SERVICE_ACCOUNT: "account"}, networks={"default": ("a",), "back": ("b",)})
+    peer = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None).as_peer(container("web"))
+    assert (peer.account, peer.addresses, peer.has_sidecar) == ("ns/shop/sa/account", ("a",), False)
+
+
+@pytest.mark.parametrize("is_proxy", [False, True])
+async def test_only_the_user_of_the_proxy_gets_its_sockets(nursery, is_proxy):
+    agent, client = socket.socketpair()
+    nursery.start_soon(ProxyLink(CONTEXT, user=os.geteuid() + (not is_proxy))._send_states, agent)
+    with trio.socket.from_stdlib_socket(client) as sock:
+        assert bool(await sock.recv(1)) == is_proxy
+
+
+@pytest.mark.parametrize(("group", "network", "moves"), [("db", "other", 2), ("web", "other", 0), ("db", "same", 0)])
+def test_the_agent_enters_only_the_network_of_the_container_and_returns(tmp_path, group, network, moves):
+    for process, name in (("thread-self", "same"), ("1", network)):
+        (tmp_path / process / "ns").mkdir(parents=True)
+        (tmp_path / process / "ns/net").symlink_to(tmp_path / name)
+        (tmp_path / name).write_text(name)
+    (tmp_path / "1/cgroup").write_text(group)
+    entered = []
+
+    class RecordingKernel(Kernel):
+        def enter_network(self, descriptor):
+            entered.append(os.read(descriptor, 9))
+
+    with pytest.raises(KeyError if moves else OSError), RecordingKernel(tmp_path).inside(container("db")):
+        raise KeyError
+    assert entered == [b"other", b"same"][:moves]
+
+
+def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path):
+    (tmp_path / "1/net").mkdir(parents=True)
+    hosts = ("0" * 8, "0" * 32, "0100007F", "0" * 24 + "01000000", "0" * 16 + "FFFF00000600007F")
+    rows = [f"0: {host}:{port} 0 0A" for port, host in enumerate(hosts)]
+    (tmp_path / "1/net/tcp6").write_text("\n".join(("title", *rows, "0: 0:9 0 01")))
+    assert Kernel(tmp_path).listening_ports(container("db")) == {0, 1}
+
+
+@pytest.mark.parametrize(("owner", "user"), [("db now user=65523", 65523), ("db now", 1337)])
+async def test_the_rules_exempt_only_the_user_of_the_running_sidecar(owner, user):
+    labels = {OWNER: owner, TUNNEL_LABEL: "0", ORIGINAL_SOURCE_LABEL: "true"}
+    engine = AsyncMock(list_containers=AsyncMock(return_value=[{"Id": "1", "State": "running", "Labels": labels}]))
+    db = container("db", started_at="now", user="1337")
+    captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
+    await captured.adopt_or_bind()
+    rules = container_rules(captured.workload, has_docker_dns=True, ipv6=False).restore()
+    assert {each.split()[0] for each in rules.split("-owner ")[1:]} == {str(user)}
+    assert (captured._link.user, "restart the container" in "".join(captured.find_warnings())) == (user, user == 1337)
+
+
+@pytest.mark.parametrize(
+    ("labels", "has_listened", "is_failure"),
+    [({}, False, False), ({}, True, True), ({PORTS: "3000"}, False, True), ({HOST: "a.test"}, False, True)],
+)
+async def test_only_a_label_promises_a_port(labels, has_listened, is_failure):
+    worker = container("worker", LABELLED | labels, exposed=("3000/tcp",))
+    captured = CapturedContainer(worker, workload_of(worker), CONTEXT, "", lambda: None)
+    captured._has_listened = has_listened
+    captured.publish([captured], {})
+    assert captured._link._state.trouble == ("no program listens at its ports" if is_failure else NEVER_LISTENED)

@@ -1,0 +1,74 @@
+"""The order in which an Envoy is told of a change, and what is kept for one that refuses it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Any, cast
+
+import trio
+from trio.testing import MockClock
+
+from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resources, discovery_response
+from meshd.envoy.runtime.admin import EnvoyAdmin
+from meshd.envoy.runtime.process import EnvoyConfiguration, EnvoyManager, SentConfiguration
+from meshd.envoy.runtime.xds import XdsServer
+
+
+class Envoy:
+    """Asks as one does, and refuses what has a name that it does not like."""
+
+    def __init__(self) -> None:
+        self.xds = XdsServer()
+        self.has: list[tuple[str, list[str]]] = []
+        """What it has taken, in order."""
+
+    async def stats(self, _pattern: str) -> dict[str, int]:
+        return {"warming": 0}
+
+    async def follow(self, key: Key) -> None:
+        version = ""
+        while True:
+            found = await self.xds.next_version(key, version)
+            names = [each["name"] for each in json.loads(found.body)["resources"]]
+            await trio.sleep(0.01)
+            if "bad" not in names:
+                version = found.version
+                self.has.append((key[0], names))
+
+
+def wanted(serial: int, clusters: Iterable[str], listener: str, route: str) -> EnvoyConfiguration:
+    def written(name: str, **more: Any) -> bytes:
+        return json.dumps({"name": name, **more}).encode()
+
+    others = {
+        LISTENERS: discovery_response("listeners", [written(listener)]),
+        ("routes", "r"): discovery_response("routes", [written(route)]),
+    }
+    return EnvoyConfiguration(serial, Resources(str(serial), {name: written(name) for name in clusters}, others), {})
+
+
+async def test_new_clusters_come_first_and_old_ones_go_last(autojump_clock: MockClock) -> None:
+    envoy, refused = Envoy(), dict[str, str]()
+    manager = EnvoyManager(cast("EnvoyAdmin", envoy), list, refused.__setitem__)
+    reported = SentConfiguration()
+    async with trio.open_nursery() as nursery:
+        for key in (CLUSTERS, LISTENERS, ("routes", "r")):
+            nursery.start_soon(envoy.follow, key)
+        assert await manager.change(envoy.xds, reported, wanted(0, ["a", "b"], "l1", "to-a"))
+        envoy.has.clear()
+        assert await manager.change(envoy.xds, reported, wanted(1, ["b", "c"], "l1", "to-c"))
+        await trio.sleep(1)
+        assert envoy.has == [("clusters", ["a", "b", "c"]), ("routes", ["to-c"]), ("clusters", ["b", "c"])]
+
+        envoy.has.clear()
+        assert not await manager.change(envoy.xds, reported, wanted(2, ["d"], "bad", "to-d"))
+        await trio.sleep(1)
+        assert refused["listeners"] == "it gives no reason"
+        assert ("clusters", ["b", "c", "d"]) in envoy.has
+        assert ("clusters", ["d"]) not in envoy.has, "what it has kept may lead to the others"
+        assert await manager.change(envoy.xds, reported, wanted(3, ["d"], "l2", "to-d"))
+        await trio.sleep(1)
+        assert refused["listeners"] == ""
+        assert envoy.has[-1] == ("clusters", ["d"])
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,65 @@
+"""Format strings and header changes for Envoy. ``tests/interop/test_envoy_formats.py`` gives them to a real Envoy."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.envoy.formats import (
+    escape_format,
+    formatters,
+    header_edits,
+    header_mutations,
+    log_format,
+    value_format,
+)
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.matches import HeaderOperations
+
+HOST = "%METADATA(VIRTUAL_HOST:meshd:name)%"
+
+
+@pytest.mark.parametrize(
+    ("text", "translated"),
+    [
+        ("%UPSTREAM_CLUSTER:5% %VIRTUAL_HOST_NAME%", f"%UPSTREAM_CLUSTER_RAW:5% {HOST}"),
+        ("%REQ_WITHOUT_QUERY(:PATH):4%", "%PATH(NQ:PATH):4%"),
+        ("%%UPSTREAM_CLUSTER%% %PROTOCOL%", "%%UPSTREAM_CLUSTER%% %PROTOCOL%"),
+    ],
+)
+def test_values(text: str, translated: str) -> None:
+    assert value_format(text) == translated
+
+
+def test_the_query_of_another_header_is_refused() -> None:
+    with pytest.raises(ConfigError, match=r"%REQ_WITHOUT_QUERY\(referer\)% for headers"):
+        value_format("%REQ_WITHOUT_QUERY(referer)%")
+
+
+def test_logs() -> None:
+    left: list[str] = []
+    made = log_format('{"a": "%MESHD_REASON:9%", "b": "%REQ_WITHOUT_QUERY(referer)% %VIRTUAL_HOST_NAME%"}', left.append)
+    assert made == f'{{"a": "%RESPONSE_CODE_DETAILS:9%", "b": "%REQ_WITHOUT_QUERY(referer)% {HOST}"}}'
+    assert left == ["%MESHD_REASON% in access logs, for which Envoy uses %RESPONSE_CODE_DETAILS%"]
+    assert [each["name"] for each in formatters(made, "%CEL(request.path)%")] == [
+        "envoy.formatter.req_without_query",
+        "envoy.formatter.cel",
+    ]
+
+
+def test_a_literal_stays_one() -> None:
+    assert escape_format("Basic%20a") == "Basic%%20a"
+
+
+def test_header_changes() -> None:
+    changes = HeaderOperations(
+        remove=("x-b", ":path", "Host"), set=(("x-c", ""),), add=(("x-d", "%VIRTUAL_HOST_NAME%"),)
+    )
+    edits = header_edits(changes, "response")
+    assert edits["response_headers_to_remove"] == ["x-b"]
+    actions = ["OVERWRITE_IF_EXISTS_OR_ADD", "APPEND_IF_EXISTS_OR_ADD"]
+    assert [each["append_action"] for each in edits["response_headers_to_add"]] == actions
+    assert header_mutations(changes)[-1]["append"]["header"] == {"key": "x-d", "value": HOST}
+
+
+def test_the_value_of_an_omitted_change_does_not_matter() -> None:
+    assert header_edits(HeaderOperations(set=(("host", "%REQ_WITHOUT_QUERY(referer)%"),)), "request") == {}
