@@ -1,14 +1,14 @@
-"""Compare docs/develop/dependencies.md and docs/reference/compatibility.md with the program."""
+"""Compare docs/develop/dependencies.md and the pages on versions and formats with the program."""
 
 from __future__ import annotations
 
 import re
 import tomllib
 
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.formats import FORMAT
 from tests.support.system.paths import ROOT
 from tools.dependency_costs import MODULES
+from tools.reference import formats
 
 REFERENCE = ROOT / "docs" / "reference"
 
@@ -29,10 +29,13 @@ def test_the_page_lists_exactly_the_dependencies() -> None:
     assert list(MODULES) == dependencies, "tools/dependency_costs.py measures other libraries"
 
 
-def test_the_page_lists_exactly_the_settings_of_the_newest_format() -> None:
-    text = section("compatibility.md", "Versions of meshd")
-    newest = max(each.since for each in SNAPSHOT_FEATURES if each.name)
-    assert f"with the format {FORMAT}, works" in text
-    assert f"These settings need proxies with the format {newest}:" in text
-    listed = re.findall(r"^- (.+)$", text.split("These settings need")[1], re.MULTILINE)
-    assert listed == [each.name for each in SNAPSHOT_FEATURES if each.since == newest and each.name]
+def test_the_page_names_the_current_format() -> None:
+    assert f"the format {FORMAT}" in section("compatibility.md", "Versions of meshd")
+
+
+def test_the_list_of_formats_is_current() -> None:
+    text = (REFERENCE / "formats.md").read_text(encoding="utf-8")
+    assert text == formats.page(), "run `make docs-reference`"
+    assert "| error pages | works without it |" in section("formats.md", "Format 3")
+    assert "| rate limits | accepts no changes |" in section("formats.md", "Format 2")
+    assert "(its routes respond with 500) | refuses the requests |" in section("formats.md", "Format 7")

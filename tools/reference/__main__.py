@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tools.reference import analysis, cli, fields, ingress_nginx, limits, patches
+from tools.reference import analysis, cli, fields, formats, ingress_nginx, limits, patches
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
 FOLDERS = ("cli", "fields")
@@ -15,6 +15,7 @@ def pages() -> dict[str, str]:
     """The text of each generated page, by its path below docs/reference."""
     return {
         "analysis.md": analysis.page(),
+        "formats.md": formats.page(),
         "ingress-nginx-index.md": ingress_nginx.page(),
         "limits.md": limits.page(),
         "../traffic/envoy-filters.md": patches.page(),
