@@ -1,4 +1,7 @@
-"""The conformance tests of the Gateway API pass for the features that meshd reports. See CONTRIBUTING.md."""
+"""The conformance tests of the Gateway API pass for the features that meshd reports.
+
+See docs/develop/real-machines.md.
+"""
 
 from __future__ import annotations
 
