@@ -68,13 +68,13 @@ test-applications: $(VENV)/.dev ## real applications on a real Docker engine, wi
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)
 
 test-nodes: $(VENV)/.dev ## upgrade, drain and failures on two nodes, if a file that they depend on has changed
-	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m tests.kubernetes.changes $(ARGS)
+	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m pytest -p tests.kubernetes.changes --exitfirst --verbose --durations=0 tests/kubernetes/test_failures.py $(ARGS)
 
 # Python finds the modules of the wheel only outside of the checkout. `*.pyc.*` are temporary files of other test runs.
 test-compiled: $(VENV)/.dev ## the fast tests that send requests, with the modules of `make wheel-compiled`
 	@rm -rf build/compiled
 	$(BIN)/python -m zipfile -e $(WHEEL) build/compiled
-	@tar --create --exclude='*.pyc.*' $(filter-out meshd build dist,$(wildcard *)) .ci | tar --extract --directory build/compiled
+	@tar --create --exclude='*.pyc.*' $(filter-out meshd build dist,$(wildcard *)) .ci .github | tar --extract --directory build/compiled
 	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS=$${MESHD_CORPUS:-$(abspath ../shared/corpus)} && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
 		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(WITHOUT_REQUESTS:%=--ignore=%) $(ARGS)
 
@@ -99,7 +99,7 @@ $(VENV)/.mutants: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh dev mutants
 	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
 
-mutants: $(VENV)/.mutants ## faults in the code that decides who gets in or can lose data, which the fast tests must notice: see CONTRIBUTING.md
+mutants: $(VENV)/.mutants ## faults in the code that decides who gets in or can lose data, which the fast tests must notice: see docs/develop/tests.md
 	$(BIN)/python -m tools.mutants $(ARGS)
 
 bench: $(VENV)/.dev ## meshd beside Envoy, nginx and aiohttp: see benchmarks/README.md
@@ -125,7 +125,7 @@ wheel-compiled: $(VENV)/.wheel ## dist/*.whl for this platform, with the request
 	@$(BIN)/python -m auditwheel repair --patcher=none --wheel-dir dist dist/compiled/*.whl
 	@ls -lh dist/*.whl
 
-release: $(VENV)/.wheel ## all files of a release, from the current commit: see CONTRIBUTING.md
+release: $(VENV)/.wheel ## all files of a release, from the current commit: see docs/develop/release.md
 	@$(BIN)/python -m tools.release $(ARGS)
 
 version: $(VENV)/.run ## copy the version of meshd/__init__.py to the chart and the manifests

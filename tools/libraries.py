@@ -25,7 +25,7 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 PROGRAMS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "meshd-ci"
-"""``.ci/run`` keeps its programs of conda-forge there, too."""
+"""``.ci/install`` keeps its programs of conda-forge there, too."""
 
 
 def oldest_versions(dependencies: Iterable[str]) -> list[str]:

@@ -1,19 +1,22 @@
-"""Runs the tests with two nodes if a file that they depend on has changed: ``make test-nodes``.
+"""A plugin that skips the tests with two nodes if they have passed with the same files: ``make test-nodes``.
 
-``passed.txt`` has a hash of these files from the last run that passed. So the rule needs no branch to compare with, and
-does not depend on the number of commits in a change.
+The cache of the user has a hash of these files from each run that passed. So the rule needs no branch to compare with,
+and does not depend on the number of commits in a change.
 """
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from hashlib import sha256
-from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
-PASSED = Path(__file__).with_name("passed.txt")
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd-ci", "nodes")
+SUCCESS = pytest.StashKey[Path]()
 INSTALLED = ("meshd", "constraints.txt", "deploy/image", "deploy/chart")
 """The contents of the image and the chart. The pods run nearly every package of meshd, so none is left out."""
 PAGES = ("docs/kubernetes/install.md", "docs/kubernetes/operate.md")
@@ -22,7 +25,6 @@ PAGES = ("docs/kubernetes/install.md", "docs/kubernetes/operate.md")
 
 def imported_files() -> list[str]:
     """The tests, and all helpers that they import."""
-    import_module("tests.kubernetes.test_failures")
     modules = [module for name, module in sys.modules.items() if name.startswith(("tests.", "tools."))]
     return [module.__file__ for module in modules if module.__file__]
 
@@ -34,7 +36,6 @@ def files_hash(root: Path) -> str:
         *imported_files(),
         "tests/kubernetes",
         "tests/support/servers/node.sh",
-        f":!{PASSED.relative_to(ROOT)}",
         ":!tests/kubernetes/test_release.py",
     )
     command = ["git", "-C", str(root), "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths]
@@ -43,20 +44,18 @@ def files_hash(root: Path) -> str:
     return sha256("".join(sorted(lines)).encode()).hexdigest()
 
 
-def main() -> int:
-    present = files_hash(ROOT)
-    if PASSED.read_text().strip() == present:
-        sys.stdout.write("skipped: the tests with two nodes have passed with these files\n")
-        return 0
-    tests = Path(__file__).with_name("test_failures.py")
-    report = ROOT / "build" / "two-nodes.xml"
-    command = [sys.executable, "-m", "pytest", "--exitfirst", "--verbose", "--durations=0", f"--junit-xml={report}"]
-    status = subprocess.run([*command, tests, *sys.argv[1:]], check=False).returncode
-    if status == 0 and not sys.argv[1:] and "<skipped" not in report.read_text():
-        PASSED.write_text(f"{present}\n")
-        sys.stdout.write(f"commit {PASSED.relative_to(ROOT)}, so that these tests run again only after a change\n")
-    return status
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    config.stash[SUCCESS] = success = CACHE / files_hash(ROOT)
+    if success.exists():
+        for item in items:
+            item.add_marker(
+                pytest.mark.skip(reason=f"they have passed with these files; to repeat them, delete {success}")
+            )
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
+    outcomes = terminalreporter.stats.keys()
+    if exitstatus == 0 and "passed" in outcomes and outcomes.isdisjoint({"skipped", "deselected"}):
+        CACHE.mkdir(parents=True, exist_ok=True)
+        config.stash[SUCCESS].touch()

@@ -308,7 +308,12 @@ def test_base64_in_several_lines() -> None:
     assert loaded.document.resource.data == {"tls.crt": "LS0tLS0t"}
 
 
-EXAMPLES = sorted((Path(__file__).parents[3] / "examples").rglob("*.yaml"))
+EXAMPLES = [
+    file
+    for file in sorted((Path(__file__).parents[3] / "examples").rglob("*.yaml"))
+    # These files have cases, and no objects.
+    if b"kind: MeshTest" not in file.read_bytes()
+]
 PLACE = "kubernetes://default/VirtualService/reviews"
 
 
@@ -326,8 +331,6 @@ def plain(loaded: LoadResult) -> object:
 def test_it_is_what_a_file_says(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     values = [json.dumps(tree.value) for tree in parse(text).trees]
-    if '"kind": "MeshTest"' in "".join(values):
-        pytest.skip("cases, and no objects")
     loader = ObjectLoader()
     found = [each for value in values for each in loader.load(value, PLACE)]
     assert [plain(each) for each in found] == [plain(each) for each in Loader().load(text, str(file))]

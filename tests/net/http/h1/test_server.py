@@ -38,10 +38,12 @@ async def test_requests_in_pieces_and_pipelined(serve: Serve, step: int) -> None
     assert b"connection: close" not in answers
 
 
-@pytest.mark.parametrize(("raw", "status"), REFUSED.values(), ids=REFUSED.keys())
+# The server forgives one blank line before a request.
+INVALID = {name: case for name, case in REFUSED.items() if not case[0].startswith(b"\r\n")}
+
+
+@pytest.mark.parametrize(("raw", "status"), INVALID.values(), ids=INVALID.keys())
 async def test_what_the_guard_refuses_is_answered_and_closed(raw: bytes, status: int, send_to) -> None:
-    if raw.startswith(b"\r\n"):
-        pytest.skip("one blank line before a request is forgiven")
     served = await send_to(ok, raw + GET)
     answer = await served.read_all()
     assert answer.startswith(b"HTTP/1.1 %d " % status)

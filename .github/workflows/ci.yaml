@@ -1,0 +1,120 @@
+# Each job calls the make targets and scripts that also run on your own machine: see docs/develop/ci.md.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  fast:
+    if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04]
+        python: ["3.11", "3.12", "3.13", "3.14"]
+        include:
+          - {os: macos-15, python: "3.13"}
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test
+      - run: make demo ARGS=--check
+
+  whole:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests need Debian's packages, and start nodes and engines in namespaces of their own.
+    # These keep their containers in /tmp, which therefore must not be an overlay.
+    container: &debian
+      image: debian:12
+      options: --privileged --init --cgroupns=host
+      volumes: [/tmp, "/lib/modules:/lib/modules:ro"]
+    steps:
+      - &prerequisites
+        run: |
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends git ca-certificates bzip2 curl
+          git config --system --add safe.directory '*'
+      # Tests take the earlier releases from the history.
+      - &checkout
+        uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run
+
+  night:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-long, test-libraries, test-schedules, test-no-internals, coverage]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container: *debian
+    steps:
+      - *prerequisites
+      - *checkout
+      - *micromamba
+      - run: |
+          .ci/install
+          make .venv/.dev GROUPS="dev bench wheel"
+      # The long tests with Docker and Kubernetes install the files of a release.
+      - if: matrix.target == 'test-long'
+        run: |
+          make release ARGS="--quick --output dist/release"
+          echo "MESHD_RELEASE=$PWD/dist/release" >>"$GITHUB_ENV"
+      - run: . .ci/common.sh && make ${{ matrix.target }}
+        shell: bash
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: [fast, whole]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container: *debian
+    permissions:
+      contents: write
+    steps:
+      - *prerequisites
+      - *checkout
+      - *micromamba
+      - name: Build and try the files
+        run: |
+          apt-get install -y -qq --no-install-recommends make python3-venv python3-dev gcc mmdebstrap systemd gh
+          version=${GITHUB_REF_NAME#v}
+          grep -qxF "__version__ = \"$version\"" meshd/__init__.py || { echo "the tag is not the version of meshd/__init__.py"; exit 1; }
+          make release
+          .ci/install-artefacts "dist/$version"
+        shell: bash
+      - name: Publish them
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          case $version in *[a-z]*) prerelease=true ;; *) prerelease=false ;; esac
+          gh release create "$GITHUB_REF_NAME" --prerelease="$prerelease" --title "meshd $version" \
+            --notes-file "dist/$version.notes.md" "dist/$version"/*
+        shell: bash
+        env:
+          GH_TOKEN: ${{ github.token }}
