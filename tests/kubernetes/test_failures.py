@@ -148,7 +148,6 @@ def node(tmp_path_factory):
         (directory / "old.tar").write_bytes(with_package(image, directory / "unpacked" / "meshd", OLD_IMAGE))
         for each in (first, second):
             each.run("ctr -n k8s.io images import old.tar")
-        first.run(f"test -e meshd-chart-0.2.0.tgz || ln -s meshd-chart-{__version__}.tgz meshd-chart-0.2.0.tgz")
         (directory / "meshd-values.yaml").write_text(f"image: {IMAGE}")
         yield first
 
@@ -164,7 +163,7 @@ def test_an_upgrade_keeps_the_changes_that_the_old_manual_advised(node):
         kubectl -n trial delete daemonset meshd-node
         kubectl label namespace trial pod-security.kubernetes.io/enforce=baseline
     """)
-    upgrade = f"helm upgrade trial meshd-chart-0.2.0.tgz {release}"
+    upgrade = f"helm upgrade trial meshd-chart-{__version__}.tgz {release}"
     assert "set the value capture to init" in node.attempt(upgrade).stderr
     node.run("kubectl label namespace trial pod-security.kubernetes.io/enforce-")
     for _ in range(2):
@@ -214,7 +213,7 @@ def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(node):
         assert root_hash(node) == root
         assert "before" in node.run(f"{CONTROL} meshd operator list")
     edit_selectors(node)
-    node.run("helm upgrade meshd meshd-chart-0.2.0.tgz --namespace meshd-system --reuse-values")
+    node.run(f"helm upgrade meshd meshd-chart-{__version__}.tgz --namespace meshd-system --reuse-values")
     node.run(f"{SYSTEM} delete pvc meshd-control")
     node.until(f"{SYSTEM} get deployment meshd-volume --ignore-not-found", r"\A\Z")
 
