@@ -23,7 +23,9 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
+from tests.support.builders.compiled import compiled
 from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.builders.resources import resource
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route, tcp
 from tests.support.builders.tls import (
     CA,
@@ -360,6 +362,26 @@ async def test_the_server_of_a_pattern_is_called_what_the_request_calls_it(nurse
     assert cdn.called == ["a.cdn.example", "b.cdn.example", "c.cdn.example"], (
         "a connection serves one name, and is kept"
     )
+
+
+async def test_a_sidecar_starts_tls_for_each_host_of_a_wildcard_entry(nursery, autojump_clock, tmp_path):
+    roots = tmp_path / "roots.pem"
+    roots.write_text(CA.root_pem)
+    entry = {
+        "hosts": ["*.cdn.example"],
+        "ports": [{"number": 80, "name": "http", "protocol": "HTTP", "targetPort": 443}],
+        "resolution": "STATIC",
+        "endpoints": [{"address": "10.0.0.9"}],
+    }
+    rule = {"host": "*.cdn.example", "trafficPolicy": {"tls": {"mode": "SIMPLE", "caCertificates": str(roots)}}}
+    snapshot = compiled(resource("ServiceEntry", "cdn", entry) + resource("DestinationRule", "cdn", rule))
+    proxy = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None)))
+    hosts = ["a.cdn.example", "b.cdn.example"]
+    cdn = Cdn(*hosts)
+    await proxy.upstream("10.0.0.9:443", context=cdn.context)
+    for host in hosts:
+        assert (await proxy.client.get(proxy.address("virtualOutbound"), f"http://{host}/", host=host)).status == 200
+    assert cdn.called == hosts
 
 
 async def test_names_keep_their_connections_while_hosts_change(nursery, autojump_clock, tmp_path):

@@ -33,7 +33,7 @@ from tests.support.builders.snapshots import (
     route,
 )
 from tests.support.fakes.backends import GRPC, answer, early, echo, hang, pieces, read_answer, reset
-from tests.support.fakes.connections import begin_request
+from tests.support.fakes.connections import begin_request, receive_all
 from tests.support.mesh.engine import RunningProxy, active_requests, with_backend
 
 RETRY = RetryPolicy(attempts=2, on=("5xx", "connect-failure", "refused-stream"))
@@ -508,6 +508,24 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
     got = await read_answer(stream)
     stream.finish()
     assert (got.status, got.body) == (413, b"no")
+
+
+@pytest.mark.parametrize("size", [0, 16_000, 500_000])
+async def test_an_upload_ends_without_an_error_if_its_backend_answers_and_keeps_reading(nursery, autojump_clock, size):
+    async def behave(connection, raw) -> None:
+        await raw.read_head(connection)
+        await connection.send(b"HTTP/1.1 413 No\r\ncontent-length: 2\r\n\r\nno")
+        await receive_all(connection)
+
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    await proxy.raw_upstream(A, behave)
+    stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=9_000_000), bytes(size), end=False, http2=True)
+    got = await read_answer(stream)
+    assert (got.status, got.body) == (413, b"no")
+    await trio.sleep(600)
+    with pytest.raises(UpstreamError, match="code 0"):
+        await stream.send(b"x")
+    stream.finish()
 
 
 async def test_both_directions_at_once(nursery, autojump_clock):

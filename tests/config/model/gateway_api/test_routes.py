@@ -17,6 +17,7 @@ from tests.support.builders.compiled import GATEWAY, compiled, virtual_host
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import GATEWAY_NAME_LABEL, SERVICES, gateway, grant, route, secret, served
 from tests.support.builders.resources import dns_service, resource
+from tests.support.mesh.engine import RunningProxy
 
 
 def streams(snapshot: Snapshot) -> list[tuple[tuple[str, ...], list[str]]]:
@@ -433,6 +434,24 @@ def test_one_try_has_the_time_of_one() -> None:
 def test_redirects(redirect: str, wanted: Redirect) -> None:
     [only] = routes(mesh_route(f"[{{filters: [{{type: RequestRedirect, requestRedirect: {redirect}}}]}}]"))
     assert only.action == wanted
+
+
+@pytest.mark.parametrize(
+    ("redirect", "location"),
+    [
+        ("{scheme: https}", "https://shop.example/cart"),
+        ("{scheme: https, port: 8443}", "https://shop.example:8443/cart"),
+        ("{hostname: new.example}", "http://new.example:8080/cart"),
+    ],
+)
+async def test_a_redirect_to_another_scheme_drops_the_port_of_the_listener(nursery, autojump_clock, redirect, location):
+    rule = f"{{filters: [{{type: RequestRedirect, requestRedirect: {redirect}}}]}}"
+    text = gateway("{name: http, port: 8080, protocol: HTTP}") + resource(
+        "HTTPRoute", "r", f"{{parentRefs: [{{name: edge}}], rules: [{rule}]}}", namespace="shop"
+    )
+    proxy = await RunningProxy.start(nursery, compiled(text, GATEWAY))
+    got = await proxy.client.get(proxy.address("0.0.0.0_8080"), "/cart", host="shop.example:8080")
+    assert (got.status, got.header("location")) == (302, location)
 
 
 def test_the_hosts_of_a_service_entry_are_parents_too() -> None:
