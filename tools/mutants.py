@@ -1,7 +1,7 @@
 """Runs mutmut on the code that decides who gets in or can lose data, and lists the faults that no fast test notices.
 
-``python -m tools.mutants [PATTERN...]``, for example with ``'meshd.policy.jwt.*'``. ``[tool.mutmut]`` in
-``pyproject.toml`` names the modules and the tests. This module adds four things to mutmut:
+``python -m tools.mutants [PATTERN...]``, for example with ``'meshd.policy.jwt.*'``. ``mutants.toml`` names the modules
+and the tests. This module adds four things to mutmut:
 
 - Mutations that remove a check. mutmut only inverts conditions, and every test of the usual case notices that.
 - Mutations of properties, context managers and other functions with a decorator.
@@ -34,6 +34,7 @@ import libcst.matchers as m
 import pytest
 from _pytest.config import _prepareconfig
 from hypothesis import Phase, settings
+from mutmut import configuration
 from mutmut.__main__ import cli
 from mutmut.configuration import config, get_mutants_dir
 from mutmut.mutation import file_mutation, mutators
@@ -428,6 +429,8 @@ def report() -> int:
 
 def main() -> None:
     """Run the mutants that match the arguments, or all that have no result yet."""
+    # mutmut itself reads only pyproject.toml and setup.cfg.
+    configuration._config_reader = lambda: LISTS["mutmut"].get
     mutators.mutation_operators.extend(OPERATORS)
     file_mutation.MutationVisitor = Visitor
     file_mutation.create_mutations = functools.partial(select_mutations, file_mutation.create_mutations)
