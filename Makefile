@@ -75,7 +75,7 @@ test-compiled: $(VENV)/.dev ## the fast tests that send requests, with the modul
 	@rm -rf build/compiled
 	$(BIN)/python -m zipfile -e $(WHEEL) build/compiled
 	@tar --create --exclude='*.pyc.*' $(filter-out meshd build dist,$(wildcard *)) .ci .github | tar --extract --directory build/compiled
-	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS=$${MESHD_CORPUS:-$(abspath ../shared/corpus)} && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
+	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS="$(abspath $(MESHD_CORPUS))" && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
 		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(WITHOUT_REQUESTS:%=--ignore=%) $(ARGS)
 
 lint: $(VENV)/.dev ## ruff, and flake8-async's rules
@@ -90,8 +90,9 @@ format: $(VENV)/.dev ## let ruff mend what it can
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-coverage: $(VENV)/.dev ## branch coverage of the fast tests
-	$(BIN)/coverage run -m pytest -m "not slow" $(ARGS)
+coverage: $(VENV)/.dev ## branch coverage of the fast tests; fails below the floor in pyproject.toml
+	@$(BIN)/coverage erase
+	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 

@@ -37,6 +37,8 @@ from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
 
+pytest_plugins = ["tests.support.builders.corpus"]
+
 THOROUGH = "thorough"
 PART = 8
 FEWEST = 5
@@ -103,7 +105,7 @@ def is_needed(path: Path, marks: str) -> bool:
     """Whether a module can have tests with these marks (`pytest -m`). An import takes far longer than this search."""
     if marks == "not slow":
         return not ALL_SLOW.search(path.read_text("utf-8"))
-    if marks.startswith("slow"):
+    if marks.startswith("slow") and "or" not in marks.split():
         return bool(SOME_SLOW.search(path.read_text("utf-8")))
     return True
 
@@ -208,6 +210,8 @@ def pytest_collection_finish() -> None:
     gc.freeze()
     # With Python's default of 700 new objects, the collector needs a tenth of the time of the tests.
     gc.set_threshold(20_000, 20, 20)
+    # `make coverage` measures the workers of pytest-xdist, but not the programs that tests start.
+    os.environ.pop("COVERAGE_PROCESS_CONFIG", None)
 
 
 def pytest_runtest_logfinish() -> None:

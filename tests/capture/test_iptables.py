@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -22,9 +20,8 @@ from meshd.capture.iptables import (
     render_rule_replacement,
 )
 from meshd.errors import ConfigError
-from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import corpus_cases, corpus_path, expectations
 
-EXPECTATIONS = "expectations/iptables.json"
 SAVES = {"iptables-save", "ip6tables-save"}
 
 
@@ -77,15 +74,9 @@ def of_istio(row: dict[str, Any]) -> CaptureConfig:
     return config
 
 
-def cases() -> list[Any]:
-    file = ROOT / EXPECTATIONS
-    rows = json.loads(file.read_text())["cases"] if file.exists() else [{"name": "absent"}]
-    return [pytest.param(row, id=row["name"]) for row in rows]
-
-
-@pytest.mark.parametrize("row", cases())
+@corpus_cases("row", lambda: expectations("iptables")["cases"], ids=lambda row: row["name"])
 def test_the_rules_are_istios(row: dict[str, Any]) -> None:
-    golden: Path = corpus_path(row.get("golden", EXPECTATIONS))
+    golden = corpus_path(row["golden"])
     expected = "".join(line for line in golden.read_text().splitlines(keepends=True) if line.strip() not in SAVES)
 
     assert "".join(plan(of_istio(dict(row["config"]))).texts) == expected

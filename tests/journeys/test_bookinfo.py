@@ -11,7 +11,7 @@ from meshd.testing import AccessRecord, Mesh, ProxyProcess
 from tests.journeys.bookinfo import NETWORKING, Bookinfo, open_bookinfo
 from tests.support.builders.corpus import corpus_path
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.corpus]
 
 
 MANY = 60

@@ -37,6 +37,7 @@ def between(found: GraphResponse, source: str, target: str) -> GraphEdge | None:
     return edges[0] if edges else None
 
 
+@pytest.mark.corpus
 async def test_every_call_counts_once_and_what_is_slow_is_found(mesh: Mesh) -> None:
     bookinfo = await open_bookinfo(mesh)
     for _ in range(60):

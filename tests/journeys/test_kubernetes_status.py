@@ -29,6 +29,7 @@ GATEWAY, ROUTE = f"{GATEWAY_API_DEFAULT}/gateways/door", f"{GATEWAY_API_DEFAULT}
 THEN = "2020-01-01T00:00:00Z"
 
 
+@pytest.mark.corpus
 @pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_the_status_of_a_gateway_and_its_routes(cluster: Cluster, tmp_path: Path) -> None:
     for name in ("gatewayclasses", "gateways", "httproutes"):

@@ -196,6 +196,7 @@ def test_another_cluster_stays_known_while_its_server_is_down(tmp_path: Path, la
             disturb(last_part, [control, sidecar], responds)
 
 
+@pytest.mark.corpus
 @needs_kubernetes
 @pytest.mark.long
 @state("status in Kubernetes")

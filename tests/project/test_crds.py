@@ -8,7 +8,6 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
-from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -27,7 +26,7 @@ from meshd.config.yaml.parser import parse
 from meshd.control.kubernetes.definitions.renewal import PATH, renew_definitions
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, SHAPES, definition, is_of_meshd, name_of
 from meshd.control.kubernetes.definitions.schema import OPEN_OBJECT
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import corpus_cache, corpus_path
 from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
 from tests.support.system.pages import USER_PAGES, yaml_blocks
 from tests.support.system.paths import ROOT
@@ -107,7 +106,7 @@ metadata: {name: of-kubernetes}
 """
 
 
-@cache
+@corpus_cache
 def upstream(path: str) -> dict[str, Any]:
     documents = yaml.load_all(corpus_path(path).read_text(encoding="utf-8"), yaml.CSafeLoader)
     return {each["metadata"]["name"]: each["spec"] for each in documents if each}
@@ -149,6 +148,7 @@ def test_no_two_kinds_have_one_name() -> None:
     assert {word for word in words if words.count(word) > 1} == {"gateway", "gateways"}
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize(
     "kind",
     [kind for kind in DEFINED_KINDS if kind.group not in {MESHD, MIXER}],
@@ -301,6 +301,7 @@ def check_objects(cluster: Cluster) -> None:
     }
 
 
+@pytest.mark.corpus
 @needs_kubernetes
 @pytest.mark.timeout(900)
 def test_an_upgrade_renews_only_the_definitions_of_meshd_and_keeps_all_objects(tmp_path: Path) -> None:
@@ -357,6 +358,7 @@ def test_an_upgrade_renews_only_the_definitions_of_meshd_and_keeps_all_objects(t
         assert not any(is_of_meshd(stored(kind)) for kind in DEFINED_KINDS if kind.group == SECURITY)
 
 
+@pytest.mark.corpus
 @needs_kubernetes
 @pytest.mark.long
 @pytest.mark.timeout(900)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections import Counter
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,12 +14,10 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, run
 from meshd.config.documents.offline import load
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
-from tests.support.builders.corpus import ROOT, corpus_path, expectations
-
-TABLE = ROOT / "expectations" / "analyzers.json"
-CASES: list[dict[str, Any]] = json.loads(TABLE.read_text())["cases"] if TABLE.exists() else []
+from tests.support.builders.corpus import corpus_cases, corpus_path, expectations
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
+MESH_CONFIGS = {"injectionImageDistroless": "defaultConfig: {image: {imageType: distroless}}"}
 WITHOUT_NAMESPACE = {
     "CustomResourceDefinition",
     "MutatingWebhookConfiguration",
@@ -35,13 +33,18 @@ def resource_of(expected: dict[str, Any]) -> str:
     return f"{expected['kind']} {expected['namespace'] or DEFAULT_NAMESPACE}/{expected['resource']}"
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case['analyzer']}: {case['name']}")
-def test_the_same_is_found(case: dict[str, Any]) -> None:
+@corpus_cases(
+    "case", lambda: expectations("analyzers")["cases"], ids=lambda case: f"{case['analyzer']}: {case['name']}"
+)
+def test_the_same_is_found(case: dict[str, Any], tmp_path: Path) -> None:
     chosen = [analysis for analysis in ALL_ANALYZERS if analysis.name == case["analyzer"]]
     assert chosen, f"there is no {case['analyzer']}"
-    mesh = case.get("meshConfigFile")
+    mesh = None
+    if "meshConfigFile" in case:
+        mesh = tmp_path / "mesh.yaml"
+        mesh.write_text(MESH_CONFIGS[case["name"]])
     files = [corpus_path(f"istio/{file}") for file in case["inputFiles"]]
-    loaded = load(files, corpus_path(f"istio/{mesh}") if mesh else None)
+    loaded = load(files, mesh)
     context_of = AnalyzerContext.of(
         loaded.documents, invalid=loaded.invalid, unreadable_keys=loaded.unreadable_keys, now=NOW
     )
@@ -49,10 +52,7 @@ def test_the_same_is_found(case: dict[str, Any]) -> None:
     assert found == Counter((each["code"], each["level"], resource_of(each)) for each in case["expected"])
 
 
-def test_there_are_cases_or_no_corpus() -> None:
-    assert CASES or not TABLE.parent.exists()
-
-
+@pytest.mark.corpus
 def test_the_words_are_our_own() -> None:
     """Istio's messages are facts about its codes; nobody copies their sentences."""
     templates = expectations("analyzers")["codes"]

@@ -15,6 +15,8 @@ from meshd.config.yaml.loader import Loader
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import load_paths
 
+pytestmark = pytest.mark.corpus
+
 DEMO = (
     "virtual-service-all-v1",
     "virtual-service-reviews-v3",

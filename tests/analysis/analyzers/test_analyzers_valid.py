@@ -13,6 +13,8 @@ from meshd.config.model.findings import Finding
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import LOADER
 
+pytestmark = pytest.mark.corpus
+
 TESTDATA = "istio/pkg/config/analysis/analyzers/testdata"
 WRONG_MATCH = "a route is patched, a listener matched: Istio refuses it"
 

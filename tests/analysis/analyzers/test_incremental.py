@@ -48,6 +48,7 @@ def test_random_changes(seed):
     assert len(check_changes((each, world.random.random() < 0.6) for each in loaded)) >= 8
 
 
+@pytest.mark.corpus
 @pytest.mark.slow
 @pytest.mark.long
 def test_the_examples_of_istio_in_any_order():

@@ -62,6 +62,7 @@ def test_every_code_is_found_by_somebody_or_says_why_not() -> None:
     assert {code for code, advice in CODES.items() if advice.unused_reason} & found == set()
 
 
+@pytest.mark.corpus
 def test_codes_are_istios() -> None:
     istios = expectations("analyzers")["codes"]
     ours = {code.code: (code.name, code.level.value) for code in CODES.values() if code.code.startswith("IST")}

@@ -16,7 +16,7 @@ from meshd.config.model.gateway_api.listeners import ROUTE_KINDS_BY_PROTOCOL
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.matches import Direction
-from tests.support.builders.corpus import corpus_cases, corpus_path
+from tests.support.builders.corpus import corpus_cases, expectations
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import (
     GATEWAY_NAME_LABEL,
@@ -37,7 +37,7 @@ OF_GATEWAYS = ("HTTPRoute", "GRPCRoute", "TLSRoute", "Gateway", "ListenerSet", "
 
 def rows(kinds: tuple[str, ...] = OF_GATEWAYS) -> list[Any]:
     found = []
-    for case in corpus_cases("gateway-api-conformance"):
+    for case in expectations("gateway-api-conformance")["cases"]:
         for number, table in enumerate(case["tables"] if case["name"].startswith(kinds) else ()):
             for index, row in enumerate(table.get("rows", ())):
                 asked = row.get("Request") or row.get("RequestMetadata") or {}
@@ -106,7 +106,7 @@ def judged(decision: Decision, row: dict[str, Any]) -> str:
     return ""
 
 
-@pytest.mark.parametrize(("case", "row"), rows())
+@corpus_cases("case, row", rows)
 def test_conformance(case: dict[str, Any], row: dict[str, Any]) -> None:
     manifests = tuple(case["manifests"])
     answers = {way: ask(manifests, way, row) for way in ways_in(manifests)}
@@ -122,7 +122,7 @@ ECHOES = "".join(
 """The services that the cases for meshes speak of."""
 
 
-@pytest.mark.parametrize(("case", "row"), rows(("Mesh",)))
+@corpus_cases("case, row", lambda: rows(("Mesh",)))
 def test_within_a_mesh(case: dict[str, Any], row: dict[str, Any]) -> None:
     """Clients call the service ``echo`` unless it is said otherwise; consumers have routes of their own."""
     mesh = Mesh.of((*conformance_documents(tuple(case["manifests"])), *documents(ECHOES)))
@@ -139,6 +139,6 @@ def test_within_a_mesh(case: dict[str, Any], row: dict[str, Any]) -> None:
     assert judged(decision, {**row, "ExpectedRequest": None}) == ""
 
 
+@pytest.mark.corpus
 def test_there_are_cases() -> None:
-    corpus_path("expectations/gateway-api-conformance.json")
     assert len(rows()) > 100

@@ -17,12 +17,12 @@ from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS
-from tests.support.builders.corpus import corpus_cases
+from tests.support.builders.corpus import corpus_cases, expectations
 
 
 def rows() -> list[Any]:
     found = []
-    for case in corpus_cases("simulation"):
+    for case in expectations("simulation")["cases"]:
         for index, call in enumerate(case["calls"]):
             name = " / ".join(filter(None, (case["test"], case["name"], call.get("Name") or str(index))))
             found.append(pytest.param(case, call, id=name))
@@ -103,7 +103,7 @@ FIELDS = {
 }
 
 
-@pytest.mark.parametrize(("case", "call"), rows())
+@corpus_cases("case, call", rows)
 def test_istio_s_simulation(case: dict[str, Any], call: dict[str, Any]) -> None:
     wanted = call["Result"]
     mode = Direction(call["Call"].get("CallMode") or ("gateway" if case["proxy"]["type"] == "router" else "outbound"))

@@ -23,6 +23,7 @@ def enforce(store: Path, name: str) -> None:
     shutil.copyfile(corpus_path(f"{POLICY}/{name}.yaml"), store / f"{name}.yaml")
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize("policy", ["mixer-rule-deny-label", "mixer-rule-deny-whitelist"])
 def test_version_3_gets_no_ratings(url: str, store: Path, policy: str) -> None:
     """Denials, and white lists by attributes: jason sees version 2 of the reviews, everybody else version 3."""
@@ -32,12 +33,14 @@ def test_version_3_gets_no_ratings(url: str, store: Path, policy: str) -> None:
     Browser(url, "jason").until(shows_v2, row=2)
 
 
+@pytest.mark.corpus
 def test_white_lists_of_addresses(url: str, store: Path) -> None:
     enforce(store, "mixer-rule-deny-ip")
     until(lambda: status_and_text(url)[0] == 403)
     assert status_and_text(url)[1] == "PERMISSION_DENIED:whitelistip.default:127.0.0.1 is not whitelisted"
 
 
+@pytest.mark.corpus
 def test_rate_limits(url: str, store: Path) -> None:
     """The product page twice in 5 seconds, and for one address 500 times a second."""
     enforce(store, "mixer-rule-productpage-ratelimit")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from importlib import resources
 from typing import Any
 
+import pytest
 import yaml
 
 from meshd.app.demo.plan import VERSIONS
@@ -18,11 +19,13 @@ def objects(text: str) -> dict[tuple[str, str], Any]:
     return {(each["kind"], each["metadata"]["name"]): each.get("spec") for each in found}
 
 
+@pytest.mark.corpus
 def test_same_doors_as_the_sample() -> None:
     sample = corpus_path("istio/samples/bookinfo/networking/bookinfo-gateway.yaml").read_text(encoding="utf-8")
     assert objects(STORE.joinpath("gateway.yaml").read_text(encoding="utf-8")) == objects(sample)
 
 
+@pytest.mark.corpus
 def test_versions_are_those_of_the_sample_that_run() -> None:
     """A subset without workloads is an error, and nobody's first look at a mesh should be at errors."""
     text = corpus_path("istio/samples/bookinfo/networking/destination-rule-all.yaml").read_text(encoding="utf-8")
@@ -32,6 +35,7 @@ def test_versions_are_those_of_the_sample_that_run() -> None:
     assert objects(STORE.joinpath("versions.yaml").read_text(encoding="utf-8")) == sample
 
 
+@pytest.mark.corpus
 def test_services_are_those_of_the_sample() -> None:
     sample = objects(corpus_path("istio/samples/bookinfo/platform/kube/bookinfo.yaml").read_text(encoding="utf-8"))
     ours = objects(STORE.joinpath("services.yaml").read_text(encoding="utf-8"))

@@ -35,6 +35,7 @@ def test_versions_take_turns(url: str) -> None:
     assert seen == {"reviews-v1", "reviews-v2", "reviews-v3"}
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize(
     ("names", "user", "good"),
     [
@@ -70,6 +71,7 @@ def test_files_of_the_sample_are_live(
     browser.until(good, row=12)
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize(
     ("name", "version", "percent"),
     [
@@ -91,6 +93,7 @@ def test_weights(url: str, store: Path, name: str, version: str, percent: int) -
     assert abs(seen.count(version) - expected) < 4 * spread
 
 
+@pytest.mark.corpus
 def test_the_delay_that_jason_sees(url: str, store: Path) -> None:
     """Istio's fault-injection task: seven seconds are too many for version 2 of reviews, or rather for productpage."""
     apply(store, "virtual-service-all-v1", "virtual-service-reviews-test-v2", "virtual-service-ratings-test-delay")
@@ -104,6 +107,7 @@ def test_the_delay_that_jason_sees(url: str, store: Path) -> None:
     assert shows_v1(nobody.look()), "other users get their reviews"
 
 
+@pytest.mark.corpus
 def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
     apply(store, "virtual-service-reviews-v3")
     browser = Browser(url)
@@ -113,6 +117,7 @@ def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
     browser.until(shows_v3)
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize(
     ("words", "name"),
     [

@@ -12,7 +12,7 @@ from typer.testing import Result
 
 from meshd.errors import StartError
 from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS
-from tests.support.builders.corpus import corpus_cases
+from tests.support.builders.corpus import corpus_cases, expectations
 from tests.support.builders.resources import resource
 from tests.support.system.commands import invoke
 
@@ -315,7 +315,7 @@ def test_a_flag_s_variable_is_its_name(config: Path, monkeypatch: pytest.MonkeyP
     )
 
 
-@pytest.mark.parametrize("case", corpus_cases("simulation"), ids=lambda case: f"{case['test']} {case['name']}")
+@corpus_cases("case", lambda: expectations("simulation")["cases"], ids=lambda case: f"{case['test']} {case['name']}")
 def test_istio_s_simulation_can_be_asked_by_flags(case: dict[str, Any], tmp_path: Path) -> None:
     """The command finds what the library finds (``tests/analysis/explain/test_simulation.py``)."""
     (tmp_path / "case.yaml").write_text("\n---\n".join((case["config"], case["kubeConfig"])))

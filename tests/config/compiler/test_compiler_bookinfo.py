@@ -15,6 +15,8 @@ from meshd.protocol.snapshot.route import Route
 from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, routes, shares
 from tests.support.builders.configurations import PRODUCTPAGE, bookinfo
 
+pytestmark = pytest.mark.corpus
+
 
 def snapshot(*names: str) -> Snapshot:
     return compiled(bookinfo("destination-rule-all", *names), PRODUCTPAGE)

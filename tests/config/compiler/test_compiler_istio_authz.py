@@ -28,10 +28,6 @@ OF_TOKENS = ("requestPrincipals", "notRequestPrincipals")
 UNKEPT = ("request.auth.", "experimental.")
 
 
-def cases() -> list[Any]:
-    return [pytest.param(case, id=case["name"]) for case in corpus_cases("authz-builder")]
-
-
 def outputs(case: dict[str, Any]) -> list[dict[str, Any]]:
     return [yaml.safe_load(corpus_path(name).read_text()) for name in case["outputs"]]
 
@@ -153,7 +149,7 @@ DECIDING = frozenset(
 """Cases of which some of these calls are let in and some are not."""
 
 
-@pytest.mark.parametrize("case", cases())
+@corpus_cases("case", lambda: expectations("authz-builder")["cases"], ids=lambda case: case["name"])
 def test_decisions(case: dict[str, Any]) -> None:
     tcp = case["name"].startswith("tcp/")
     found, filters = compiled(policies(case), case), outputs(case)
@@ -182,6 +178,7 @@ def conjuncts(policy: dict[str, Any]) -> list[dict[str, Any]]:
     return [each for each in found if "etadata" not in json.dumps(each) and each != {"any": True}]
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize(
     ("name", "number"), [("http/allow-full-rule", 0), ("http/allow-full-rule", 1), ("tcp/audit-both-http-tcp", 0)]
 )

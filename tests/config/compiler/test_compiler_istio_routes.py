@@ -14,12 +14,10 @@ from tests.support.builders.corpus import corpus_cases, expectations
 
 
 def cases() -> list[Any]:
-    return expectations("simulation")["sidecar_routes"]["cases"] if corpus_cases("simulation") else []
+    return expectations("simulation")["sidecar_routes"]["cases"]
 
 
-@pytest.mark.parametrize(
-    "case", cases(), ids=lambda case: f"{case['variant']}: {case['name']}, seen from {case['proxyNamespace']}"
-)
+@corpus_cases("case", cases, ids=lambda case: f"{case['variant']}: {case['name']}, seen from {case['proxyNamespace']}")
 def test_istios_sidecar_routes(case: Any) -> None:
     known = expectations("simulation")["sidecar_routes"]["knownServices"]
     text = "---\n".join([known, *(yaml.safe_dump(each) for each in case["docs"])])
@@ -40,6 +38,7 @@ def test_istios_sidecar_routes(case: Any) -> None:
         ] == clusters
 
 
+@pytest.mark.corpus
 def test_there_are_cases() -> None:
     variants = {case["variant"] for case in expectations("simulation")["sidecar_routes"]["cases"]}
     assert variants == {"virtualservice", "httproute"}

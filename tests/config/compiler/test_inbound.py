@@ -181,6 +181,7 @@ def test_a_port_of_several_services_is_the_oldest_ones() -> None:
     ]
 
 
+@pytest.mark.corpus
 def test_istios_simulations_of_peer_authentication() -> None:
     """Those cases that need no Sidecar resource."""
     cases = expectations("simulation")["cases"]

@@ -116,7 +116,7 @@ class Protos:
         return None
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def protos() -> Protos:
     return Protos(expectations("fields")["fields"])
 
@@ -137,6 +137,7 @@ def pairs(protos: Protos) -> Iterator[tuple[Message, type[Any]]]:
                 pending.append((inner, within))
 
 
+@pytest.mark.corpus
 def test_every_field_is_known(protos: Protos) -> None:
     missing = []
     judged: set[Message] = set()
@@ -156,6 +157,7 @@ def test_every_field_is_known(protos: Protos) -> None:
     assert sum(len(protos.fields[message]) for message in judged if message in protos.fields) > 750
 
 
+@pytest.mark.corpus
 def test_every_type_is_istios(protos: Protos) -> None:
     wrong = []
     for message, resource in pairs(protos):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cache
 from typing import Any
 
 import pytest
@@ -14,8 +13,10 @@ from meshd.config.kinds.conversion import Converter
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API, MIXER, Kind
 from meshd.config.yaml.document import Path, format_path
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import corpus_cache, corpus_path
 from tools.reference.fields import class_within, fields
+
+pytestmark = pytest.mark.corpus
 
 Schema = dict[str, Any]
 
@@ -36,7 +37,7 @@ def schemas(kind: Kind | None = None) -> dict[tuple[str, str], Schema]:
     return read("api/kubernetes/customresourcedefinitions.gen.yaml")
 
 
-@cache
+@corpus_cache
 def read(path: str) -> dict[tuple[str, str], Schema]:
     """The schemas of a file, by kind and version."""
     text = corpus_path(path).read_text(encoding="utf-8")

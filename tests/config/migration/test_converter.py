@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import Path
 
 import pytest
 import yaml
@@ -260,8 +259,11 @@ def test_connections_without_http_are_left_alone() -> None:
 SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
 
 
+@pytest.mark.corpus
 def test_every_sample_of_istio_is_accounted_for() -> None:
-    for path in sorted(Path(corpus_path(SAMPLES)).glob("mixer-*.yaml")):
+    paths = sorted(corpus_path(SAMPLES).glob("mixer-*.yaml"))
+    assert paths
+    for path in paths:
         conversion = converted(path.read_text())
         assert conversion.documents or any(each.effect is ConversionEffect.LOST for each in conversion.notes), path.name
         assert conversion.notes, path.name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import attrs
@@ -22,7 +22,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.mesh import Mesh
 from tests.config.strategies import SHAPES, WORDS
-from tests.support.builders.corpus import ROOT
+from tests.support.builders.corpus import corpus_cache, corpus_path
 from tests.support.builders.documents import LOADER
 from tests.support.builders.resources import manifest
 
@@ -138,10 +138,7 @@ def test_any_settings(settings_: dict[str, Any]) -> None:
     judged(yaml.safe_dump(manifest("ConfigMap", "istio", data, namespace="istio-system")))
 
 
-def originals() -> list[Any]:
-    """Documents that somebody wrote: ours, and Istio's where they are at hand."""
-    files = sorted((ROOT / "istio").rglob("*.yaml")) if ROOT.exists() else []
-    texts = [WRITTEN, *(path.read_text(encoding="utf-8") for path in files)]
+def documents_in(*texts: str) -> list[Any]:
     found: list[Any] = []
     for text in texts:
         try:
@@ -151,7 +148,13 @@ def originals() -> list[Any]:
     return found
 
 
-ORIGINALS = originals()
+def own_documents() -> list[Any]:
+    return documents_in(WRITTEN)
+
+
+@corpus_cache
+def istio_documents() -> list[Any]:
+    return documents_in(*(path.read_text(encoding="utf-8") for path in sorted(corpus_path("istio").rglob("*.yaml"))))
 
 
 def places(value: Any) -> Iterator[tuple[Any, Any]]:
@@ -163,10 +166,11 @@ def places(value: Any) -> Iterator[tuple[Any, Any]]:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("originals", [own_documents, pytest.param(istio_documents, marks=pytest.mark.corpus)])
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())
-def test_what_somebody_wrote_with_mistakes_in_it(data: st.DataObject) -> None:
-    document = copy.deepcopy(data.draw(st.sampled_from(ORIGINALS)))
+def test_what_somebody_wrote_with_mistakes_in_it(originals: Callable[[], list[Any]], data: st.DataObject) -> None:
+    document = copy.deepcopy(data.draw(st.sampled_from(originals())))
     for _ in range(data.draw(st.integers(1, 3))):
         container, key = data.draw(st.sampled_from(list(places(document))))
         match data.draw(st.integers(0, 3)):

@@ -180,6 +180,7 @@ def test_checks_of_clients(frontend: str, wanted: str) -> None:
     assert wanted in problem
 
 
+@pytest.mark.corpus
 def test_the_conformance_cases_are_valid() -> None:
     loader = Loader()
     folder = corpus_path("gateway-api/conformance")

@@ -13,16 +13,12 @@ from collections.abc import Callable
 from pathlib import PurePosixPath
 from typing import Any
 
-import pytest
-
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from tests.config.validation.crd_documents import DOCUMENTS
-from tests.support.builders.corpus import ROOT
+from tests.support.builders.corpus import corpus_cases, expectations
 from tests.support.builders.documents import findings
 from tests.support.builders.resources import manifest
-
-FILE = "expectations/validation.json"
 
 SCHEMA_WARNINGS = frozenset({"IST0130", "IST0131", "IST0133"})
 """Codes that stand for what Istio's validation warns about; meshd's own advice has its own codes."""
@@ -30,12 +26,8 @@ SCHEMA_WARNINGS = frozenset({"IST0130", "IST0131", "IST0133"})
 Case = dict[str, Any]
 
 
-def rows(part: str) -> list[Any]:
-    path = ROOT / FILE
-    if not path.exists():
-        return [pytest.param({}, marks=pytest.mark.skip(reason="the Istio corpus is not here; set MESHD_CORPUS"))]
-    cases = json.loads(path.read_bytes())[part]
-    return [pytest.param(case, id=_name(case)) for case in cases]
+def for_each_case(part: str) -> Any:
+    return corpus_cases("case", lambda: expectations("validation")[part], ids=_name)
 
 
 def _name(case: Case) -> str:
@@ -83,7 +75,7 @@ def speaks_of(found: list[Finding], words: str | None) -> bool:
     return any(wanted in f"{each.path}: {each.message}".lower() for each in found)
 
 
-@pytest.mark.parametrize("case", rows("resources"))
+@for_each_case("resources")
 def test_resource(case: Case) -> None:
     found = findings(json.dumps(case["doc"]))
     assert (not errors(found)) is case["valid"], shown(found)
@@ -200,7 +192,7 @@ def _expected(case: Case) -> tuple[bool, str | None]:
     return case["valid"], None
 
 
-@pytest.mark.parametrize("case", rows("fragments"))
+@for_each_case("fragments")
 def test_fragment(case: Case) -> None:
     found = findings(json.dumps(EMBEDDED[case["where"]](case)))
     valid, words = _expected(case)
@@ -214,7 +206,7 @@ def test_fragment(case: Case) -> None:
         assert speaks_of(warnings(found), wanted), shown(found)
 
 
-@pytest.mark.parametrize("case", rows("crd"))
+@for_each_case("crd")
 def test_what_the_schemas_refuse(case: Case) -> None:
     source = DOCUMENTS[PurePosixPath(case["file"]).stem, case["index"]]
     assert f"kind: {case['kind']}" in source

@@ -154,6 +154,7 @@ def test_a_service_of_ones_own_gives_them_one_port() -> None:
     assert found == {7000: [("10.0.0.1", 9080), ("10.0.0.2", 21007)]}
 
 
+@pytest.mark.corpus
 def test_istios_samples_are_understood() -> None:
     samples = corpus_path("istio-1.4.0/samples/bookinfo/platform/consul")
     names = ("productpage", "reviews", "ratings", "details")

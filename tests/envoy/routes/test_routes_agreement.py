@@ -42,7 +42,7 @@ from tests.support.builders.configurations import (
     bookinfo,
     scope_of,
 )
-from tests.support.builders.corpus import ROOT, corpus_cases
+from tests.support.builders.corpus import corpus_path, expectations
 from tests.support.builders.gateway_api import (
     GATEWAY_NAME_LABEL,
     conformance_gateways,
@@ -161,20 +161,28 @@ def test_a_virtual_host_that_wants_tls(tmp_path: Path) -> None:
     compare(tmp_path, {RouteTable("http.80", (host,)): asks_for})
 
 
-def snapshots() -> Iterator[tuple[str, Snapshot]]:
-    """Of the golden cases, of Bookinfo with each of its rules, and of the Gateway API's cases."""
+def golden_snapshots() -> Iterator[tuple[str, Snapshot]]:
     for path in sorted(GOLDEN_SNAPSHOTS.glob("*.yaml")):
         configuration, scope, _ = SECTION_BREAK.split(path.read_text())
         yield path.stem, compiled(configuration, scope_of(scope))
-    for path in sorted((ROOT / BOOKINFO_NETWORKING).glob("virtual-service-*.yaml")):
+
+
+def bookinfo_snapshots() -> Iterator[tuple[str, Snapshot]]:
+    for path in sorted(corpus_path(BOOKINFO_NETWORKING).glob("virtual-service-*.yaml")):
         yield path.stem, compiled(bookinfo("destination-rule-all", path.stem), PRODUCTPAGE)
-    if ROOT.exists():
-        yield "bookinfo-gateway", compiled(bookinfo("bookinfo-gateway"), GATEWAY)
-    for case in (each for each in corpus_cases("gateway-api-conformance") if each["name"].startswith("HTTPRoute")):
+    yield "bookinfo-gateway", compiled(bookinfo("bookinfo-gateway"), GATEWAY)
+
+
+def conformance_snapshots() -> Iterator[tuple[str, Snapshot]]:
+    cases = expectations("gateway-api-conformance")["cases"]
+    for case in (each for each in cases if each["name"].startswith("HTTPRoute")):
         manifests = tuple(case["manifests"])
         for namespace, name in conformance_gateways(manifests):
             scope_there = ProxyAttributes(kind="gateway", namespace=namespace, labels=((GATEWAY_NAME_LABEL, name),))
             yield case["name"], compile_snapshot(conformance_mesh(manifests), scope_there)
+
+
+SOURCES = [golden_snapshots, pytest.param(bookinfo_snapshots, marks=pytest.mark.corpus)]
 
 
 def without_filters(table: RouteTable) -> RouteTable:
@@ -186,7 +194,8 @@ def without_filters(table: RouteTable) -> RouteTable:
     return attrs.evolve(table, virtual_hosts=tuple(hosts))
 
 
-def test_documents(tmp_path: Path) -> None:
+@pytest.mark.parametrize("snapshots", [*SOURCES, pytest.param(conformance_snapshots, marks=pytest.mark.corpus)])
+def test_documents(tmp_path: Path, snapshots) -> None:
     """Every route table of every snapshot, asked for what its routes are about."""
     found = dict.fromkeys(without_filters(table) for _, each in snapshots() for table in each.route_tables)
     tables = {attrs.evolve(table, name=f"{index}:{port_of(table)}"): table for index, table in enumerate(found)}
@@ -257,7 +266,8 @@ def test_a_token_chooses_the_route(tmp_path: Path) -> None:
 PORTS = ("", ":80", ":9080", ":8000", ":1234")
 
 
-def test_explicit_proxies(tmp_path: Path) -> None:
+@pytest.mark.parametrize("snapshots", SOURCES)
+def test_explicit_proxies(tmp_path: Path, snapshots) -> None:
     """Hosts with each port and without one, at the port where a request says itself where it is going."""
     apart = [
         _by_port({"80": ("a.shop", "*.mall"), "9080": ("b.shop", "*.b.mall", "*"), "http_proxy": ("c.shop", "*.far")}),

@@ -24,6 +24,7 @@ async def bookinfo(mesh: Mesh, *samples: str) -> None:
     mesh.service("ratings", labels={"version": "v1"})
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize("form", ["", "-crd"])
 async def test_denials(mesh: Mesh, form: str) -> None:
     await bookinfo(mesh, f"mixer-rule-deny-label{form}.yaml")
@@ -34,6 +35,7 @@ async def test_denials(mesh: Mesh, form: str) -> None:
     assert (refused.status, refused.body.decode()) == (403, problem_lines)
 
 
+@pytest.mark.corpus
 @pytest.mark.parametrize("form", ["", "-crd"])
 async def test_white_lists(mesh: Mesh, form: str) -> None:
     await bookinfo(mesh, f"mixer-rule-deny-whitelist{form}.yaml")
@@ -44,6 +46,7 @@ async def test_white_lists(mesh: Mesh, form: str) -> None:
     assert (await mesh.call("ratings", "GET http://reviews/")).status == 200
 
 
+@pytest.mark.corpus
 async def test_white_lists_of_addresses(mesh: Mesh) -> None:
     await bookinfo(mesh, "mixer-rule-deny-ip.yaml")
     gateway = mesh.gateway()
@@ -54,6 +57,7 @@ async def test_white_lists_of_addresses(mesh: Mesh) -> None:
     assert (await mesh.call("reviews-v1", "GET http://productpage/")).status == 200
 
 
+@pytest.mark.corpus
 async def test_denials_of_who_comes_by_the_gateway(mesh: Mesh) -> None:
     await bookinfo(mesh, "mixer-rule-ingress-denial.yaml")
     gateway = mesh.gateway()
@@ -64,6 +68,7 @@ async def test_denials_of_who_comes_by_the_gateway(mesh: Mesh) -> None:
     assert statuses == [403, 200]
 
 
+@pytest.mark.corpus
 async def test_quotas(mesh: Mesh) -> None:
     await bookinfo(mesh, "mixer-rule-productpage-ratelimit.yaml")
 

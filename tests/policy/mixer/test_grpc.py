@@ -117,7 +117,7 @@ async def get(mesh: Mesh, user: str) -> Any:
     return await mesh.call("caller", "GET http://httpbin/headers", headers={"user": user})
 
 
-@pytest.mark.parametrize("ours", [True, False])
+@pytest.mark.parametrize("ours", [True, pytest.param(False, marks=pytest.mark.corpus)])
 async def test_what_a_program_gives_back_becomes_a_header(mesh: Mesh, ours: bool) -> None:
     if not ours:
         samples = ("keyval-template.yaml", "keyval.yaml")
@@ -320,6 +320,7 @@ def test_an_explanation_tells_of_it_and_asks_nobody() -> None:
     assert steps[-1].because == "keyval.handler.istio-system at keyval:9070 decides; explanations do not call it"
 
 
+@pytest.mark.corpus
 async def test_istios_metrics_for_a_program(mesh: Mesh) -> None:
     heard: list[Any] = []
 

@@ -31,6 +31,7 @@ async def page(mesh: Mesh, service: str, name: str) -> dict[str, str]:
     return {line.rpartition(" ")[0].removeprefix(name): line.rpartition(" ")[2] for line in lines}
 
 
+@pytest.mark.corpus
 async def test_both_sides_count_requests(mesh: Mesh) -> None:
     mesh.load(corpus_path(f"{SAMPLES}/metrics.yaml"))
     mesh.service("caller")
@@ -41,6 +42,7 @@ async def test_both_sides_count_requests(mesh: Mesh) -> None:
         assert await page(mesh, service, "istio_double_request_count") == {labels: "2"}
 
 
+@pytest.mark.corpus
 async def test_both_sides_count_the_bytes_of_connections(mesh: Mesh) -> None:
     mesh.load(corpus_path(f"{SAMPLES}/tcp-metrics.yaml"))
     ratings = mesh.service("ratings", labels={"version": "v2"}, binds=["mongodb:27017"]).workload
@@ -56,6 +58,7 @@ async def test_both_sides_count_the_bytes_of_connections(mesh: Mesh) -> None:
         assert await page(mesh, service, "istio_mongo_received_bytes") == {labels: "5"}
 
 
+@pytest.mark.corpus
 async def test_attributes_of_kubernetes(mesh: Mesh) -> None:
     mesh.load(corpus_path("istio-1.4.0/samples/bookinfo/policy/mixer-rule-kubernetesenv-telemetry.yaml"))
     mesh.service("caller")

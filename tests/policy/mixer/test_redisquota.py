@@ -103,6 +103,7 @@ async def test_requests_go_on_without_redis(mesh: Mesh, caplog: pytest.LogCaptur
     assert b'meshd_mixer_uncounted_total{rule="default/quota"} 52' in page
 
 
+@pytest.mark.corpus
 @needs_redis
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["fixed", "rolling"])

@@ -41,6 +41,7 @@ async def keep(connection: Connection, upstream: RawUpstream) -> None:
         upstream.received += piece
 
 
+@pytest.mark.corpus
 async def test_istios_sample(nursery: trio.Nursery, autojump_clock: object) -> None:
     sample = corpus_path("istio-1.4.0/samples/bookinfo/telemetry/fluentd-istio.yaml").read_text()
     snapshot = compiled(f"{sample}---\n{HTTPBIN_GATEWAY}---\n{HTTPBIN_ENTRY}", GATEWAY)
@@ -64,6 +65,7 @@ async def test_istios_sample(nursery: trio.Nursery, autojump_clock: object) -> N
     assert (fluentd.received, fluentd.connections) == (message * 2, 1)
 
 
+@pytest.mark.corpus
 async def test_a_fluentd_that_is_not_there_holds_nobody_up(nursery: trio.Nursery, autojump_clock: object) -> None:
     sample = corpus_path("istio-1.4.0/samples/bookinfo/telemetry/fluentd-istio-crd.yaml").read_text()
     snapshot = compiled(f"{sample}---\n{HTTPBIN_GATEWAY}---\n{HTTPBIN_ENTRY}", GATEWAY)

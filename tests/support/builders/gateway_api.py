@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import functools
 from typing import Any
 
 from meshd.config.kinds.gateway_api.gateway import Gateway, ListenerSet
@@ -17,7 +16,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, compiled
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import corpus_cache, corpus_path
 from tests.support.builders.resources import resource
 
 SERVICES = "".join(
@@ -108,7 +107,7 @@ CONFORMANCE_BASE = "gateway-api/conformance/base/manifests.yaml"
 GATEWAY_NAME_LABEL = "gateway.networking.k8s.io/gateway-name"
 
 
-@functools.cache
+@corpus_cache
 def conformance_documents(manifests: tuple[str, ...]) -> tuple[Document, ...]:
     loader = Loader()
     texts = [(corpus_path(each).read_text(), each) for each in (CONFORMANCE_BASE, *manifests)]
@@ -116,7 +115,7 @@ def conformance_documents(manifests: tuple[str, ...]) -> tuple[Document, ...]:
     return tuple(each.document for each in loaded if each.document is not None)
 
 
-@functools.cache
+@corpus_cache
 def conformance_mesh(manifests: tuple[str, ...]) -> Mesh:
     return Mesh.of(conformance_documents(manifests))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import yaml
 
 from meshd.analysis.analyzers.context import AnalyzerContext
@@ -11,6 +12,8 @@ from meshd.config.kinds.problems import Level
 from tests.analysis.analyzers.cases import MESHD_ANALYZERS
 from tests.support.builders.corpus import corpus_path, expectations
 from tests.support.builders.documents import LOADER, accepted_documents
+
+pytestmark = pytest.mark.corpus
 
 MEANT = {("fault-injection-details-v1.yaml", "MD0020"), ("grpc-echo.yaml", "MD0002")}
 """Samples that do on purpose what a warning is for. The second one asks for gRPC without a proxy."""

@@ -60,6 +60,7 @@ def test_policies(text: str, said: str) -> None:
     assert not said or said in found[0]
 
 
+@pytest.mark.corpus
 def test_conformance() -> None:
     """What the Gateway API's own cases want in the status of Gateways whose TLS cannot work."""
     context_of = AnalyzerContext.of(

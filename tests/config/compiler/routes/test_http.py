@@ -344,6 +344,7 @@ def in_envoys_words(policy: RetryPolicy) -> dict[str, Any]:
     }
 
 
+@pytest.mark.corpus
 def test_istios_cases() -> None:
     cases = expectations("retries")["cases"]
     checked = 0

@@ -241,6 +241,7 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
     await tell(cluster, store)
 
 
+@pytest.mark.corpus
 @pytest.mark.slow
 @needs_kubernetes
 async def test_a_real_server(deps: ProcessDependencies, tmp_path: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -13,10 +12,7 @@ from meshd.errors import MeshdError
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.parser import ExpressionError
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, ValueType, from_plain, to_plain
-from tests.support.builders.corpus import ROOT
-
-FILE = ROOT / "expectations/mixer-expressions.json"
-CASES = json.loads(FILE.read_text(encoding="utf-8")) if FILE.exists() else {"cases": []}
+from tests.support.builders.corpus import corpus_cache, corpus_cases, expectations
 
 
 class Watched(Mapping[str, Any]):
@@ -59,9 +55,14 @@ def plain(value: object) -> object:
     return value
 
 
-@pytest.mark.parametrize("case", CASES["cases"], ids=lambda case: case["expr"])
+@corpus_cache
+def istio_table() -> dict[str, Any]:
+    return expectations("mixer-expressions")
+
+
+@corpus_cases("case", lambda: istio_table()["cases"], ids=lambda case: case["expr"])
 def test_istios_own(case: dict[str, Any]) -> None:
-    sets = CASES["attributeSets"]
+    sets = istio_table()["attributeSets"]
     types = {name: ValueType[kind] for name, kind in sets[case.get("attributes", "defaultAttrs")].items()}
     if "compileError" in case:
         with pytest.raises(ExpressionError):
