@@ -35,6 +35,12 @@ import pytest
 from _pytest.config import _prepareconfig
 from hypothesis import Phase, settings
 from mutmut import configuration
+
+LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
+# mutmut knows only pyproject.toml and setup.cfg, and reads its configuration while its other modules are imported.
+configuration._config_reader = lambda: LISTS["mutmut"].get
+
+# ruff: noqa: E402
 from mutmut.__main__ import cli
 from mutmut.configuration import config, get_mutants_dir
 from mutmut.mutation import file_mutation, mutators
@@ -44,7 +50,6 @@ from mutmut.state import state
 from mutmut.utils.file_utils import change_cwd, walk_source_files
 from mutmut.workers import isolation
 
-LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
 ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
 MAX_CHEAP_TEST_TIME = 0.3
@@ -429,8 +434,6 @@ def report() -> int:
 
 def main() -> None:
     """Run the mutants that match the arguments, or all that have no result yet."""
-    # mutmut itself reads only pyproject.toml and setup.cfg.
-    configuration._config_reader = lambda: LISTS["mutmut"].get
     mutators.mutation_operators.extend(OPERATORS)
     file_mutation.MutationVisitor = Visitor
     file_mutation.create_mutations = functools.partial(select_mutations, file_mutation.create_mutations)
