@@ -1,7 +1,8 @@
 """Creates the filters of a filter chain from their configuration, in the order in which they process a request.
 
-A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` and a line in ``FILTERS``. If it
-has a kind of its own, it also needs a module and a line in ``config/extensions``.
+A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` and a line in ``FILTERS``. If few
+proxies use it, a function in ``factories.py`` imports it. If it has a kind of its own, it also needs a module and a line
+in ``config/extensions``.
 
 The order is Istio's: authorization first, then limits, then the changes that a route makes. This order applies within a
 filter chain and within a route, for any order of their specifications. The filters of a filter chain come before
@@ -10,15 +11,17 @@ those of its routes. An ``InsertedFilter`` names its own position. ``meshd expla
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Any, Final, Generic, TypeVar
 
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.policy import factories
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.policy.context import FilterContext, Lazy
+from meshd.policy.context import FilterContext
 from meshd.policy.cors import CrossOrigin, EarlyCrossOrigin
+from meshd.policy.factories import AnyFilter
 from meshd.policy.faults import make_abort, make_delay
 from meshd.policy.grpc_web import GrpcWebCalls
 from meshd.policy.headers.edits import HeaderEdits
@@ -59,12 +62,15 @@ from meshd.protocol.snapshot.tracing import Tracing
 from meshd.request.exchange import AnyConnectionFilter, NamedFilter
 from meshd.telemetry.metrics.prometheus import Registry
 
-Factory = Callable[[Any, FilterContext], Any]
+Spec = TypeVar("Spec")
+Result = TypeVar("Result")
+
+Factory = Callable[[Spec, FilterContext], AnyFilter | None]
 """Creates the filter of a specification; None if it has nothing to do. May raise ``ConfigError``."""
 
 
 def _from_factories(
-    registration: FilterRegistration, specification: Any, context: FilterContext
+    registration: FilterRegistration[Any], specification: Any, context: FilterContext
 ) -> Iterator[NamedFilter]:
     for make in registration.requests:
         if (item := make(specification, context)) is not None:
@@ -73,70 +79,52 @@ def _from_factories(
 
 
 @attrs.frozen
-class FilterRegistration:
+class FilterRegistration(Generic[Spec]):
     """One type of specification with its filters.
 
     There can be several in ``requests``, and at most one in ``connections``.
     """
 
     name: str
-    specification: type
-    requests: tuple[Factory, ...]
-    connections: Factory | None = None
-    reroutes: Callable[[Any], bool] = lambda specification: getattr(specification, "reroute", False)
+    specification: type[Spec]
+    requests: tuple[Factory[Spec], ...]
+    connections: Callable[[Spec, FilterContext], AnyConnectionFilter] | None = None
+    reroutes: Callable[[Spec], bool] = lambda specification: getattr(specification, "reroute", False)
     """Whether the filters of a specification can ask for another route."""
-    before: Callable[[Any], str] = lambda _specification: ""
+    before: Callable[[Spec], str] = lambda _specification: ""
     """The name of the registration before which a specification runs; "" for the position of this one."""
-    build: Callable[[FilterRegistration, Any, FilterContext], Iterable[NamedFilter]] = _from_factories
+    build: Callable[[FilterRegistration[Spec], Spec, FilterContext], Iterable[NamedFilter]] = _from_factories
 
 
-def _plain_factory(constructor: Callable[[Any], Any]) -> Factory:
+def _plain_factory(constructor: Callable[[Spec], Result]) -> Callable[[Spec, FilterContext], Result]:
     """A filter that needs only its specification."""
     return lambda specification, _context: constructor(specification)
 
 
-def _counting_factory(constructor: Callable[[Any, Registry], Any]) -> Factory:
+def _counting_factory(constructor: Callable[[Spec, Registry], Result]) -> Callable[[Spec, FilterContext], Result]:
     """A filter that counts its decisions."""
     return lambda specification, context: constructor(specification, context.registry)
 
 
-def _only_if(predicate: Callable[[Any], bool], make: Factory) -> Factory:
+def _only_if(predicate: Callable[[Spec], bool], make: Factory[Spec]) -> Factory[Spec]:
     return lambda specification, context: make(specification, context) if predicate(specification) else None
 
 
-_COMPRESSOR = Lazy("compression.filter", "Compressor")
-_HEADER_POLICY = (
-    _only_if(lambda policies: any(rule.compression is not None for rule in policies.rules), _COMPRESSOR),
-    _only_if(
-        lambda policies: any(rule.error_page is not None for rule in policies.rules),
-        lambda _specification, _context: Lazy("error_pages", "ErrorPages")(),
-    ),
-    _plain_factory(Lazy("headers.filter", "HeaderRules")),
+_HEADER_POLICY: tuple[Factory[HeaderPolicies], ...] = (
+    _only_if(lambda policies: any(rule.compression is not None for rule in policies.rules), factories.compressor),
+    _only_if(lambda policies: any(rule.error_page is not None for rule in policies.rules), factories.error_pages),
+    factories.header_rules,
 )
-_SHARED_LIMITS = _only_if(
-    lambda limits: any(limit.shared for limit in limits.limits), Lazy("limits.leases.filter", "SharedLimits")
-)
-
-
-_ROUTE_AUTHORIZER = Lazy("ext_authz.filter", "make_route_authorizer")
+_SHARED_LIMITS = _only_if(lambda limits: any(limit.shared for limit in limits.limits), factories.shared_limits)
+_COMPRESSOR: Factory[ResponseCompression] = _only_if(lambda each: not each.superseded, factories.compressor)
 
 
 def _edits_before_check(specification: RouteAuthorization, _context: FilterContext) -> HeaderEdits:
     return HeaderEdits(HeaderEdit(specification.request_headers))
 
 
-def _script(side: int) -> Factory:
-    return lambda specification, context: Lazy("lua.filter", "make_script")(specification, context, side)
-
-
-def _tracer(specification: Tracing, context: FilterContext) -> Any:
-    from meshd.telemetry.tracing.filter import make_tracer
-
-    return make_tracer(specification, context.kept, context.rng.random)
-
-
 def _build_inserted(
-    _: FilterRegistration, specification: InsertedFilter, context: FilterContext
+    _: FilterRegistration[InsertedFilter], specification: InsertedFilter, context: FilterContext
 ) -> Iterable[NamedFilter]:
     def build(specifications: Iterable[FilterSpec]) -> list[NamedFilter]:
         # The access log and ``meshd why`` show this name, which must not contain spaces.
@@ -152,72 +140,59 @@ def _build_inserted(
     return route_variant_steps(specification.name, {"": build(specification.filters), **variants})
 
 
-FILTERS: tuple[FilterRegistration, ...] = (
-    FilterRegistration("tracing", Tracing, (_tracer,)),
+# With a declared type, mypy would not compare the specification of each line with its factories.
+FILTERS: Final = (
+    FilterRegistration("tracing", Tracing, (factories.tracer,)),
     # The certificate authority cannot fulfil the conditions of any policy.
-    FilterRegistration(
-        "certificate-challenge", ChallengeResponses, (_plain_factory(Lazy("challenge", "ChallengeResponder")),)
-    ),
+    FilterRegistration("certificate-challenge", ChallengeResponses, (factories.challenge_responder,)),
     # This filter comes before all policies. So they see the same request as the application, and no changed path
     # bypasses them.
     FilterRegistration("header-policy", HeaderPolicies, _HEADER_POLICY),
-    FilterRegistration("network-rbac", ConnectionRbac, (), _plain_factory(Lazy("authz.rbac", "ConnectionRbacFilter"))),
+    FilterRegistration("network-rbac", ConnectionRbac, (), factories.connection_rbac),
     FilterRegistration(
-        "external-authorization",
-        ExternalAuthorization,
-        (Lazy("ext_authz.filter", "ExternalAuthorizer"),),
-        Lazy("ext_authz.filter", "ConnectionAuthorizer"),
+        "external-authorization", ExternalAuthorization, (factories.authorizer,), factories.connection_authorizer
     ),
-    FilterRegistration("tokens", TokenRules, (Lazy("jwt.filter", "make_tokens"),)),
+    FilterRegistration("tokens", TokenRules, (factories.tokens,)),
     FilterRegistration(
         "authorization",
         Authorization,
         (_counting_factory(RequestAuthorization),),
         _counting_factory(ConnectionAuthorization),
     ),
-    FilterRegistration(
-        "access-list",
-        AccessLists,
-        (Lazy("lists.filter", "make_access_list"),),
-        Lazy("lists.filter", "ConnectionAccessCheck"),
-    ),
+    FilterRegistration("access-list", AccessLists, (factories.access_list,), factories.connection_access_list),
     FilterRegistration("rate-limit", RateLimits, (_SHARED_LIMITS, RateLimiter)),
-    FilterRegistration("rate-limit-service", RateLimitService, (Lazy("limits.service", "ServiceLimiter"),)),
-    FilterRegistration("quota", Quotas, (Lazy("limits.quota", "QuotaFilter"),)),
-    FilterRegistration("mixer", MixerRules, (Lazy("mixer.filter", "make_mixer_filter"),)),
-    FilterRegistration("adapter", Adapter, (Lazy("adapters.filter", "make_adapter"),)),
-    # Side 1 handles responses, and side 0 requests. Every script can call clearRouteCache().
-    FilterRegistration("lua", LuaScript, (_script(side=1), _script(side=0)), reroutes=lambda _script: True),
+    FilterRegistration("rate-limit-service", RateLimitService, (factories.service_limiter,)),
+    FilterRegistration("quota", Quotas, (factories.quota,)),
+    FilterRegistration("mixer", MixerRules, (factories.mixer,)),
+    FilterRegistration("adapter", Adapter, (factories.adapter,)),
+    # Every script can call clearRouteCache().
     FilterRegistration(
-        "body-limit",
-        BodyLimit,
-        (_only_if(lambda limit: not limit.superseded, _plain_factory(Lazy("body_limit", "BodyLimiter"))),),
+        "lua", LuaScript, (factories.response_script, factories.request_script), reroutes=lambda _script: True
     ),
-    FilterRegistration("ingress-nginx", NginxLocation, (Lazy("nginx.filter", "LocationFilter"),)),
+    FilterRegistration(
+        "body-limit", BodyLimit, (_only_if(lambda limit: not limit.superseded, factories.body_limiter),)
+    ),
+    FilterRegistration("ingress-nginx", NginxLocation, (factories.nginx_location,)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain_factory(GrpcWebCalls),)),
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain_factory(CrossOrigin),)),
     FilterRegistration("headers", HeaderEdit, (_plain_factory(HeaderEdits),)),
     # It follows CORS, because browsers send preflight requests without credentials.
-    FilterRegistration("route-authorization", RouteAuthorization, (_edits_before_check, _ROUTE_AUTHORIZER)),
+    FilterRegistration("route-authorization", RouteAuthorization, (_edits_before_check, factories.route_authorizer)),
     # Only EnvoyFilters have these, and their patches define the positions.
     FilterRegistration(
         "required-tokens",
         TokenRequirements,
-        (Lazy("jwt.requirements", "RequiredTokens"),),
+        (factories.required_tokens,),
         reroutes=lambda tokens: any(each.reroute for each in tokens.providers),
     ),
-    FilterRegistration("rbac", RbacRules, (_plain_factory(Lazy("authz.rbac", "RbacFilter")),)),
-    FilterRegistration("custom-rules", CustomMatch, (_plain_factory(Lazy("ext_authz.filter", "CustomMatcher")),)),
-    FilterRegistration("local-rate-limit", LocalRateLimit, (Lazy("limits.local", "LocalLimiter"),)),
-    FilterRegistration("global-rate-limit", GlobalRateLimit, (Lazy("limits.remote", "GlobalLimiter"),)),
-    FilterRegistration(
-        "header-mutation", HeaderMutations, (_plain_factory(Lazy("headers.mutations", "HeaderMutator")),)
-    ),
-    FilterRegistration("compressor", ResponseCompression, (_only_if(lambda each: not each.superseded, _COMPRESSOR),)),
-    FilterRegistration(
-        "decompressor", ResponseDecompression, (_plain_factory(Lazy("compression.decompressor", "Decompressor")),)
-    ),
+    FilterRegistration("rbac", RbacRules, (factories.rbac,)),
+    FilterRegistration("custom-rules", CustomMatch, (factories.custom_matcher,)),
+    FilterRegistration("local-rate-limit", LocalRateLimit, (factories.local_limiter,)),
+    FilterRegistration("global-rate-limit", GlobalRateLimit, (factories.global_limiter,)),
+    FilterRegistration("header-mutation", HeaderMutations, (factories.header_mutator,)),
+    FilterRegistration("compressor", ResponseCompression, (_COMPRESSOR,)),
+    FilterRegistration("decompressor", ResponseDecompression, (factories.decompressor,)),
     FilterRegistration("route-cors", RouteCors, (lambda _specification, _context: EarlyCrossOrigin(),)),
     # Responses to errors do not pass the filters, so ``proxy/http/replies.py`` applies these settings.
     FilterRegistration("local-replies", LocalReplies, ()),
@@ -226,7 +201,9 @@ FILTERS: tuple[FilterRegistration, ...] = (
 )
 
 
-def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tuple[FilterRegistration, FilterSpec], ...]:
+def registrations_in_order(
+    specifications: Collection[FilterSpec],
+) -> tuple[tuple[FilterRegistration[Any], FilterSpec], ...]:
     """Specifications with their registrations, in the order of ``FILTERS``.
 
     Raises:
@@ -234,22 +211,23 @@ def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tupl
     """
     if not specifications:
         return ()
-    positions = {registration.specification: position for position, registration in enumerate(FILTERS)}
+    registrations: Sequence[FilterRegistration[Any]] = FILTERS
+    positions = {registration.specification: position for position, registration in enumerate(registrations)}
     for specification in specifications:
         if type(specification) not in positions:
             raise ConfigError(f"{type(specification).__name__} is not a filter")
-    by_name = {registration.name: position for position, registration in enumerate(FILTERS)}
+    by_name = {registration.name: position for position, registration in enumerate(registrations)}
 
     def sort_key(each: FilterSpec) -> float:
         position = positions[type(each)]
-        if not (before := FILTERS[position].before(each)):
+        if not (before := registrations[position].before(each)):
             return position
         if before not in by_name:
             raise ConfigError(f"{before} is not a position for a filter", origin=getattr(each, "resource", ""))
         return by_name[before] - 0.5
 
     ordered = sorted(specifications, key=sort_key)
-    return tuple((FILTERS[positions[type(each)]], each) for each in ordered)
+    return tuple((registrations[positions[type(each)]], each) for each in ordered)
 
 
 def build_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[NamedFilter, ...]:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
@@ -100,21 +99,6 @@ class NotRunInExplanations:
     def explain(self, _: Exchange, record: Recorder) -> Reply | None:
         record(self._step)
         return None
-
-
-@attrs.frozen
-class Lazy:
-    """A class or function of a module that the first call imports, so that a proxy loads only the filters that it has."""
-
-    module: str
-    """The name below ``meshd.policy``."""
-    name: str
-
-    def load(self) -> Any:
-        return getattr(import_module(f"meshd.policy.{self.module}"), self.name)
-
-    def __call__(self, *arguments: Any) -> Any:
-        return self.load()(*arguments)
 
 
 async def run_inline(function: Callable[[], bool]) -> bool:

@@ -14,7 +14,6 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from importlib import import_module
 from typing import Final
 
 import attrs
@@ -387,7 +386,7 @@ def _prepare_first_call(catalog: Catalog) -> None:
         catalog.codecs.of(kind.value)
     if catalog.get(packs.FILTERS, ""):
         # These modules need 50 ms.
-        import_module("meshd.policy.chain")
+        import meshd.policy.chain  # noqa: F401 - the first call uses it
 
 
 def without_packed(snapshot: Snapshot) -> Snapshot:

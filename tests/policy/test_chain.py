@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import random
 import re
 import typing
@@ -10,15 +9,15 @@ import typing
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.policy import chain
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.policy.chain import FILTERS, Lazy, build_connection_filters, build_filters
+from meshd.policy.chain import FILTERS, build_connection_filters, build_filters
 from meshd.policy.context import FilterContext
 from meshd.policy.faults import Abort, Delay
 from meshd.policy.headers.edits import HeaderEdits
 from meshd.protocol.snapshot.filters import Authorization, Fault, FaultAbort, FaultDelay, FilterSpec, HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.request.exchange import is_async_filter
+from tests.support.system.paths import ROOT
 
 CONTEXT = FilterContext(random.Random(1))
 FAULT = Fault(FaultDelay(1.0, Percent(1)), FaultAbort(Percent(1), http_status=500))
@@ -50,7 +49,8 @@ def test_a_specification_nobody_knows_is_refused() -> None:
 
 
 @pytest.mark.slow
-def test_every_lazy_factory_exists() -> None:
-    names = re.findall(r'Lazy\("([\w.]+)", "(\w+)"\)', inspect.getsource(chain))
-    assert len(names) == inspect.getsource(chain).count("Lazy(")
-    assert all(callable(Lazy(*each).load()) for each in names)
+def test_modules_of_meshd_are_not_named_in_strings() -> None:
+    """No type checker follows such a name. The exceptions load all their names in their own tests."""
+    package, loads_by_name = ROOT / "meshd", re.compile(r"""import_module\(f?["'](?:meshd|\{__name__)""")
+    found = {str(each.relative_to(package)) for each in package.rglob("*.py") if loads_by_name.search(each.read_text())}
+    assert found == {"cli/commands.py", "internals/status.py", "testing/__init__.py"}, "import it inside a function"

@@ -295,7 +295,8 @@ class ConnectionAccessCheck:
     def __init__(self, specification: AccessLists, context: FilterContext) -> None:
         self._lists = CompiledLists(specification, context)
 
-    async def __call__(self, connection: ConnectionInfo, _: SendSubrequest) -> Denial | None:
+    async def __call__(self, connection: ConnectionInfo, send_subrequest: SendSubrequest) -> Denial | None:
+        del send_subrequest
         await self._lists.wait_loaded()
         return self._lists.decide(ConnectionSubject(connection))
 

@@ -14,10 +14,10 @@ from typing import Final
 from meshd.caches import put_newest
 from meshd.errors import ConfigError
 from meshd.policy.cidr import compile_blocks
-from meshd.policy.context import Lazy
 from meshd.policy.mixer.abc import (
     Adapter,
     AdapterContext,
+    AsyncHandler,
     Handler,
     Instance,
     Refusal,
@@ -102,14 +102,38 @@ def _memquota(action: MixerAction, adapter_context: AdapterContext) -> Handler:
     return handle
 
 
+def _provided_list(action: MixerAction, adapter_context: AdapterContext) -> AsyncHandler:
+    from meshd.policy.mixer.listchecker import make_provided_list
+
+    return make_provided_list(action, adapter_context)
+
+
+def _redisquota(action: MixerAction, adapter_context: AdapterContext) -> AsyncHandler:
+    from meshd.policy.mixer.redisquota import make_redis_quota
+
+    return make_redis_quota(action, adapter_context)
+
+
+def _program(action: MixerAction, adapter_context: AdapterContext) -> AsyncHandler:
+    from meshd.policy.mixer.grpc import make_check
+
+    return make_check(action, adapter_context)
+
+
+def _counting_program(action: MixerAction, adapter_context: AdapterContext) -> AsyncHandler:
+    from meshd.policy.mixer.grpc import make_quota
+
+    return make_quota(action, adapter_context)
+
+
 ADAPTERS: Final[Mapping[str, Adapter]] = {
     "denier": Adapter(_denier),
     "listchecker": Adapter(_listchecker),
-    "listchecker by URL": Adapter(Lazy("mixer.listchecker", "make_provided_list"), waits=True),
+    "listchecker by URL": Adapter(_provided_list, waits=True),
     "memquota": Adapter(_memquota, counts=True),
-    "redisquota": Adapter(Lazy("mixer.redisquota", "make_redis_quota"), counts=True, waits=True),
-    "program": Adapter(Lazy("mixer.grpc", "make_check"), waits=True),
-    "counting program": Adapter(Lazy("mixer.grpc", "make_quota"), counts=True, waits=True),
+    "redisquota": Adapter(_redisquota, counts=True, waits=True),
+    "program": Adapter(_program, waits=True),
+    "counting program": Adapter(_counting_program, counts=True, waits=True),
 }
 """The adapters by the name in ``MixerAction.adapter``. Few rules use Redis, external programs or URLs."""
 
