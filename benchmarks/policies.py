@@ -45,7 +45,7 @@ def cost(lab: Lab) -> list[Figure]:
     """Microseconds of a request."""
     more = max(_more(lab, rule) for rule in (_by_path, _by_principal, _by_account, _by_both))
     checked = _quickest(lab, TokenCheck(TokenRules((_ISSUER,)), FilterContext(Random(1))), 0)
-    scripted = _quickest(lab, _script(), 0)
+    scripted = _quickest(lab, _Script(), 0)
     return [
         Figure("1,000 exact rules of a policy instead of 10", max(more, 0.0), "µs/request", Goal(20, 2, least=True)),
         Figure("a token that was verified before", checked, "µs/request", Goal(5, 3, least=True)),
@@ -53,11 +53,24 @@ def cost(lab: Lab) -> list[Figure]:
     ]
 
 
-def _script() -> HeadFilter:
-    code = 'function envoy_on_request(handle) handle:headers():replace("x-region", "eu") end'
-    # A script that does not fail writes no log, and so needs no timers.
-    context = FilterContext(Random(1), surroundings=SimpleNamespace(timers=None))
-    return make_script(LuaScript("EnvoyFilter shop/region", code), context, 0)
+class _Script:
+    """The filter of a script, without an event loop. The script does not wait, so one step runs it."""
+
+    def __init__(self) -> None:
+        code = 'function envoy_on_request(handle) handle:headers():replace("x-region", "eu") end'
+        # A script that does not fail writes no log, and so needs no timers.
+        context = FilterContext(Random(1), surroundings=SimpleNamespace(timers=None))
+        self._filter = make_script(LuaScript("EnvoyFilter shop/region", code), context, 0)
+
+    def request(self, exchange: Exchange) -> object:
+        try:
+            return self._filter(exchange, _no_response).send(None)
+        except StopIteration as end:
+            return end.value
+
+
+async def _no_response(_: Exchange) -> None:
+    pass
 
 
 def _more(lab: Lab, rule: Made) -> float:

@@ -6,6 +6,7 @@ import http.client
 import ssl
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -128,6 +129,32 @@ CASES = {
         " function string.starts(s) return s:match('%a+') end",
     ),
 }
+COMMENT = " -- body bodyChunks setBytes trailers httpCall\n"
+CASES |= {
+    "comment": CASES["count"] + response("for c in h:bodyChunks() do end") + COMMENT,
+    "computed": request("h['bo' .. 'dy'](h):setBytes('new')")
+    + response("for c in h['body' .. 'Chunks'](h) do c['set' .. 'Bytes'](c, c:getBytes(0, c:length()):upper()) end"),
+    "computed-call": says('a[":status"]', f"a = h['http' .. 'Call'](h, [[{APP}]], {CALL % '/x'}, '', 60000)"),
+    "no-length": request("h:headers():remove('content-length') for c in h:bodyChunks() do end"),
+}
+BODY_CALLS = {
+    "b": "local b = h:body() return b and b:length()",
+    "a": "return h:body(true):length()",
+    "c": "local n = 0 for c in h:bodyChunks() do n = n + c:length() end return n",
+    "f": "for c in h:bodyChunks() do return true end",
+    "t": "local t = h:trailers() return type(t)",
+}
+SEQUENCE = (
+    "calls = {" + ", ".join(f"{name} = function(h) {code} end" for name, code in BODY_CALLS.items()) + "} "
+    "function run(h, names) results = {} for name in names:gmatch('%a') do"
+    " local ok, result = pcall(calls[name], h) results[#results + 1] = ok and tostring(result) or 'error' end end "
+    + request(
+        "side, names = h:headers():get(':path'):match('(%d)(%a*)$')"
+        " if side == '0' then run(h, names) elseif side == '2' then say(h, results) end"
+    )
+    + response("if side == '1' then run(h, names) end")
+)
+"""Makes the calls that the path names, for the request (0) or the response (1). The next request (2) gets the results."""
 TLS_METHODS = """peerCertificatePresented peerCertificateValidated subjectPeerCertificate issuerPeerCertificate tlsVersion
     uriSanPeerCertificate dnsSansPeerCertificate sha256PeerCertificateDigest serialNumberPeerCertificate
     validFromPeerCertificate expirationPeerCertificate urlEncodedPemEncodedPeerCertificate"""
@@ -136,8 +163,9 @@ TLS = says(
     + ", p:commonName(), p:organizationName(), h:streamInfo():requestedServerName(), h:connection():ssl() ~= nil",
     "s = h:streamInfo():downstreamSslConnection() p = s:parsedSubjectPeerCertificate()",
 )
+OWN_TESTS = {"tls": TLS, "sequence": SEQUENCE}
 SETTINGS = {
-    **{name: {"source_code": {"inline_string": SHOW + code}} for name, code in {**CASES, "tls": TLS}.items()},
+    **{name: {"source_code": {"inline_string": SHOW + code}} for name, code in {**CASES, **OWN_TESTS}.items()},
     "named": {"name": "other"},
     "unknown-name": {"name": "missing"},
     "disabled": {"disabled": True},
@@ -173,7 +201,9 @@ class App(Handler):
         seen = sorted((name.lower(), value) for name, value in self.headers.items() if name.lower().startswith("t-"))
         body = repr((self.command, self.path, self.headers["host"], seen, len(data), data[:1000])).encode()
         body = bytes(LARGE) if self.path == "/large/a" else body
-        self.reply(200, body, [("t-app", "1"), ("t-app", "2")])
+        # Whether a request without a body declares the length 0 is not a matter of the script.
+        framing = str(self.headers["content-length"]) if data else ""
+        self.reply(200, body, [("t-app", "1"), ("t-app", "2"), ("t-length", framing)])
 
     do_POST = do_PUT = do_GET
 
@@ -248,12 +278,14 @@ def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[list[dic
             yield [theirs, own], context
 
 
-def ask(port: int, name: str, body: bytes | None, context: ssl.SSLContext | None = None) -> tuple[object, ...]:
+def ask(
+    port: int, name: str, body: bytes | None, context: ssl.SSLContext | None = None, *, path: str = "a"
+) -> tuple[object, ...]:
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=programs.PATIENCE)) as connection:
         connection.connect()
         if context is not None:
             connection.sock = context.wrap_socket(connection.sock, server_hostname="shop.example")
-        connection.putrequest("GET" if body is None else "POST", f"/{name}/a", skip_host=True)
+        connection.putrequest("GET" if body is None else "POST", f"/{name}/{path}", skip_host=True)
         for header in (("host", "shop.example"), ("t-one", "1"), ("t-twice", "a"), ("t-twice", "b")):
             connection.putheader(*header)
         if body is not None:
@@ -261,10 +293,12 @@ def ask(port: int, name: str, body: bytes | None, context: ssl.SSLContext | None
         connection.endheaders(body)
         answer = connection.getresponse()
         headers = [(key.lower(), value) for key, value in answer.getheaders() if key.lower().startswith("t-")]
+        if name == "comment":
+            headers.append(("length", str(answer.getheader("content-length"))))
         return answer.status, sorted(headers), answer.read()[:5000]
 
 
-@pytest.mark.parametrize("name", [each for each in SETTINGS if each != "tls"])
+@pytest.mark.parametrize("name", [each for each in SETTINGS if each not in OWN_TESTS])
 def test_a_script_has_the_same_effect(proxies, name: str) -> None:
     theirs, own = ([ask(ports["plain"], name, body) for body in (None, b"some text")] for ports in proxies[0])
     assert own == theirs
@@ -282,3 +316,15 @@ def test_a_long_request_passes_in_chunks(proxies) -> None:
     theirs, own = (ask(ports["plain"], "count", b"a" * LARGE) for ports in proxies[0])
     assert own == theirs
     assert ("t-size", str(LARGE)) in own[1]
+
+
+@pytest.mark.parametrize(("side", "body"), [(0, None), (0, b"some text"), (1, None)])
+def test_sequences_of_calls_for_the_body_have_the_same_results(proxies, side: int, body: bytes | None) -> None:
+    def results(port: int, names: str) -> object:
+        assert ask(port, "sequence", body, path=f"{side}{names}")[0] == 200
+        return ask(port, "sequence", None, path="2")[2]
+
+    sequences = ["".join(each) for each in product(BODY_CALLS, repeat=2)]
+    theirs, own = ({names: results(ports["plain"], names) for names in sequences} for ports in proxies[0])
+    assert own == theirs
+    assert len(set(own.values())) >= 4, "the script has not run"

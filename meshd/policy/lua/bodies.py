@@ -1,19 +1,27 @@
-"""The methods with which a script reads and changes bodies and trailers.
+"""The methods with which a script reads and changes bodies and trailers, as a state machine.
 
-``body`` holds the whole body. Chunks pass the script as they arrive (``filter.py``).
+Only the calls of a running script change the state; its text has no influence. A script gets a body in one of two
+ways, and cannot change between them:
+
+* ``body`` holds the head until the whole body has arrived (``HELD``).
+* ``bodyChunks`` and ``trailers`` let the body continue (``STREAMING``). ``chunks.py`` then gives each chunk to the script,
+  and reports the last one with ``end_body`` (``PASSED``).
+
+``TRANSITIONS`` has the next state and the action for each call in each state. ``tests/interop/test_envoy_lua.py``
+compares sequences of calls with a real Envoy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from typing import Final
 
 import attrs
 
-from meshd.net.http.headers import ResponseHead
-from meshd.policy.lua.run import Run, as_number, as_text
-from meshd.policy.lua.sandbox import Object, ScriptAborted, ScriptError, Wait
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.lua.run import BodyState, Run, as_number, as_text
+from meshd.policy.lua.sandbox import Object, ScriptError, Wait
 from meshd.request.exchange import TOO_LARGE, Reply
 
 BUFFER: Final = Object("buffer")
@@ -22,15 +30,121 @@ NEXT_CHUNK: Final = Wait(None)
 END_OF_BODY: Final = Wait(None)
 
 
-async def _buffer_body(run: Run) -> None:
+class Call(Enum):
+    """A call of a script that concerns the body."""
+
+    BODY = auto()
+    CHUNKS = auto()
+    """``bodyChunks``, which returns an iterator."""
+    NEXT = auto()
+    """A call of this iterator."""
+    TRAILERS = auto()
+
+
+Action = Callable[[Run], object]
+"""Returns the result of a call, or a ``Wait`` for it."""
+
+
+def _nothing(_: Run) -> None:
+    pass
+
+
+def _buffer(run: Run) -> Object | None:
+    return None if run.data is None else BUFFER
+
+
+def _trailers(run: Run) -> Object | None:
+    return None if run.trailers is None else TRAILERS
+
+
+def _wait_for_chunk(_: Run) -> Wait:
+    return NEXT_CHUNK
+
+
+def _wait_for_end(_: Run) -> Wait:
+    return END_OF_BODY
+
+
+def _wait_for_body(run: Run) -> Wait:
+    async def hold() -> Object | None:
+        await _hold_body(run)
+        return _buffer(run)
+
+    return Wait(hold)
+
+
+def _error(message: str) -> Action:
+    def fail(_: Run) -> None:
+        raise ScriptError(message)
+
+    return fail
+
+
+_LATE_CHUNKS: Final = _error("cannot call bodyChunks after body processing has begun")
+
+TRANSITIONS: Final[Mapping[BodyState, Mapping[Call, tuple[BodyState, Action]]]] = {
+    BodyState.UNTOUCHED: {
+        Call.BODY: (BodyState.HELD, _wait_for_body),
+        Call.CHUNKS: (BodyState.UNTOUCHED, _nothing),
+        Call.NEXT: (BodyState.STREAMING, _wait_for_chunk),
+        Call.TRAILERS: (BodyState.STREAMING, _wait_for_end),
+    },
+    BodyState.EMPTY: {
+        Call.BODY: (BodyState.EMPTY, _buffer),
+        Call.CHUNKS: (BodyState.EMPTY, _nothing),
+        Call.NEXT: (BodyState.EMPTY, _nothing),
+        Call.TRAILERS: (BodyState.EMPTY, _trailers),
+    },
+    BodyState.HELD: {
+        Call.BODY: (BodyState.HELD, _buffer),
+        Call.CHUNKS: (BodyState.HELD, _LATE_CHUNKS),
+        Call.NEXT: (BodyState.HELD, _nothing),
+        Call.TRAILERS: (BodyState.HELD, _trailers),
+    },
+    BodyState.STREAMING: {
+        Call.BODY: (BodyState.STREAMING, _error("cannot call body() after body streaming has started")),
+        Call.CHUNKS: (BodyState.STREAMING, _LATE_CHUNKS),
+        Call.NEXT: (BodyState.STREAMING, _wait_for_chunk),
+        Call.TRAILERS: (BodyState.STREAMING, _wait_for_end),
+    },
+    BodyState.PASSED: {
+        Call.BODY: (BodyState.PASSED, _error("cannot call body() after body has been streamed")),
+        Call.CHUNKS: (BodyState.PASSED, _LATE_CHUNKS),
+        Call.NEXT: (BodyState.PASSED, _nothing),
+        Call.TRAILERS: (BodyState.PASSED, _trailers),
+    },
+}
+"""Two transitions do not come from a call: a message without a body is ``EMPTY`` from its first call, and the end of
+the body leads from ``STREAMING`` to ``PASSED``."""
+
+
+def _step(run: Run, call: Call) -> object:
+    if run.state is BodyState.UNTOUCHED and _is_empty(run):
+        run.state, run.trailers = BodyState.EMPTY, None if run.body is None else run.body.trailers
+    run.state, action = TRANSITIONS[run.state][call]
+    return action(run)
+
+
+def end_body(run: Run, trailers: Headers | None) -> None:
+    """Report that the last chunk of a streaming body has arrived."""
+    run.state, run.trailers = BodyState.PASSED, trailers
+
+
+def _is_tunnel(run: Run) -> bool:
+    return bool(run.head.upgrade) or (isinstance(run.head, RequestHead) and run.head.method == b"CONNECT")
+
+
+def _is_empty(run: Run) -> bool:
+    return _is_tunnel(run) or (run.head.length == 0 if run.body is None else run.body.ended)
+
+
+async def _hold_body(run: Run) -> None:
     """Read the whole body, or set the reply for one that is too large."""
-    if run.held:
-        return
     max_size, body, data = run.max_body_size, run.body, None
     if body is None:
         data = await run.exchange.hold_body(max_size)
         run.trailers = run.exchange.request_trailers()
-    elif body.ended or (run.head.length or 0) <= max_size:
+    elif (run.head.length or 0) <= max_size:
         read = bytearray()
         while not body.ended and len(read) <= max_size:
             read += await body.receive()
@@ -42,67 +156,24 @@ async def _buffer_body(run: Run) -> None:
             if body is None
             else Reply(500, b"Internal Server Error", detail="response_payload_too_large", reason=reason)
         )
-    run.held, run.data = True, data or None
-
-
-def _is_empty(run: Run) -> bool:
-    head = run.head
-    if run.body is not None:
-        return run.body.ended or bool(head.upgrade)
-    if isinstance(head, ResponseHead):
-        raise ScriptAborted("it reads a body through a computed name; write handle:body()")
-    return head.length == 0 or bool(head.upgrade) or head.method == b"CONNECT"
+    run.data = data or run.data
 
 
 def body(run: Run, always: object = None, *_: object) -> object:
-    """``handle:body()``."""
-    if run.streams:
-        raise ScriptError("cannot call body() after body streaming has started")
-
-    def buffer() -> Object | None:
-        if always is True and run.data is None and not run.head.upgrade:
-            run.data = b""
-        return None if run.data is None else BUFFER
-
-    async def read() -> Object | None:
-        await _buffer_body(run)
-        return buffer()
-
-    return buffer() if run.held or _is_empty(run) else Wait(read)
+    """``handle:body()``. With ``always``, a message without a body has an empty buffer."""
+    if always is True and run.data is None and not run.streams and not _is_tunnel(run):
+        run.data = b""
+    return _step(run, Call.BODY)
 
 
 def next_chunk(run: Run, begins: object = None, *_: object) -> object:
     """``handle:bodyChunks()`` if ``begins``, and then each call of its iterator."""
-    if begins:
-        if run.held or run.streams:
-            raise ScriptError("cannot call bodyChunks after body processing has begun")
-        return None
-    if run.held or _is_empty(run):
-        return None
-    run.streams = True
-    return NEXT_CHUNK if _is_streaming(run) else Wait(partial(_after_body, run, BUFFER))
+    return _step(run, Call.CHUNKS if begins else Call.NEXT)
 
 
 def trailers(run: Run, *_: object) -> object:
     """``handle:trailers()``."""
-    if run.held or _is_empty(run):
-        return None if run.trailers is None else TRAILERS
-    run.streams = True
-    return END_OF_BODY if _is_streaming(run) else Wait(partial(_after_body, run, TRAILERS))
-
-
-def _is_streaming(run: Run) -> bool:
-    """Whether the body continues while the script reads it. Otherwise it is a request with one chunk."""
-    if not run.side and not run.streams_request and not run.exchange.has_whole_body():
-        # A changed body keeps a declared length if possible, because some servers cannot read one without it.
-        length = run.head.length
-        run.streams_request = length is None or length > run.max_body_size or "setBytes" not in run.script.code
-    return bool(run.side) or run.streams_request
-
-
-async def _after_body(run: Run, wanted: Object) -> Object | None:
-    await _buffer_body(run)
-    return None if (run.data if wanted is BUFFER else run.trailers) is None else wanted
+    return _step(run, Call.TRAILERS)
 
 
 def _data(run: Run) -> bytes:
@@ -120,12 +191,12 @@ def _get_bytes(run: Run, index: object = None, length: object = None, *_: object
 
 def _set_bytes(run: Run, data: object = None, *_: object) -> int:
     _data(run)
-    run.data, run.edited = as_text(data), True
-    if not run.streams or not (run.side or run.streams_request):
+    run.data, run.edited_body = as_text(data), True
+    if not run.streams:
         # With a length, HTTP/1.1 cannot send trailers.
         run.head.length = len(run.data) if run.trailers is None else None
-    if not (run.side or run.streams_request):
-        run.exchange.replace_body(run.data)
+        if not run.side:
+            run.exchange.replace_body(run.data)
     return len(run.data)
 
 

@@ -6,22 +6,17 @@ is refused.
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 from typing import Final
 
 from meshd.policy.lua.api import MISSING_METHODS
 from meshd.policy.lua.sandbox import MISSING_GLOBALS, syntax_error
+from meshd.policy.lua.syntax import tokens
 
 MAX_SCRIPT_LENGTH: Final = 256 * 1024
 """The size of a script in characters: four times Istio's limit for a TrafficExtension."""
 _MODULES: Final = frozenset(("bit", "coroutine", "math", "os", "string", "table"))
 _METHODS: Final = frozenset(name for names in MISSING_METHODS.values() for name in names)
-_WORD: Final = re.compile(
-    r"""(?P<comment>--\[(?P<a>=*+)\[.*?\](?P=a)\]|--[^\n]*+)|\[(?P<b>=*+)\[.*?\](?P=b)\]"""
-    r"""|"(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'|\w++|\.\.++|[=~<>]=|::|\S""",
-    re.DOTALL,
-)
 
 
 def _declared_names(words: list[str]) -> set[str]:
@@ -43,7 +38,7 @@ def script_problem(code: str) -> str:
         return f"has more than {MAX_SCRIPT_LENGTH // 1024} KiB"
     if error := syntax_error(code):
         return f"has a syntax error ({error})"
-    matches = [each for each in _WORD.finditer(code) if not each["comment"]]
+    matches = list(tokens(code))
     words = [each[0] for each in matches]
     declared = _declared_names(words)
     for index, word in enumerate(words):

@@ -7,17 +7,14 @@ the status 500, because the script might have refused the request.
 from __future__ import annotations
 
 import logging
-import re
+from functools import partial
 from typing import Final
 
-from meshd.errors import Denied, ProtocolError
-from meshd.net.http.abc import Body
-from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.log_limit import LogLimit
 from meshd.policy.context import FilterContext, NotRunInExplanations
 from meshd.policy.lua.api import API
-from meshd.policy.lua.bodies import BUFFER, END_OF_BODY, NEXT_CHUNK, TRAILERS
-from meshd.policy.lua.run import Run
+from meshd.policy.lua.chunks import ScriptedBody
+from meshd.policy.lua.run import BodyState, Run
 from meshd.policy.lua.sandbox import Sandbox, ScriptAborted, ScriptError, Wait
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.request.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response, Subrequest
@@ -31,7 +28,6 @@ MAX_BACKGROUND_CALLS: Final = 1024
 """The running asynchronous calls of a script (Envoy's default for the requests of a cluster); others are dropped."""
 MAX_BACKGROUND_BYTES: Final = 32 * 1024 * 1024
 """The bytes of their bodies, as for the copies of a mirror."""
-_WAITING_METHODS: Final = re.compile(r"\b(?:body|bodyChunks|trailers|httpCall)\b")
 
 
 class Script:
@@ -102,7 +98,6 @@ class Script:
         exchange.start_task(send)
 
     def handle_failure(self, error: ScriptError | ScriptAborted) -> Reply | None:
-        """Record the early end of a call, and return the response if the request must be refused."""
         if isinstance(error, ScriptError):
             self._failed.inc()
             self._report("a Lua script failed", str(error))
@@ -120,101 +115,6 @@ def _check_request(run: Run) -> None:
     request = run.exchange.request
     if not run.side and not (request.method and request.scheme and (request.target or request.method == b"CONNECT")):
         raise ScriptAborted("it removes the header ':method', ':scheme' or ':path'")
-
-
-class HeadScript:
-    """The filter for one function of a script that reads no body and calls no service."""
-
-    def __init__(self, specification: LuaScript, script: Script, side: int) -> None:
-        self._specification = specification
-        self._script = script
-        self.decides_only = not side
-        self.identity = (script, side)
-
-    @property
-    def for_replies(self) -> HeadScript | None:
-        """``envoy_on_response`` also gets the responses of earlier filters."""
-        return None if self.decides_only else self
-
-    def request(self, exchange: Exchange) -> Reply | None:
-        return self._call(exchange, None) if self.decides_only else None
-
-    def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        if not self.decides_only and (reply := self._call(exchange, response)) is not None:
-            # A head filter cannot replace the response.
-            raise Denied(reply.detail, status=reply.status)
-
-    def _call(self, exchange: Exchange, response: ResponseHead | None) -> Reply | None:
-        script = self._script
-        try:
-            sandbox = script.sandbox(response is not None)
-            if sandbox is None:
-                return None
-            run = Run(self._specification, script, exchange, response)
-            try:
-                if sandbox.start(run) is not None:
-                    sandbox.forget(run)
-                    if run.reply is None:
-                        raise ScriptAborted("it calls a method through a computed name; write handle:body()")
-            except ScriptError as error:
-                script.handle_failure(error)
-            if run.reply is None:
-                _check_request(run)
-        except ScriptAborted as error:
-            return script.handle_failure(error)
-        return run.reply
-
-
-class ScriptedBody:
-    """A body after a script has begun to read it (``Body``). ``first`` and each further chunk pass the script."""
-
-    def __init__(
-        self, script: Script, sandbox: Sandbox, run: Run, wait: Wait | None, source: Body, *, first: bytes = b""
-    ) -> None:
-        self._script, self._sandbox, self._run, self._source = script, sandbox, run, source
-        self._wait = wait
-        self._first = first
-        self._data = run.data or b""
-        self.ended = False
-        self.trailers: Headers | None = None
-
-    def receive_nowait(self) -> bytes:
-        if self._wait is not None or self._first or not self._source.ended:
-            return b""
-        data, self._data = self._data, b""
-        self.ended, self.trailers = True, self._source.trailers
-        return data
-
-    async def receive(self) -> bytes:
-        run, source = self._run, self._source
-        while not self._data and (self._first or not source.ended):
-            self._data, self._first = self._first or await source.receive(), b""
-            run.trailers, run.held = source.trailers, source.ended
-            if self._wait is NEXT_CHUNK and self._data:
-                run.data = self._data
-                await self._resume(BUFFER)
-                self._data, run.data = run.data, None
-        if self._wait is not None and source.ended:
-            await self._resume(TRAILERS if self._wait is END_OF_BODY and run.trailers is not None else None)
-        data, self._data = self._data, b""
-        self.ended, self.trailers = source.ended, source.trailers
-        return data
-
-    async def _resume(self, result: object) -> None:
-        self._wait = None
-        try:
-            self._wait = await _advance(self._script, self._sandbox, self._run, result)
-        except ScriptAborted as error:
-            self._script.handle_failure(error)
-            # The head is already sent, so the receiver gets an incomplete body.
-            if not self._run.side:
-                raise ProtocolError("policy error", status=500, detail="lua_stopped") from None
-            raise Denied("lua_stopped", status=500) from None
-
-    def __del__(self) -> None:
-        # No call tells a body that its client has left.
-        if self._wait is not None:
-            self._sandbox.forget(self._run)
 
 
 _START: Final = object()
@@ -246,8 +146,8 @@ async def _advance(script: Script, sandbox: Sandbox, run: Run, result: object = 
     return wait
 
 
-class WaitingScript:
-    """The filter for one function of a script that may read a body or call a service."""
+class ScriptFilter:
+    """The filter for one function of a script. Every script may wait, because only its run shows what it calls."""
 
     def __init__(self, specification: LuaScript, script: Script, side: int) -> None:
         self._specification = specification
@@ -256,8 +156,8 @@ class WaitingScript:
         self.identity = (script, side)
 
     @property
-    def for_replies(self) -> WaitingScript | None:
-        """As in ``HeadScript``."""
+    def for_replies(self) -> ScriptFilter | None:
+        """``envoy_on_response`` also gets the responses of earlier filters."""
         return self if self._side else None
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
@@ -274,14 +174,12 @@ class WaitingScript:
             if (sandbox := script.sandbox(run.side)) is None:
                 return None
             wait = await _advance(script, sandbox, run)
+            holds_response = response is not None and (run.state is BodyState.HELD or run.edited_body)
+            if run.reply is None and (wait is not None or holds_response):
+                body = ScriptedBody(run, wait, partial(_advance, script, sandbox, run), sandbox.forget)
+                await (body.replace_request() if response is None else body.replace_response(response))
         except ScriptAborted as error:
             return script.handle_failure(error)
-        if wait is not None and "setBytes" in self._specification.code:
-            run.head.length = None
-        if response is not None and (wait is not None or run.held or run.edited):
-            response.body = ScriptedBody(script, sandbox, run, wait, response.body)
-        elif wait is not None:
-            exchange.wrap_body(lambda first, rest: ScriptedBody(script, sandbox, run, wait, rest, first=first))
         return run.reply
 
 
@@ -297,4 +195,4 @@ def make_script(specification: LuaScript, context: FilterContext, side: int) -> 
     script = context.kept.find(key, lambda: Script(specification, context))
     if not script.needs_filter(side):
         return None
-    return (WaitingScript if _WAITING_METHODS.search(specification.code) else HeadScript)(specification, script, side)
+    return ScriptFilter(specification, script, side)

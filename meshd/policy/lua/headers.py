@@ -1,7 +1,7 @@
 """Envoy's header object for scripts. Pure.
 
 Envoy has the method, path, host, status and length among the headers, and meshd has them in fields of the head. The
-proxy writes the headers for the length and the connection itself, so a script's changes of them have no effect.
+proxy writes the headers for the length and the connection itself, so it does not send a script's values for them.
 """
 
 from __future__ import annotations
@@ -153,13 +153,15 @@ class HeaderObject:
             raise ScriptError("object used outside of proper scope")
         return message
 
-    def _change(self, run: Run) -> Message:
+    def _change(self, run: Run, name: object = None) -> Message:
         message = self._read(run)
         if message is run.head:
             if run.streams:
                 raise ScriptError("header map can no longer be modified")
             if not run.side and run.script.reroute:
                 run.exchange.reroute = True
+            if type(name) is bytes and name.lower() == b"content-length":
+                run.edited_length = True
         return message
 
     def _get(self, run: Run, name: object = None, *_: object) -> bytes | None:
@@ -171,13 +173,13 @@ class HeaderObject:
         return values[position] if 0 <= position < len(values) else None
 
     def _add(self, run: Run, name: object = None, value: object = None, *_: object) -> None:
-        put_header(run, self._change(run), as_text(name).lower(), as_text(value), replace=False)
+        put_header(run, self._change(run, name), as_text(name).lower(), as_text(value), replace=False)
 
     def _replace(self, run: Run, name: object = None, value: object = None, *_: object) -> None:
-        put_header(run, self._change(run), as_text(name).lower(), as_text(value), replace=True)
+        put_header(run, self._change(run, name), as_text(name).lower(), as_text(value), replace=True)
 
     def _remove(self, run: Run, name: object = None, *_: object) -> None:
-        message, lower = self._change(run), as_text(name).lower()
+        message, lower = self._change(run, name), as_text(name).lower()
         if lower in _SPECIAL and not isinstance(message, Headers):
             _set_field(message, lower, None)
         if _NAME(lower):

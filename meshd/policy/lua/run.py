@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from typing import Any, Final, Protocol
 
 from lupa.luajit21 import lua_type
@@ -38,22 +39,38 @@ class ScriptServices(Protocol):
         """Send a request without waiting for its response."""
         ...
 
+    def handle_failure(self, error: ScriptError | ScriptAborted) -> Reply | None:
+        """Record the early end of a call, and return the response if the request must be refused."""
+        ...
+
+
+class BodyState(Enum):
+    """What a script has done with the body of its message. ``bodies.py`` has the transitions."""
+
+    UNTOUCHED = auto()
+    """The script has not asked for the body."""
+    EMPTY = auto()
+    """The message has no body."""
+    HELD = auto()
+    """The proxy holds the head and the whole body."""
+    STREAMING = auto()
+    """The body passes the script in chunks. Envoy has then sent the head."""
+    PASSED = auto()
+    """The last chunk has arrived."""
+
 
 class Run:
     """One call of ``envoy_on_request`` or ``envoy_on_response``. Rarely changed fields have defaults in the class."""
 
     body: Body | None = None
-    """The body of a response; None for a request, and for a script that cannot wait."""
+    """The body of a response; None for a request."""
+    state = BodyState.UNTOUCHED
     data: bytes | None = None
     """The whole body or its current chunk, after the script has asked for it."""
-    edited = False
     trailers: Headers | None = None
-    held = False
-    """Whether the end of the body has arrived."""
-    streams = False
-    """Whether the script reads chunks or waits for trailers. Envoy has then sent the head."""
-    streams_request = False
-    """Whether the chunks of a request pass the script on their way to the server."""
+    edited_body = False
+    edited_length = False
+    """Whether the script has changed or removed the header ``content-length``."""
     reply: Reply | None = None
     calls = 0
     written = 0
@@ -78,6 +95,11 @@ class Run:
         self.written += size + _ENTRY_OVERHEAD
         if self.written > MAX_WRITTEN_SIZE:
             raise ScriptAborted(f"it writes more than {MAX_WRITTEN_SIZE // 1024} KiB of headers")
+
+    @property
+    def streams(self) -> bool:
+        """Whether it is too late to change the head or to respond."""
+        return self.state in (BodyState.STREAMING, BodyState.PASSED)
 
     @property
     def max_body_size(self) -> int:

@@ -40,7 +40,6 @@ STOPS = {
     "h:headers():add('a b', 'c')": "invalid name or value",
     "for i = 1, 1e5 do h:headers():add('a', 'b') end": "more than 256 KiB",
     "local t = {} t.t = t h:streamInfo():dynamicMetadata():set('a', 'b', t)": "more than 32 levels",
-    "h['bo' .. 'dy'](h)": "computed name",
 }
 REQUEST_STOPS = {
     "h:headers():replace(':path', '/a b')": "invalid name or value",

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from meshd.config.kinds.fields import Map, look_up_list, look_up_map, look_up_text
+from meshd.policy.lua.syntax import without_comments
 
 HARMLESS_EXTENSIONS: Final = frozenset(
     """
@@ -168,5 +169,6 @@ def _scripts(settings: Any) -> Iterator[str]:
 
 def script_protects(code: str) -> bool:
     """Whether a Lua script may do more than read, log, add headers and change responses."""
-    harmless = _READ_METHODS if "envoy_on_request" in code else _READ_METHODS | _EDIT_METHODS
-    return not code or _UNSAFE.search(code) is not None or not harmless.issuperset(_METHOD.findall(code))
+    text = without_comments(code)
+    harmless = _READ_METHODS if "envoy_on_request" in text else _READ_METHODS | _EDIT_METHODS
+    return not code or _UNSAFE.search(text) is not None or not harmless.issuperset(_METHOD.findall(text))

@@ -116,6 +116,14 @@ def test_settings_of_routes(value: Any, *, protects: bool) -> None:
         ("response", 'h:headers():replace(":status", "403")', True),
         ("request", 'h:headers():add("x-a", h:headers():get("x-b"))', False),
         ("response", 'h:headers():remove("server")', False),
+        # A comment neither hides a call nor counts as one.
+        ("request", 'h:headers():remove --[[]] ("x-user")', True),
+        ("request", 'h:headers(): -- a\n remove("x-user")', True),
+        ("request", '-- a\rh:headers():remove("x-user")', True),
+        ("request", 'h:logInfo("--") h:headers():remove("x-user")', True),
+        ("request", '--[[ h:headers():remove("x-user")', True),
+        ("request", 'h:logInfo("a") -- h:respond() [1]', False),
+        ("response", 'h:headers():remove("server") --[=[ envoy_on_request ]=]', False),
     ],
 )
 def test_scripts(side: str, code: str, *, protects: bool) -> None:

@@ -14,12 +14,12 @@ from meshd.config.kinds.fields import grouped, thaw
 from meshd.config.model.patches.effects import DISABLED, HttpTranslator, RouteValue, SettingsTranslator, Site
 from meshd.config.model.patches.values import Message
 from meshd.errors import ConfigError
+from meshd.policy.lua.syntax import strings
 from meshd.protocol.snapshot.lua import LuaScript
 
 NAME: Final = "envoy.filters.http.lua"
 _TYPE: Final = "envoy.extensions.filters.http.lua.v3.Lua"
-_LITERAL: Final = re.compile(r"""["']([\w.|:/-]{1,300}+)(?=["'])""")
-"""A string that may be the name of a cluster."""
+_CLUSTER_NAME: Final = re.compile(r"[\w.|:/-]{1,300}")
 
 
 @attrs.frozen
@@ -86,11 +86,10 @@ def _build(scripts: Scripts, site: Site) -> Iterator[LuaScript]:
     code = dict(scripts.named).get(route.name, "") if route.name else route.code or scripts.default
     if not code:
         return
-    if "httpCall" in code:
-        # Envoy has the clusters of all services, and a gateway of meshd only those that it uses.
-        for name in dict.fromkeys(_LITERAL.findall(code)):
-            with contextlib.suppress(ConfigError):
-                site.cluster(name)
+    # Envoy has the clusters of all services, and a gateway of meshd only those that it uses.
+    for name in filter(_CLUSTER_NAME.fullmatch, dict.fromkeys(strings(code))):
+        with contextlib.suppress(ConfigError):
+            site.cluster(name)
     entries: list[Any] = [each.value for each in site.route_values]
     by_filter: dict[str, list[str]] = grouped(entries)
     texts = by_filter.get(site.name) or by_filter.get(NAME, [])
