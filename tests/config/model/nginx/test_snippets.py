@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import nullcontext
 
 import pytest
@@ -43,6 +44,8 @@ def protects(*texts: str) -> list[bool]:
         ("configuration", "if ( { return 403; }", [True]),
         ("configuration", "if ($uri ~ (?!a)**) { return 403; }", [True]),
         ("configuration", "location /a { deny 10.0.0.1; }", [True]),
+        ("configuration", "location /a { set $a b; return 403; }", [True]),
+        ("configuration", "location /a { if ($arg_a) { return 403; } return 404; }", [True]),
         ("configuration", "proxy_set_header Transfer-Encoding chunked;", [True]),
         ("configuration", "proxy_set_header X-Forwarded-Client-Cert a;", [True]),
         ("configuration", "deny 10.0.0.0/33;", [True]),
@@ -114,6 +117,15 @@ def locations(*texts: str) -> list[NginxLocation]:
     rules = Mesh.of(documents(SETTING + "".join(texts))).virtual_services
     filters = (one for each in rules for additions in each.http_additions for one in additions.filters)
     return [each for each in filters if isinstance(each, NginxLocation)]
+
+
+@pytest.mark.parametrize(("block", "count"), [("deny all;", 1), ("set $a b;", 0)])
+def test_an_inner_location_is_omitted_only_if_its_loss_is_accepted(block: str, count: int) -> None:
+    document = json.loads(ingress({"configuration-snippet": f"location /a {{ {block} }}"}).removeprefix("\n---"))
+    document["metadata"]["annotations"]["meshd.dev/accept-unenforced"] = "true"
+    found = locations(f"\n---\n{json.dumps(document)}")[0]
+    assert len(found.inner) == count
+    assert [branch.superseded for branch in found.script] == [True]
 
 
 @pytest.mark.parametrize(("protocol", "expected"), [("GRPC", (3600, 90, "grpc")), ("HTTP", (60, 60, "proxy"))])
