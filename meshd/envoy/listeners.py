@@ -16,6 +16,7 @@ import attrs
 
 from meshd.envoy.clusters import tunneling_config
 from meshd.envoy.context import TranslationContext
+from meshd.envoy.detection import ONLY_HTTP, checks_requests, detected_chain
 from meshd.envoy.endpoints import workload_metadata_match
 from meshd.envoy.filters.chain import network_filters, upstream_connect_options
 from meshd.envoy.filters.forward_proxy import connection_filters
@@ -25,12 +26,14 @@ from meshd.envoy.routes.tables import routing
 from meshd.envoy.sans import revoked_certificate_filters
 from meshd.envoy.stats import COUNTER
 from meshd.envoy.tls import downstream_socket, opaque_alpn
+from meshd.envoy.unsupported import check_listener
 from meshd.envoy.values import MAX_PORT, Json, any_match, duration, extension, non_empty
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import (
     ConnectionProperties,
     describe_match,
     is_any_address,
+    request_filters,
     select_chain,
     server_first_ports,
 )
@@ -55,6 +58,8 @@ class MatchedFilterChain:
     """The port that policies use for all its connections; 0: each connection has its own original port."""
     closed: bool = False
     """Whether its connections are closed at once."""
+    replaces_tcp: bool = False
+    """Whether the match is that of a chain for TCP (``detection.py``)."""
 
 
 def is_capturing(listener: Listener) -> bool:
@@ -91,7 +96,14 @@ def matched_chains(listener: Listener, port: int, clusters: Mapping[str, Cluster
         ]
     chains = [attrs.evolve(each, match=_with_http10(listener, each)) for each in chains]
     _reject_duplicates(listener, chains)
-    return tuple(chains)
+    return tuple(_without_bypass(listener, each) for each in chains)
+
+
+def _without_bypass(listener: Listener, matched: MatchedFilterChain) -> MatchedFilterChain:
+    http = detected_chain(listener, matched.chain)
+    if http is None or not checks_requests(http):
+        return matched
+    return attrs.evolve(matched, chain=http, replaces_tcp=True)
 
 
 def _chains_for_port(chains: Sequence[FilterChain], port: int) -> tuple[FilterChain, ...]:
@@ -146,9 +158,8 @@ def _with_http10(listener: Listener, matched: MatchedFilterChain) -> FilterChain
         chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN
     )
     other = select_chain(listener, properties)
-    has_http_filters = not all(isinstance(each, Authorization) for each in chain.http.filters)
     leads_to_services = other is not None and other.tcp is not None and other.tcp.leads_to_services
-    if chain.http.accept_http_10 or has_http_filters or not leads_to_services:
+    if chain.http.accept_http_10 or request_filters(chain.http) or not leads_to_services:
         return attrs.evolve(match, application_protocols=(*match.application_protocols, HTTP10))
     return match
 
@@ -228,7 +239,10 @@ def listener(spec: Listener, host: str, port: int, context: TranslationContext) 
     Raises:
         ConfigError: Envoy does not support a security feature of the listener.
     """
+    check_listener(spec, context.omit)
     matched = matched_chains(spec, port, context.clusters)
+    if any(each.replaces_tcp for each in matched):
+        context.omit(ONLY_HTTP)
     result: Json = {
         "name": spec.name,
         "address": address(host or spec.host, port or spec.port, ipv6=context.ipv6),

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import copy
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
 
-from meshd.envoy.listeners import matched_chains
+from meshd.envoy.detection import ONLY_HTTP, detected_chain, patches_check_requests
+from meshd.envoy.listeners import MatchedFilterChain, matched_chains
 from meshd.envoy.patches import listeners, routes
 from meshd.envoy.patches.attempt import PatchAttempt
 from meshd.envoy.patches.clusters import patch_clusters
@@ -88,7 +90,7 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     for spec, listener in zip(translated, _content(resources.others[LISTENERS]), strict=True):
         place = listener_place(spec, translated)
         port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0
-        specs = [(each.chain, each.port) for each in matched_chains(spec, port, clusters)]
+        specs = _close_bypasses(listener, spec, matched_chains(spec, port, clusters), attempt, omit)
         specs += [(spec.default_chain, 0)] if spec.default_chain is not None else []
         chains = []
         for chain, (chain_spec, policy_port) in zip(_chains(listener), specs, strict=True):
@@ -117,6 +119,21 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
             others["routes", name] = discovery_response("routes", [encode_resource("routes", table | {"name": name})])
     patched = patch_clusters(resources.clusters, snapshot.telemetry.served, outbound, attempt)
     return Resources(resources.version, patched, others)
+
+
+def _close_bypasses(
+    listener: Json, spec: Listener, matched: Sequence[MatchedFilterChain], attempt: PatchAttempt, omit: ReportOmission
+) -> list[tuple[FilterChain, int]]:
+    """Give the filters for HTTP to each TCP chain at which requests could avoid a patch. Returns the chains with their ports."""
+    specs, chains = [(each.chain, each.port) for each in matched], messages(listener, "filter_chains")
+    for index, each in enumerate(matched):
+        http, port = detected_chain(spec, each.chain), each.chain.match.destination_port or each.port
+        if http is not None and not each.closed and patches_check_requests(attempt.patches, port):
+            source = chains[specs.index((http, each.port))]
+            chains[index] |= {"name": source["name"], "filters": copy.deepcopy(source["filters"])}
+            specs[index] = http, each.port
+            omit(ONLY_HTTP)
+    return specs
 
 
 def _chains(listener: Json) -> list[Json]:

@@ -10,14 +10,17 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meshd.protocol.snapshot.addresses import canonical_ip
-from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.filters import FilterSpec
 
 Chains = tuple[FilterChain, ...]
 
@@ -114,6 +117,16 @@ def select_chain(
         index = listener.chains.index(chosen)
         record(Step("chain", index, matched=True, because=describe_connection(connection), name=chosen.name))
     return chosen
+
+
+def request_filters(http: HttpManager) -> list[FilterSpec]:
+    """The filters of a chain for HTTP, except for authorization, which also works for a chain for TCP."""
+    if not http.filters:
+        return []
+    # Only proxies with filters need this module.
+    from meshd.protocol.snapshot.filters import Authorization
+
+    return [each for each in http.filters if not isinstance(each, Authorization)]
 
 
 def other_owner(listener: Listener, chain: FilterChain, host: str) -> FilterChain | None:

@@ -50,7 +50,7 @@ from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
-from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, request_filters, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import HTTP1_OFFER, UNREAD_HTTP_OFFER, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
@@ -432,19 +432,10 @@ def _chain_for_http10(listener: Listener, properties: ConnectionProperties, foun
     http = found.http
     if http is None or http.accept_http_10 or not found.match.application_protocols:
         return found
-    if _request_filters(http):
+    if request_filters(http):
         return found
     other = select_chain(listener, attrs.evolve(properties, application_protocols=()))
     return other if other is not None and other.tcp is not None and other.tcp.leads_to_services else found
-
-
-def _request_filters(http: HttpManager) -> list[object]:
-    """The filters that do not work for TCP."""
-    if not http.filters:
-        return []
-    from meshd.protocol.snapshot.filters import Authorization
-
-    return [each for each in http.filters if not isinstance(each, Authorization)]
 
 
 def _filtered_chain(matched: ListenerConnection, connection: Connection, sniffed: SniffResult) -> FilterChain | None:
@@ -457,7 +448,7 @@ def _filtered_chain(matched: ListenerConnection, connection: Connection, sniffed
     found = _select_chain(matched, connection.local.host, SniffResult(sniffed.hello, HTTP1_OFFER))
     if found is None or found.http is None or found.tls is None or not found.tls.of_the_mesh:
         return None
-    return None if all(isinstance(each, Tracing) for each in _request_filters(found.http)) else found
+    return None if all(isinstance(each, Tracing) for each in request_filters(found.http)) else found
 
 
 async def _sends_request(connection: Connection) -> bool:

@@ -273,9 +273,8 @@ def test_no_way_through_a_sidecar_bypasses_a_filter_for_one_port():
     inbound = [each for each in result.listeners["virtualInbound"]["filter_chains"] if http_names(each)]
     patched = [each["filter_chain_match"] for each in inbound if "login" in http_names(each)]
     assert {each.get("destination_port") for each in patched} == {8080, 35006}
-    assert all(
-        "http/1.0" in each["application_protocols"] for each in patched if "h2c" in each["application_protocols"]
-    )
+    protocols = [each.get("application_protocols", ()) for each in patched]
+    assert all("http/1.0" in each for each in protocols if "h2c" in each)
     assert ("login" in result.http(9080), "login" in result.http(9090)) == (True, False)
     explicit = [name for name in result.tables if name.startswith("explicit")]
     assert explicit

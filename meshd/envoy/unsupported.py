@@ -1,0 +1,107 @@
+"""Refuses or reports the fields of a snapshot that have no translation. Pure.
+
+Most of them come from EnvoyFilters that were compiled for meshd's own proxy. A proxy with Envoy gets the patches
+instead, but it may start with the saved configuration of an earlier run without ``--envoy``.
+
+``tests/envoy/test_fields.py`` fails for a field that is neither translated nor named here.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshd.envoy.values import ReportOmission
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.filters import ExternalAuthorization, TokenRule
+from meshd.protocol.snapshot.listener import HttpManager, Listener
+from meshd.protocol.snapshot.root import LogTarget
+from meshd.protocol.snapshot.route import Forward, Route
+
+_PATCHES: Final = "settings of EnvoyFilters in a configuration that was compiled for a proxy without Envoy"
+_NGINX: Final = "settings of ingress-nginx"
+
+
+def foreign_setting_error(what: str, origin: str) -> ConfigError:
+    """The refusal of a protection that only meshd's own proxy gets."""
+    return ConfigError(
+        f"Envoy does not support {what} in a configuration that was compiled for a proxy without Envoy: connect this "
+        "proxy to its control plane, or start it without --envoy",
+        origin=origin,
+    )
+
+
+def check_listener(listener: Listener, omit: ReportOmission) -> None:
+    """Report the fields of a listener."""
+    if listener.keepalive is not None or listener.proxy_protocol_optional:
+        omit(_PATCHES)
+
+
+def check_manager(manager: HttpManager, omit: ReportOmission) -> None:
+    """Report the fields of a chain for HTTP."""
+    if manager.buffer_limit or manager.keeps_request_id or manager.sets_server:
+        omit(_PATCHES)
+    if manager.records_headers or manager.shares_hosts or manager.body_timeout:
+        omit(_NGINX)
+
+
+def check_route(route: Route, omit: ReportOmission) -> None:
+    """Report the fields of a route.
+
+    Raises:
+        ConfigError: One of them decides which requests pass.
+    """
+    if route.disabled_upgrades:
+        raise foreign_setting_error("forbidden upgrades", route.origin.resource)
+    if route.match.path is not None and route.match.path.decoded:
+        raise ConfigError(
+            "Envoy does not support the paths of ingress-nginx: start this gateway without --envoy",
+            origin=route.origin.resource,
+        )
+    if route.upgrades or route.operation:
+        omit(_PATCHES)
+    forward = route.action
+    if not isinstance(forward, Forward):
+        return
+    if route.any_upgrade or forward.fallback is not None or (forward.retry is not None and forward.retry.read_timeout):
+        omit(_NGINX)
+    if forward.retry is not None and forward.retry.min_interval:
+        omit("a minimum pause before retries: Envoy uses the backoff of an HTTPRoute as the first maximum")
+    session = forward.session
+    if session is not None and session.cookie and session.lifetime and not session.permanent:
+        omit("a session cookie with a lifetime that ends with the browser: the browser keeps it for its lifetime")
+
+
+def check_cluster(cluster: Cluster, omit: ReportOmission) -> None:
+    """Report the fields of a cluster."""
+    if cluster.proxy_header_in_mtls or cluster.max_response_head:
+        omit(_NGINX)
+
+
+def check_log(target: LogTarget, omit: ReportOmission) -> None:
+    """Report the fields of an access log."""
+    if target.chains:
+        omit(_PATCHES)
+    if target.collector is not None and target.collector.own_ports:
+        omit("a log collector that does not get the log of its own requests: disable the access log of its workload")
+
+
+def check_authorizer(spec: ExternalAuthorization) -> None:
+    """Refuse the fields of an ``ext_authz`` patch.
+
+    Raises:
+        ConfigError: The authorizer has one of them.
+    """
+    headers = (spec.hidden_headers, spec.appended_headers, spec.metadata_headers, spec.mark_failures)
+    if spec.only_if is not None or spec.path or spec.context or spec.metadata_namespaces or any(headers):
+        raise foreign_setting_error("this authorizer", spec.resource)
+
+
+def check_token_rule(rule: TokenRule) -> None:
+    """Refuse the fields of a ``jwt_authn`` patch.
+
+    Raises:
+        ConfigError: The rule has one of them.
+    """
+    if rule.keys_cluster or rule.refresh:
+        raise foreign_setting_error("this source of keys", f"the issuer {rule.issuer}")
