@@ -16,6 +16,7 @@ from meshd.envoy.endpoints import (
 )
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import ANY_HTTP_OFFER, mesh_client_socket, web_client_socket
+from meshd.envoy.unsupported import check_cluster
 from meshd.envoy.values import Json, ReportOmission, any_match, duration, extension, non_empty, typed
 from meshd.protocol.snapshot.cluster import (
     THRESHOLDS,
@@ -122,6 +123,7 @@ def cluster(
     peers: AcceptedIdentities = AcceptedIdentities(),
 ) -> Json:
     """A ``Cluster``. With ``uses_eds``, Envoy loads the endpoints in ``group`` separately."""
+    check_cluster(cluster, omit)
     limits = cluster.limits
     result: Json = {
         "name": cluster.name,

@@ -95,7 +95,9 @@ def load_assignment(cluster: Cluster, group: EndpointGroup) -> Json:
     """A ``ClusterLoadAssignment``."""
     by_priority: dict[int, dict[str, list[Endpoint]]] = {}
     for each in group.endpoints:
-        by_priority.setdefault(each.priority, {}).setdefault(each.locality, []).append(each)
+        # Envoy cannot keep an endpoint only for the calls to its own name.
+        if not each.unready:
+            by_priority.setdefault(each.priority, {}).setdefault(each.locality, []).append(each)
     localities = []
     # Envoy requires priorities without gaps.
     for priority, level in enumerate(sorted(by_priority)):

@@ -119,7 +119,12 @@ def header_mutations(operations: HeaderOperations) -> list[Json]:
 
 def _header_value_options(operations: HeaderOperations, predicate: Callable[[str], bool] = bool) -> list[Json]:
     """``HeaderValueOption`` values for the headers whose names satisfy ``predicate``; by default, for all."""
-    actions = ((operations.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (operations.add, "APPEND_IF_EXISTS_OR_ADD"))
+    actions = (
+        (operations.set, "OVERWRITE_IF_EXISTS_OR_ADD"),
+        (operations.set_if_present, "OVERWRITE_IF_EXISTS"),
+        (operations.add_if_absent, "ADD_IF_ABSENT"),
+        (operations.add, "APPEND_IF_EXISTS_OR_ADD"),
+    )
     return [
         header_option(name, value_format(value), action)
         for changes, action in actions

@@ -25,6 +25,7 @@ from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.formats import escape_format
 from meshd.envoy.routes.hosts import IDEMPOTENT
 from meshd.envoy.tracing import tracing
+from meshd.envoy.unsupported import check_manager
 from meshd.envoy.values import (
     HEADER_MUTATION,
     Json,
@@ -242,6 +243,7 @@ _IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("
 
 def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, context: TranslationContext) -> Json:
     """The last filter of a chain for HTTP."""
+    check_manager(manager, context.omit)
     tables = _tables(manager, context)
     upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.limits.connect else [])]
     outbound = chain.direction is Direction.OUTBOUND
@@ -324,7 +326,9 @@ def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
     }
     if limits.connection_age:
         common["max_connection_duration"] = duration(limits.connection_age)
+    common |= non_empty(max_requests_per_connection=overrides.get("max_requests"))
     return {
+        **({"request_timeout": duration(manager.request_timeout)} if manager.request_timeout else {}),
         "common_http_protocol_options": common,
         "http_protocol_options": {
             "accept_http_10": True,

@@ -13,6 +13,7 @@ import attrs
 
 from meshd.envoy.formats import formatters, log_format
 from meshd.envoy.grpc import grpc_service
+from meshd.envoy.unsupported import check_log
 from meshd.envoy.values import Json, ReportOmission, extension, non_empty
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import LogCollector, LogForm, LogTarget, Telemetry
@@ -39,6 +40,8 @@ def access_loggers(telemetry: Telemetry, defaults: LogOutput, omit: ReportOmissi
     Raises:
         ConfigError: A JSON format is invalid.
     """
+    if telemetry.mixer is not None:
+        omit("the metrics, log lines and reports of rules of Istio 1.4's Mixer")
     if not telemetry.access_log.enabled:
         return {}
     targets = telemetry.access_logs
@@ -51,6 +54,7 @@ def access_loggers(telemetry: Telemetry, defaults: LogOutput, omit: ReportOmissi
 
 
 def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, omit: ReportOmission) -> Iterator[Json]:
+    check_log(target, omit)
     if target.collector is not None:
         result = _collector_logger(target.collector, target.layout, omit)
     else:

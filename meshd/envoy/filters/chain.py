@@ -161,8 +161,7 @@ def header_policies(spec: HeaderPolicies) -> Json:
     """
     rules = spec.rules
     for rule in rules:
-        plain = attrs.evolve(rule, matches=(), prefix="", path="", regex=None, host="", redirect=None)
-        if rule != plain:
+        if rule.matches or rule.prefix or rule.path or rule.regex or rule.host or rule.redirect is not None:
             raise ConfigError(
                 "Envoy can only change the headers of all requests, without conditions: start this proxy without --envoy, or remove match, "
                 f"rewrite and redirect from rule {rule.rule}",

@@ -17,6 +17,7 @@ from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
 from meshd.envoy.formats import header_mutations, value_format
 from meshd.envoy.grpc import grpc_service
+from meshd.envoy.unsupported import check_authorizer, foreign_setting_error
 from meshd.envoy.values import HEADER_MUTATION, Json, duration, extension, non_empty, string_matcher, typed
 from meshd.protocol.snapshot.filters import ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import StringMatch
@@ -63,6 +64,9 @@ def route_authorizer_settings(spec: RouteAuthorization) -> Json:
 
 def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters, or the network filters. Only gRPC authorizers can check connections."""
+    if spec.resource:
+        # It has no policies, and gets all requests.
+        raise foreign_setting_error("this authorizer", spec.resource)
     if origin.port in spec.own_ports:
         # The authorizer itself listens here.
         return []
@@ -85,6 +89,7 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
 
 
 def _request_settings(spec: ExternalAuthorization) -> Json:
+    check_authorizer(spec)
     settings: Json = {
         "validate_mutations": True,
         "status_on_error": {"code": spec.error_status},

@@ -15,6 +15,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from meshd.envoy.filters.rbac_matchers import PAYLOAD
+from meshd.envoy.unsupported import check_token_rule
 from meshd.envoy.values import Json, duration, extension, non_empty, request_mutation_filter
 from meshd.errors import ConfigError
 from meshd.net.clients.blocklist import blocked_address_reason
@@ -92,6 +93,7 @@ def _all_of(requirements: Sequence[Json]) -> Json:
 
 def _provider(spec: TokenRules, index: int, locations: Sequence[LocationKey]) -> Json:
     rule = spec.rules[index]
+    check_token_rule(rule)
     return non_empty(
         issuer=rule.issuer,
         audiences=list(rule.audiences),

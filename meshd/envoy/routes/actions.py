@@ -101,7 +101,8 @@ def split_header_operations(operations: HeaderOperations, side: str) -> tuple[He
         add=tuple(pair for pair in moved if pair[0] not in operations.remove),
     )
     written = {name for name, _ in (*early.set, *early.add)}
-    return early, HeaderOperations(
+    return early, attrs.evolve(
+        operations,
         remove=tuple(name for name in operations.remove if name not in written),
         set=tuple(pair for pair in operations.set if pair not in early.set),
         add=tuple(pair for pair in operations.add if pair not in moved),
@@ -262,10 +263,7 @@ def _weighted_cluster(weighted: WeightedCluster, early: Edits) -> Json:
                 "Envoy removes headers before it reads them: move the header removals of destination "
                 f"{weighted.cluster} to the headers of the whole rule"
             )
-        result |= header_edits(
-            HeaderOperations(base.remove, (*base.set, *more.set), (*base.add, *more.add)),
-            side,
-        )
+        result |= header_edits(attrs.evolve(base, set=(*base.set, *more.set), add=(*base.add, *more.add)), side)
     return result | non_empty(host_rewrite_literal=weighted.host_rewrite)
 
 

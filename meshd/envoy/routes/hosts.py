@@ -26,6 +26,7 @@ from meshd.envoy.routes.actions import (
     split_by_timeout,
     split_header_operations,
 )
+from meshd.envoy.unsupported import check_route
 from meshd.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, header_matcher, non_empty, string_matcher
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.claims import claim_path
@@ -150,7 +151,7 @@ def _with_destination_cookie(weighted: WeightedCluster, session: Session, *, tls
     parts += [f"Max-Age={max(1, round(session.lifetime))}"] if session.lifetime else []
     parts += ["SameSite=Lax", *(["Secure"] if tls else [])] if session.guarded else []
     before = weighted.response_headers
-    edits = HeaderOperations(before.remove, before.set, (*before.add, ("set-cookie", "; ".join(parts))))
+    edits = attrs.evolve(before, add=(*before.add, ("set-cookie", "; ".join(parts))))
     return attrs.evolve(weighted, response_headers=edits)
 
 
@@ -294,8 +295,7 @@ def without_domains(hosts: Iterable[Json], taken: Container[str]) -> Iterator[Js
 
 
 def _routes(route: Route, context: RouteContext) -> list[Json]:
-    if isinstance(route.action, Forward) and route.action.retry is not None and route.action.retry.min_interval:
-        context.omit("a minimum pause before retries: Envoy uses the backoff of an HTTPRoute as the first maximum")
+    check_route(route, context.omit)
     result = _route(route, context)
     return split_by_timeout(result, route.action) if isinstance(route.action, Forward) else [result]
 

@@ -196,7 +196,7 @@ def test_a_route_to_several_has_what_each_wants_hashed() -> None:
 
 
 def test_sessions() -> None:
-    forward = Forward((WeightedCluster("a"),), session=Session("stay", lifetime=60, guarded=True))
+    forward = Forward((WeightedCluster("a"),), session=Session("stay", lifetime=60, permanent=True, guarded=True))
     (made,) = routes(route("r", action=forward))
     (of_the_chain,) = session_filters([table(route("a")), table(route("r", action=forward))])
     assert of_the_chain["name"] in made["typed_per_filter_config"]
