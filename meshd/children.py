@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Callable
 from typing import Final
 
@@ -59,15 +58,14 @@ def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], Non
     The main thread must fork the child. The kernel treats the end of the forking thread, for example one of trio's
     workers, as the end of the parent.
     """
-    if not sys.platform.startswith("linux"):
-        return lambda: None
     # Loaded only when needed, because it takes a megabyte.
     import ctypes
 
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
+    prctl = getattr(ctypes.CDLL(None, use_errno=True), "prctl", None)
 
     def set_death_signal() -> None:
-        prctl(PR_SET_PDEATHSIG, number, 0, 0, 0)
+        if prctl is not None:
+            prctl(PR_SET_PDEATHSIG, number, 0, 0, 0)
 
     return set_death_signal
 
@@ -75,7 +73,7 @@ def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], Non
 async def wait_exit(process: subprocess.Popen[bytes]) -> int:
     """The exit code, once there is one; negative for a signal."""
     try:
-        watch = os.pidfd_open(process.pid)
+        watch = os.pidfd_open(process.pid)  # type: ignore[attr-defined, unused-ignore]
     except (AttributeError, OSError):
         while (code := process.poll()) is None:  # noqa: ASYNC110 - there is no notification
             await trio.sleep(POLL_INTERVAL)

@@ -19,7 +19,7 @@ find_python() {
             return
         fi
     done
-    fail "Python 3.11 or newer is needed and was not found (set PYTHON to where it is)"
+    fail "Python 3.11 or newer is needed and was not found (set PYTHON to where it is; on macOS: brew install python)"
 }
 
 make_venv() {
@@ -39,17 +39,14 @@ make_venv() {
 }
 
 install() {
-    set -- $groups
+    arguments=""
+    for group in $groups; do arguments="$arguments --group $group"; done
     if command -v uv >/dev/null; then
-        arguments=""
-        for group in "$@"; do arguments="$arguments --group $group"; done
         # shellcheck disable=SC2086
         uv pip install --quiet --python "$venv/bin/python" --compile-bytecode -c constraints.txt $arguments -e . && return
         echo "meshd: uv could not install; trying pip" >&2
         "$venv/bin/python" -m ensurepip >/dev/null 2>&1 || true
     fi
-    arguments=""
-    for group in "$@"; do arguments="$arguments --group $group"; done
     # Dependency groups came with pip 25.1.
     "$venv/bin/python" -m pip install --quiet --upgrade "pip>=25.1"
     # shellcheck disable=SC2086

@@ -43,8 +43,8 @@ def enter_pod(network: int) -> None:
             _call_libc("setns", owner, CLONE_NEWUSER)
             with contextlib.suppress(PermissionError):  # A user namespace can forbid this.
                 os.setgroups([])
-            os.setresgid(0, 0, 0)
-            os.setresuid(0, 0, 0)
+            os.setresgid(0, 0, 0)  # type: ignore[attr-defined, unused-ignore]
+            os.setresuid(0, 0, 0)  # type: ignore[attr-defined, unused-ignore]
     finally:
         os.close(owner)
     # Otherwise each program that root starts would get the capabilities again.

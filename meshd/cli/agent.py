@@ -12,6 +12,7 @@ from meshd.capture.docker.settings import DockerSettings
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.net.address import is_ip_literal
+from meshd.net.linux import require_linux
 
 DOCKER = DockerSettings()
 
@@ -186,6 +187,9 @@ def agent(
 
     Example: meshd agent --control https://mesh:15012 --ca-hash sha256:... --token-file token
     """
+    require_linux(
+        "the node agent", "which identifies programs and redirects containers; use sidecars, or run it in a container"
+    )
     certificate = join.proof()
     access = shared.ControlFlags(join.control, join.token, join.token_file, join.trust_bundle, join.ca_hash).access()
     settings = AgentSettings(

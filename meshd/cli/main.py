@@ -173,8 +173,9 @@ def is_pipe_closed() -> bool:
     """Whether the reader of our output has closed the pipe. A failed connection of ours gives the same error."""
     poll = select.poll()
     for stream in (sys.stdout, sys.stderr):
-        poll.register(stream.fileno(), 0)
-    return bool(poll.poll(0))
+        # macOS reports nothing about a descriptor without a requested event.
+        poll.register(stream.fileno(), select.POLLOUT)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))
 
 
 def discard_output() -> None:

@@ -14,6 +14,7 @@ from meshd.app.settings import ListenAddress, ServiceBind, SidecarSettings, Work
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.net.address import Address, is_ip_literal
+from meshd.net.linux import require_linux
 from meshd.protocol.snapshot.root import Probe
 
 
@@ -227,6 +228,8 @@ def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:
     """The settings that only sidecars have. With ``--node-capture``, it blocks until the node has installed the rules."""
     _check_flags(flags)
     application, addresses, integration = flags.application, flags.addresses, flags.integration
+    if integration.captured:
+        require_linux("--captured", "which redirects connections; use --upstream, with --bind or HTTP_PROXY for calls")
     if integration.node_capture:
         from meshd.capture.node.status import wait_captured
 

@@ -10,7 +10,6 @@ Source: capabilities(7), "Effect of user ID changes on capabilities" and "The se
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -145,8 +144,6 @@ def switch_user(user: ServiceUser) -> None:
     Raises:
         StartError: the kernel does not allow it.
     """
-    if not sys.platform.startswith("linux"):
-        return
     import ctypes
 
     libc = ctypes.CDLL(None, use_errno=True)

@@ -24,7 +24,7 @@ def _accept(listener: Any) -> tuple[socket.socket, Any]:
 
 
 def _probe() -> bool:
-    kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+    kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK  # type: ignore[attr-defined, unused-ignore]
     with socket.socket(socket.AF_UNIX, kind) as listener, socket.socket(socket.AF_UNIX, kind) as client:
         # Linux chooses names that need neither a file nor a network.
         listener.bind("")
@@ -36,5 +36,5 @@ def _probe() -> bool:
             return bool(peer == accepted.getpeername() == client.getsockname())
 
 
-INTERNAL: Final = Internal("accept", _probe)
+INTERNAL: Final = Internal("accept", _probe, needs_linux=True)
 _IS_ACTIVE: Final = INTERNAL.is_active

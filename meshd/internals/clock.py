@@ -107,4 +107,4 @@ def _probe() -> bool:
     return trio.run(_try_waiting, clock, clock=clock)
 
 
-INTERNAL: Final = Internal("clock", _probe)
+INTERNAL: Final = Internal("clock", _probe, needs_linux=True)

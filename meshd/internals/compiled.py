@@ -82,7 +82,7 @@ class LibraryFinder:
         except OSError as error:
             return f"{self._library} cannot be read: {(error.strerror or str(error)).lower()}"
         except ImportError as error:
-            if os.statvfs(self._directory).f_flag & os.ST_NOEXEC:
+            if os.statvfs(self._directory).f_flag & getattr(os, "ST_NOEXEC", 0):
                 return f"{self._directory} is mounted with noexec"
             return f"the system cannot load the compiled modules: {error}"
         sys.modules[LIBRARY] = library

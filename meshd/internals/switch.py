@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -35,12 +36,17 @@ class Internal:
         probe: Tries the interface without waiting, and returns whether it behaves as expected. It runs once, before
             the first use, so a process does not load a library only for its probe.
         is_needed: False if this version of Python has made the interface public.
+        needs_linux: Whether the probe or the interface works only on Linux.
     """
 
-    def __init__(self, name: str, probe: Callable[[], bool], *, is_needed: bool = True) -> None:
+    def __init__(
+        self, name: str, probe: Callable[[], bool], *, is_needed: bool = True, needs_linux: bool = False
+    ) -> None:
         self.name = name
         self._probe = probe
         self._problem: str | None = None if is_needed else "this Python has a public interface for it"
+        if needs_linux and sys.platform != "linux":
+            self._problem = "this system is not Linux"
 
     @property
     def is_active(self) -> bool:

@@ -17,7 +17,7 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from meshd.net.linux import END, NETLINK_HEADER, SOCK_DIAG, diag_request
+from meshd.net.linux import END, NETLINK_HEADER, diag_request, open_sock_diag
 
 _BIND_TO_IFINDEX: Final = 62
 _MISSING_DEVICE: Final = 2**31 - 1
@@ -34,10 +34,9 @@ def refuse_new_clients(sock: socket.socket) -> None:
 
 def has_handshakes(sock: socket.socket) -> bool:
     """Whether the kernel has answered a client at the port of this socket, and waits for its last packet."""
-    if sys.platform != "linux" or sock.family == socket.AF_UNIX:
+    if sock.family == socket.AF_UNIX:
         return False
-    kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-    with suppress(OSError), socket.socket(socket.AF_NETLINK, kind, SOCK_DIAG) as kernel:
+    with suppress(OSError), open_sock_diag() as kernel:
         kernel.send(diag_request(sock.family, sock.getsockname()[1], _SYN_RECEIVED))
         return NETLINK_HEADER.unpack_from(kernel.recv(NETLINK_HEADER.size))[1] not in END
     return False

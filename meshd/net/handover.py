@@ -16,6 +16,7 @@ import json
 import os
 import socket
 import struct
+import sys
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
@@ -31,8 +32,14 @@ MAX_FDS_PER_SEND = 253
 _HEADER = struct.Struct("!II")
 """The size of the message in bytes, and the number of its descriptors."""
 _CLOSE_ON_EXEC = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
-_CREDENTIALS = struct.Struct("3i")
-"""``struct ucred``: process, user and group (unix(7), SO_PEERCRED)."""
+if sys.platform == "linux":
+    # Each is the level and the number of a socket option, and the place of the value: ``struct ucred`` in unix(7).
+    _PEER_PROCESS = (socket.SOL_SOCKET, socket.SO_PEERCRED, struct.Struct("i8x"))
+    _PEER_USER = (socket.SOL_SOCKET, socket.SO_PEERCRED, struct.Struct("4xI4x"))
+else:
+    # LOCAL_PEERPID, and LOCAL_PEERCRED with ``struct xucred``: sys/un.h and sys/ucred.h of macOS.
+    _PEER_PROCESS = (0, 2, struct.Struct("i"))
+    _PEER_USER = (0, 1, struct.Struct("4xI68x"))
 
 
 @attrs.frozen
@@ -61,18 +68,19 @@ class Channel:
     @property
     def peer_user(self) -> int | None:
         """The user id of the other process when it connected; None when the system does not report it."""
-        return self._credential(1)
+        return self._credential(*_PEER_USER)
 
     @property
     def peer_process(self) -> int | None:
         """The process id of the other process when it connected; None when the system does not report it."""
-        return self._credential(0)
+        return self._credential(*_PEER_PROCESS)
 
-    def _credential(self, index: int) -> int | None:
-        if not hasattr(socket, "SO_PEERCRED"):
+    def _credential(self, level: int, option: int, layout: struct.Struct) -> int | None:
+        try:
+            return int(layout.unpack(self._sock.getsockopt(level, option, layout.size))[0])
+        except OSError:
+            # macOS does not report a process that has disconnected.
             return None
-        data = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        return int(_CREDENTIALS.unpack(data)[index])
 
     async def send(self, data: bytes, descriptors: Sequence[int] = ()) -> None:
         """Send a message. The descriptors stay open in this process.

@@ -18,7 +18,12 @@ from contextlib import suppress
 from typing import Final
 
 from meshd.net.address import Address
-from meshd.net.linux import BY_FAMILY, NETLINK_HEADER, SOCK_DIAG
+from meshd.net.linux import BY_FAMILY, NETLINK_HEADER, open_sock_diag, read_tcp_info
+
+if sys.platform == "darwin":
+    TCP_KEEPIDLE: Final = socket.TCP_KEEPALIVE
+else:
+    TCP_KEEPIDLE: Final = socket.TCP_KEEPIDLE
 
 _NLM_F_REQUEST: Final = 1
 _KEEPALIVE_TIMER: Final = 2
@@ -31,11 +36,8 @@ MIN_UNANSWERED_PACKETS: Final = 2
 
 def time_until_probe(source: Address, destination: Address) -> float | None:
     """Seconds until a connected socket of this machine may send a keep-alive probe; None if that is not known."""
-    if sys.platform != "linux":
-        return None
     family = socket.AF_INET6 if ":" in source.host else socket.AF_INET
-    kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-    with suppress(OSError, struct.error), socket.socket(socket.AF_NETLINK, kind, SOCK_DIAG) as kernel:
+    with suppress(OSError, struct.error), open_sock_diag() as kernel:
         hosts = (socket.inet_pton(family, each.host) for each in (source, destination))
         request = struct.pack(
             "!BB2xiHH16s16s4xq", family, socket.IPPROTO_TCP, -1, source.port, destination.port, *hosts, -1
@@ -51,7 +53,7 @@ def time_until_probe(source: Address, destination: Address) -> float | None:
 def shorten_keepalive(sock: socket.socket, seconds: int) -> None:
     """Send the first probe, and each further one, after this time at the latest."""
     with suppress(OSError):
-        for option in (socket.TCP_KEEPINTVL, socket.TCP_KEEPIDLE):
+        for option in (socket.TCP_KEEPINTVL, TCP_KEEPIDLE):
             if seconds < sock.getsockopt(socket.IPPROTO_TCP, option):
                 sock.setsockopt(socket.IPPROTO_TCP, option, seconds)
 
@@ -59,10 +61,9 @@ def shorten_keepalive(sock: socket.socket, seconds: int) -> None:
 def has_timed_out(sock: socket.socket) -> bool:
     """Whether the peer has answered nothing for as long as the keep-alive settings of the socket allow."""
     with suppress(OSError):
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        retransmissions, probes, silence_ms = _TCP_INFO.unpack(info)
+        retransmissions, probes, silence_ms = _TCP_INFO.unpack(read_tcp_info(sock, _TCP_INFO.size))
         if max(retransmissions, probes) >= MIN_UNANSWERED_PACKETS:
-            options = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
+            options = (TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
             idle, interval, count = (sock.getsockopt(socket.IPPROTO_TCP, each) for each in options)
             return bool(silence_ms / 1000 >= idle + interval * count)
     return False

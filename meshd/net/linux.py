@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
 
 SO_ORIGINAL_DST = 80
@@ -32,7 +33,18 @@ _SIZE_IPV4 = 16
 """``struct sockaddr_in``."""
 _SIZE_IPV6 = 28
 """``struct sockaddr_in6``."""
-_LINUX = sys.platform == "linux"
+IS_LINUX: Final = sys.platform == "linux"
+"""For an early return: after one that tests ``sys.platform``, mypy reports unreachable code on other systems."""
+
+
+def require_linux(feature: str, explanation: str) -> None:
+    """Refuse a feature on other systems. ``explanation`` continues the message after "needs Linux,".
+
+    Raises:
+        StartError: this is not Linux.
+    """
+    if not IS_LINUX:
+        raise StartError(f"{feature} needs Linux, {explanation}")
 
 
 def original_destination(sock: socket.socket, local: Address) -> Address | None:
@@ -42,7 +54,7 @@ def original_destination(sock: socket.socket, local: Address) -> Address | None:
         sock: An accepted connection.
         local: Its local address. For IPv4 on a socket of both families, an IPv4 address.
     """
-    if not _LINUX:
+    if not IS_LINUX:
         return None
     ipv6 = ":" in local.host
     try:
@@ -76,15 +88,24 @@ _UNACKNOWLEDGED: Final = slice(24, 28)
 _TCP_INFO_SIZE: Final = 28
 
 
+def read_tcp_info(sock: socket.socket, size: int) -> bytes:
+    """The first bytes of ``struct tcp_info``.
+
+    Raises:
+        OSError: the kernel does not tell it.
+    """
+    if sys.platform == "linux":
+        return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, size)
+    raise OSError("only Linux has TCP_INFO")
+
+
 def is_unacknowledged(sock: socket.socket) -> bool:
     """Whether the same data was repeated several times without any answer.
 
     False when the kernel does not report it.
     """
-    if sys.platform != "linux":
-        return False
     try:
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_SIZE)
+        info = read_tcp_info(sock, _TCP_INFO_SIZE)
     except OSError:
         return False
     # The kernel also sends probes to a peer that reads nothing, but such a peer has acknowledged all data, and
@@ -95,14 +116,16 @@ def is_unacknowledged(sock: socket.socket) -> bool:
 
 
 _SIOCOUTQ: Final = 0x5411
+_SO_NWRITE: Final = 0x1024
+"""The same number on macOS, as a socket option (sys/socket.h)."""
 
 
 def unacknowledged_size(sock: socket.socket) -> int:
-    """The number of bytes in the send queue of a TCP socket, where a FIN counts as one. 0 when it is unknown."""
-    if not _LINUX:
-        return 0
+    """The number of bytes in the send queue of a TCP socket, where a FIN may count as one. 0 when it is unknown."""
     try:
-        return int.from_bytes(fcntl.ioctl(sock, _SIOCOUTQ, bytes(4)), sys.byteorder)
+        if IS_LINUX:
+            return int.from_bytes(fcntl.ioctl(sock, _SIOCOUTQ, bytes(4)), sys.byteorder)
+        return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
     except OSError:
         return 0
 
@@ -132,6 +155,17 @@ _LOOPBACK_PREFIXES: Final = {
 }
 
 
+def open_sock_diag() -> socket.socket:
+    """A non-blocking socket for requests about the sockets of this thread's network. The kernel answers immediately.
+
+    Raises:
+        OSError: the system has no such sockets, or the process has no room for one.
+    """
+    if sys.platform == "linux":
+        return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, SOCK_DIAG)
+    raise OSError("only Linux lists its sockets")
+
+
 def is_listening(address: Address) -> bool:
     """Whether a program certainly listens at an IP address and TCP port. False may mean that it is unknown."""
     try:
@@ -148,11 +182,7 @@ def find_listener(address: Address) -> bool:
         ValueError: the host is not an IP address.
     """
     server_address = ipaddress.ip_address(address.host)
-    if sys.platform != "linux":
-        raise OSError("only Linux lists its sockets")
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG) as kernel:
-        # The kernel answers immediately.
-        kernel.setblocking(False)  # noqa: FBT003
+    with open_sock_diag() as kernel:
         if server_address.version == 4:
             kernel.send(diag_request(socket.AF_INET, address.port))
             if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
@@ -243,7 +273,7 @@ def own_addresses() -> tuple[str, ...]:
 
     The address of the default route comes first, then those of other interfaces such as bridges of containers.
     """
-    if sys.platform != "linux":
+    if not IS_LINUX:
         return ()
     addresses: list[str] = []
     default_interface = ""

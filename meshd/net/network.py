@@ -12,7 +12,6 @@ import errno
 import logging
 import os
 import socket
-import sys
 from collections.abc import AsyncIterator, Callable, Container, Iterable
 from contextlib import asynccontextmanager
 from functools import lru_cache
@@ -26,6 +25,8 @@ from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.backlog import has_handshakes, refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
+from meshd.net.keepalive import TCP_KEEPIDLE
+from meshd.net.linux import IS_LINUX
 from meshd.net.poller import Poller, make_poller
 from meshd.net.sources import IPV4_SOURCES, ForeignSource
 from meshd.net.tcp import SocketConnection
@@ -208,6 +209,8 @@ def open_listener(address: Address, backlog: int | None, *, reuse_port: bool = F
     Raises:
         OSError: as ``bind`` does.
     """
+    if not IS_LINUX and address.port and not reuse_port:
+        _check_overlap(address)
     if address.host:
         return _bind(*_resolve(address), backlog, reuse_port=reuse_port)
     if socket.has_dualstack_ipv6():
@@ -218,6 +221,27 @@ def open_listener(address: Address, backlog: int | None, *, reuse_port: bool = F
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 raise
     return _bind(socket.AF_INET, ("0.0.0.0", address.port), backlog, reuse_port=reuse_port)  # noqa: S104 - "" asks for it
+
+
+def _check_overlap(address: Address) -> None:
+    """Refuse a port that another socket has at all addresses, or at loopback if this one needs all addresses.
+
+    Linux does this itself. With SO_REUSEADDR, macOS refuses only the same address, so a proxy would silently take a
+    part of another program's connections.
+
+    Raises:
+        OSError: the port is in use.
+    """
+    if is_wildcard_host(address.host):
+        hosts = ["127.0.0.1", "0.0.0.0", *(() if "." in address.host else ("::1",))]  # noqa: S104 - it does not listen
+    else:
+        hosts = ["::" if ":" in address.host else "0.0.0.0"]  # noqa: S104 - as above
+    for host in hosts:
+        try:
+            _bind(*_resolve(Address(host, address.port)), None, reuse_port=False).close()
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                raise
 
 
 def _resolve(address: Address) -> tuple[socket.AddressFamily, tuple[str | int, ...]]:
@@ -253,13 +277,7 @@ _BIND_ADDRESS_NO_PORT = 24
 """``IP_BIND_ADDRESS_NO_PORT`` (linux/in.h)."""
 _FREEBIND = 15
 """``IP_FREEBIND`` (linux/in.h)."""
-_INHERITS_OPTIONS = sys.platform == "linux"
-"""Whether accepted sockets inherit the options of their listener."""
-_KEEPALIVE_OPTIONS = tuple(
-    (getattr(socket, name), value)
-    for name, value in (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
-    if hasattr(socket, name)
-)
+_KEEPALIVE_OPTIONS = ((TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 3))
 """They detect a peer that has disappeared after 90 s."""
 
 
@@ -360,7 +378,8 @@ class SocketNetwork:
 
     def _adopt(self, sock: socket.socket, peer: tuple[str, int]) -> SocketConnection:
         sock.settimeout(0)
-        if not _INHERITS_OPTIONS:
+        if not IS_LINUX:
+            # On macOS, this fails for a client that has already sent a reset, and whose ``peer`` is None.
             set_socket_options(sock)
         return SocketConnection(sock, self._poller, _local_address(sock.getsockname()), to_address(peer))
 
@@ -413,7 +432,7 @@ def _bind_source(sock: socket.socket, source: str) -> None:
     The kernel chooses the port later, when the destination is known, so that each port can be used for several
     destinations.
     """
-    if sys.platform == "linux":
+    if IS_LINUX:
         with contextlib.suppress(OSError):  # Linux before 4.2
             sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
     if isinstance(source, ForeignSource):

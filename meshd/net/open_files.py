@@ -13,7 +13,7 @@ from typing import Final
 
 UNLIMITED: Final = sys.maxsize
 MACOS_OPEN_MAX: Final = 10_240
-"""macOS reports no hard limit, but some versions refuse a higher soft limit than this."""
+"""macOS reports no hard limit. Its kernel has another one (``kern.maxfilesperproc``), by default at least this."""
 MAX_RESERVED_FILES: Final = 512
 """For listeners, pipes, logs, the state directory and the control plane. A low limit reserves an eighth."""
 HINT: Final = "raise it with LimitNOFILE (systemd), --ulimit nofile (Docker) or /etc/security/limits.conf"
@@ -29,9 +29,8 @@ def current_limit() -> int:
 
 def raise_limit() -> None:
     """Raise the limit as far as the system allows. Child processes inherit it."""
-    _set_soft_limit(resource.getrlimit(resource.RLIMIT_NOFILE)[1])
-    if current_limit() < MACOS_OPEN_MAX:
-        _set_soft_limit(MACOS_OPEN_MAX)
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    _set_soft_limit(max(current_limit(), MACOS_OPEN_MAX) if hard == resource.RLIM_INFINITY else hard)
 
 
 def restore_limit() -> None:

@@ -47,9 +47,10 @@ plane needs milliseconds for so many responses."""
 
 
 class DelayedSends:
-    """The connections with waiting data."""
+    """The connections with waiting data. With ``max_waiting`` of them, all data is sent immediately."""
 
-    def __init__(self) -> None:
+    def __init__(self, max_waiting: int = MAX_DELAYED_SENDS) -> None:
+        self._max_waiting = max_waiting
         self.open = False
         """Whether the data is sent at the end of every round. Otherwise nothing may be added."""
         self._waiting: list[Callable[[], None]] = []
@@ -57,7 +58,7 @@ class DelayedSends:
     def add(self, release: Callable[[], None]) -> None:
         """Call ``release`` at the end of the round. It sends the data, and must neither wait nor raise."""
         self._waiting.append(release)
-        if len(self._waiting) >= MAX_DELAYED_SENDS:
+        if len(self._waiting) >= self._max_waiting:
             self.flush()
 
     def flush(self) -> None:
@@ -86,6 +87,10 @@ MAX_SLEEP: Final = 3600 * SECONDS
 """epoll does not accept an infinite time."""
 BRIEF_WAIT: Final = 0.005 * SECONDS
 """The time within which the second of two consecutive writes of a peer usually arrives."""
+END_CHECK_INTERVAL: Final = 0.1 * SECONDS
+"""The time between two searches of ``LevelPoller`` for ended streams with unread data."""
+_POLL_ENDED: Final[int] = select.POLLHUP | select.POLLERR | getattr(select, "POLLRDHUP", 0)
+"""macOS reports the end of the peer's stream as POLLHUP."""
 
 
 class EventCallback(Protocol):
@@ -157,7 +162,7 @@ class EdgePoller:
         self.sleeps_in_clock = False
         self._brief_waits: deque[Timer] = deque()
         self._has_waited = False
-        self._epoll = select.epoll()
+        self._epoll = select.epoll()  # type: ignore[attr-defined, unused-ignore]
         self._poll = self._epoll.poll
         self._now: Callable[[], float] = trio.current_time
         self._callbacks: dict[int, EventCallback] = {}
@@ -270,32 +275,40 @@ class LevelPoller:
     """The same with ``wait_readable`` and ``wait_writable``, for platforms without epoll (``Poller``).
 
     Each wait is a small task in the nursery of ``run``. It can only fail because the socket is closed, which ends
-    this wait. An end of the stream after unread data is reported only when the data was read.
+    this wait. No wait can detect an end of the stream after unread data, such as the last alert of TLS. So a timer
+    checks these sockets.
     """
 
     edge_triggered = False
     sleeps_in_clock = False
-    delayed_sends: DelayedSends | None = None
-    """Always None. Held messages need an event when the socket becomes writable, and here each wait is requested
-    separately."""
 
     def __init__(self) -> None:
+        # Nothing is delayed. But only with this object does a connection keep what the kernel does not accept, and TLS
+        # needs that for ``send_nowait``.
+        immediate_sends = DelayedSends(max_waiting=1)
+        immediate_sends.open = True
+        self.delayed_sends: DelayedSends | None = immediate_sends
         self.timers = Timers()
         # A socket has at most one running wait of each kind.
         self._callbacks: dict[socket.socket, EventCallback] = {}
         self._watched: set[tuple[socket.socket, int]] = set()
         self._nursery: trio.Nursery | None = None
         self._pending: list[tuple[socket.socket, int]] = []
+        self._unread: set[socket.socket] = set()
+        self._end_check: Timer | None = None
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
         self._callbacks[sock] = wake
         self.rearm(sock, READABLE)
 
     def unregister(self, sock: socket.socket) -> None:
+        self._unread.discard(sock)
         if self._callbacks.pop(sock, None) is not None:
             trio.lowlevel.notify_closing(sock)
 
     def rearm(self, sock: socket.socket, flags: int) -> None:
+        if flags == READABLE:
+            self._unread.discard(sock)
         if self._nursery is None:
             self._pending.append((sock, flags))
         elif (sock, flags) not in self._watched:
@@ -330,7 +343,25 @@ class LevelPoller:
             flags, error = flags | HUNG_UP, failure
         finally:
             self._watched.discard((sock, flags & (READABLE | WRITABLE)))
+        if flags == READABLE and sock in self._callbacks:
+            self._unread.add(sock)
         self._dispatch(sock, flags, error)
+        self._schedule_end_check()
+
+    def _schedule_end_check(self) -> None:
+        if self._unread and self._end_check is None:
+            self._end_check = self.timers.after(END_CHECK_INTERVAL, self._check_ends)
+
+    def _check_ends(self) -> None:
+        poll, sockets = select.poll(), {sock.fileno(): sock for sock in self._unread}
+        for fd in sockets:
+            poll.register(fd, select.POLLIN | _POLL_ENDED)
+        for fd, events in poll.poll(0):
+            if events & _POLL_ENDED:
+                self._unread.discard(sockets[fd])
+                self._dispatch(sockets[fd], READABLE | PEER_ENDED)
+        self._end_check = None
+        self._schedule_end_check()
 
     async def _wait_readable(self, sock: socket.socket) -> int:
         """The state of a readable socket. Checks for data or the end without reading."""

@@ -116,7 +116,7 @@ class SendBuffer:
         await self._send_held()
         while True:
             try:
-                return os.splice(pipe, self._sock.fileno(), max_size, flags=os.SPLICE_F_NONBLOCK)
+                return os.splice(pipe, self._sock.fileno(), max_size, flags=os.SPLICE_F_NONBLOCK)  # type: ignore[attr-defined, no-any-return, unused-ignore]
             except BlockingIOError:
                 await self._wait_writable()
             except OSError as error:
@@ -173,12 +173,15 @@ class SendBuffer:
 
     async def _wait_writable(self) -> None:
         """Wait for room, after the kernel has reported that there is none."""
-        self.writable = False
-        if not self._poller.edge_triggered:
-            self._poller.rearm(self._sock, WRITABLE)
+        self._request_writable()
         while not self.writable:
             self._writer = current_task()
             await wait_task_rescheduled(self._abort_wait)
+
+    def _request_writable(self) -> None:
+        self.writable = False
+        if not self._poller.edge_triggered:
+            self._poller.rearm(self._sock, WRITABLE)
 
     def _abort_wait(self, _: object) -> Abort:
         self._writer = None
@@ -206,7 +209,7 @@ class SendBuffer:
             return
         if sent < len(data):
             self._rest = memoryview(data)[sent:]
-            self.writable = False
+            self._request_writable()
 
     def on_writable(self) -> None:
         """There is room again, or the connection has ended."""

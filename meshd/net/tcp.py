@@ -46,7 +46,7 @@ from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_resch
 from meshd.errors import ConnectionLost, MeshdError, describe_os_error
 from meshd.net.abc import Connection, ReceiveInterrupted, TlsInfo
 from meshd.net.address import Address
-from meshd.net.keepalive import has_timed_out, shorten_keepalive, time_until_probe
+from meshd.net.keepalive import TCP_KEEPIDLE, has_timed_out, shorten_keepalive, time_until_probe
 from meshd.net.linger import call_when_delivered, wait_delivered
 from meshd.net.linux import is_unacknowledged, original_destination, unacknowledged_size
 from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
@@ -242,7 +242,7 @@ class SocketConnection:
         if not self._readable:
             return None
         try:
-            size = os.splice(self._sock.fileno(), pipe, max_size, flags=os.SPLICE_F_NONBLOCK)
+            size: int = os.splice(self._sock.fileno(), pipe, max_size, flags=os.SPLICE_F_NONBLOCK)  # type: ignore[attr-defined, unused-ignore]
         except BlockingIOError:
             self._readable = False
             if self._rearm is not None:
@@ -294,13 +294,18 @@ class SocketConnection:
         """
         if self._error is not None:
             return
-        for name, value, max_value in (
-            ("TCP_KEEPIDLE", after, _MAX_KEEPALIVE_TIME),
-            ("TCP_KEEPINTVL", interval, _MAX_KEEPALIVE_TIME),
-            ("TCP_KEEPCNT", probes, _MAX_KEEPALIVE_PROBES),
+        for option, value, max_value in (
+            (TCP_KEEPIDLE, after, _MAX_KEEPALIVE_TIME),
+            (socket.TCP_KEEPINTVL, interval, _MAX_KEEPALIVE_TIME),
+            (socket.TCP_KEEPCNT, probes, _MAX_KEEPALIVE_PROBES),
         ):
-            if value and hasattr(socket, name):
-                self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, max_value))
+            if value:
+                self._set_option(socket.IPPROTO_TCP, option, min(value, max_value))
+
+    def _set_option(self, level: int, option: int, value: int | bytes) -> None:
+        # macOS refuses all options after a reset. The next read or write reports the reset.
+        with contextlib.suppress(OSError):
+            self._sock.setsockopt(level, option, value)
 
     def copy_keepalive(self, client: SocketConnection, age: float) -> None:
         """Use the keep-alive time of the local program that opened ``client`` ``age`` seconds ago."""
@@ -317,7 +322,6 @@ class SocketConnection:
         return has_timed_out(self._sock)
 
     def has_unacknowledged_data(self) -> bool:
-        """Always False on other systems than Linux."""
         return self._error is None and unacknowledged_size(self._sock) > 0
 
     def unresponsive(self) -> bool:
@@ -351,8 +355,7 @@ class SocketConnection:
 
     def _reset(self) -> None:
         """Send a reset to the peer when this connection is closed."""
-        with contextlib.suppress(OSError):  # BSD systems refuse this after the peer has disconnected.
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
+        self._set_option(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
 
     def close(self) -> None:
         """See ``Connection.close``. The kernel still delivers sent data, unless there is unread data."""
@@ -632,11 +635,11 @@ def _make_pipe() -> Pipe | None:
     None when the process has no descriptors left, or the user's limit for pipes is reached (pipe(7)).
     """
     try:
-        pipe = Pipe(*os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC))
+        pipe = Pipe(*os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC))  # type: ignore[attr-defined, unused-ignore]
     except OSError:
         return None
     try:
-        fcntl.fcntl(pipe.into, fcntl.F_SETPIPE_SZ, PIPE_SIZE)
+        fcntl.fcntl(pipe.into, fcntl.F_SETPIPE_SZ, PIPE_SIZE)  # type: ignore[attr-defined, unused-ignore]
     except OSError:
         pipe.close()
         return None

@@ -6,7 +6,6 @@ import errno
 import logging
 import os
 import socket
-import sys
 
 import pytest
 import trio
@@ -20,6 +19,7 @@ from meshd.net.network import SocketListener, SocketNetwork, open_socket_network
 from meshd.net.poller import EVENTS_PER_POLL, EdgePoller, LevelPoller
 from tests.support.fakes.connections import LOOPBACK, connected_pair, open_network, receive_exactly
 from tests.support.system.ports import free_port
+from tests.support.system.programs import needs_linux
 
 
 async def test_nobody_there_is_refused(network):
@@ -96,7 +96,7 @@ async def test_a_taken_port_says_so(network):
     listener.close()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other loopback addresses than one are Linux's")
+@needs_linux
 @pytest.mark.parametrize("hosts", [("", "127.0.0.2"), ("127.0.0.2", ""), ("0.0.0.0", "127.0.0.2")])
 async def test_one_address_of_a_port_and_all_others(network, hosts):
     first = network.listen(Address(hosts[0], 0))
@@ -124,6 +124,7 @@ async def test_one_address_of_a_port_and_all_others(network, hosts):
     general.close()
 
 
+@needs_linux
 async def test_options_are_set_on_both_ends(socket_pair):
     client, server = await socket_pair()
     for connection in (client, server):
@@ -134,7 +135,7 @@ async def test_options_are_set_on_both_ends(socket_pair):
         assert not os.get_inheritable(sock.fileno())
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="others name these options otherwise, or have other bounds")
+@needs_linux
 async def test_a_connection_may_have_keepalives_of_its_own(socket_pair):
     client, _ = await socket_pair()
 
@@ -163,7 +164,7 @@ async def test_urgent_data_does_not_strand_what_is_behind_it(socket_pair):
         assert await receive_exactly(server, 11) == b"beforeafter"
 
 
-@pytest.mark.parametrize("make_poller", [EdgePoller, LevelPoller])
+@pytest.mark.parametrize("make_poller", [pytest.param(EdgePoller, marks=needs_linux), LevelPoller])
 async def test_many_connections_at_once(nursery, make_poller):
     """More become ready in one go than are told in one round."""
     count = EVENTS_PER_POLL + 44 if make_poller is EdgePoller else 60
@@ -211,6 +212,18 @@ async def test_a_hang_up_may_close_others_that_are_about_to_be_told(network):
     for server in servers:
         with pytest.raises(trio.ClosedResourceError):
             await server.receive()
+
+
+async def test_the_fallback_poller_reports_an_end_after_unread_data(nursery, monkeypatch):
+    monkeypatch.setattr("meshd.net.poller.END_CHECK_INTERVAL", 0.001)
+    client, server = await connected_pair(await open_network("sockets-fallback", nursery))
+    ended = trio.Event()
+    server.on_hangup = ended.set
+    await client.send(b"last")
+    client.close()
+    await ended.wait()
+    assert [await server.receive(), await server.receive()] == [b"last", b""]
+    server.close()
 
 
 async def test_a_connection_made_before_the_fallback_poller_runs_is_told_too(nursery):
@@ -396,7 +409,6 @@ async def test_the_fallback_tells_of_a_reset(nursery):
 
 
 async def test_unread_bytes_do_not_hide_a_hang_up(socket_pair):
-    """Only an edge-triggered poller sees an end that lies behind unread bytes."""
     client, server = await socket_pair()
     calls = trio.Event()
     server.on_hangup = calls.set

@@ -20,6 +20,7 @@ from meshd.net.poller import MAX_DELAYED_SENDS, DelayedSends, EdgePoller
 from meshd.net.send_buffer import MAX_HELD_SIZE, SendBuffer
 from meshd.net.tcp import SocketConnection
 from tests.support.fakes.connections import connected_pair, receive_all, receive_exactly
+from tests.support.system.programs import needs_linux
 
 MEGABYTE = 1 << 20
 
@@ -159,6 +160,7 @@ async def test_nobody_waits_behind_many() -> None:
     assert gone == list(range(MAX_DELAYED_SENDS))
 
 
+@needs_linux
 async def test_without_the_poller_everything_goes_at_once(nursery) -> None:
     poller = EdgePoller()
     one, other = await connected_pair(SocketNetwork(poller))
@@ -226,7 +228,7 @@ class FakePoller:
         self.rearms += 1
 
 
-@pytest.mark.parametrize("step", ["send", "splice", "eof"])
+@pytest.mark.parametrize("step", ["send", pytest.param("splice", marks=needs_linux), "eof"])
 async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_clock, monkeypatch, step) -> None:
     def send(data):
         if next(is_full):
@@ -253,7 +255,7 @@ async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_cl
     while buffer.busy:
         buffer.on_writable()
         await trio.sleep(1)
-    assert (b"".join(sent), poller.rearms) == (b"abcd", {"send": 7, "splice": 5, "eof": 4}[step])
+    assert (b"".join(sent), poller.rearms) == (b"abcd", {"send": 8, "splice": 6, "eof": 5}[step])
 
 
 async def test_a_failed_or_ended_connection_accepts_no_data(nursery, autojump_clock) -> None:

@@ -21,6 +21,7 @@ from meshd.app.control.stores import check_store, is_etcd
 from meshd.certs import files
 from meshd.control import discovery
 from meshd.errors import ConfigError, StartError, describe_os_error
+from meshd.net.linux import IS_LINUX
 
 logger = logging.getLogger(__name__)
 
@@ -181,11 +182,12 @@ def warn_about_other(use: DirectoryUse, runtime: Path) -> None:
         return
     process = next((pid for _, pid in use.others if pid), 0)
     where = address_of(process, runtime)
+    unknown = "a process of another container" if IS_LINUX else "another process"
     logger.warning(
         "another control plane already uses %s: %s. Stop one of them%s, because proxies without --control use only the "
         "first one. For a second mesh, start this one with its own --store and --state",
         " and ".join(str(directory) for directory, _ in use.others),
-        f"process {process}{f' at {where}' if where else ''}" if process else "a process of another container",
+        f"process {process}{f' at {where}' if where else ''}" if process else unknown,
         f" (kill {process})" if process else "",
     )
 

@@ -20,6 +20,8 @@ from meshd.app.settings import ListenAddress
 from meshd.children import describe_exit, die_with_parent, wait_exit
 from meshd.errors import StartError
 from meshd.net.address import Address
+from meshd.net.linux import IS_LINUX
+from meshd.net.network import open_listener
 
 RESTART_DELAY = 1.0
 """Seconds between a crash and a new start."""
@@ -186,7 +188,7 @@ class PortReservations:
         raise StartError(f"--port {wanted}: {reason}; use another port (0 selects a free one)")
 
     def _claim(self, port: int) -> bool:
-        if sys.platform != "linux":
+        if not IS_LINUX:
             return True
         claim = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -200,10 +202,8 @@ class PortReservations:
 
 def _bind_problem(address: Address) -> str:
     """Why the port cannot be bound now, "" when it can."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     try:
-        # SO_REUSEADDR, as for our listeners: old closed connections do not block a port.
-        with socket.create_server((address.host, address.port), family=family):
+        with open_listener(address, 1):
             return ""
     except OSError as error:
         return os.strerror(error.errno).lower() if error.errno else str(error)

@@ -201,7 +201,7 @@ async def _connect(container_address: str) -> _AgentConnection:
         ConnectionLost: the container has lost ``container_address``, so it has ended while no agent was running.
     """
     while not container_address or _has_address(container_address):
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)  # type: ignore[attr-defined, unused-ignore]
         is_connected = sock.connect_ex(messages.AGENT_SOCKET) == 0
         channel = Channel(sock, max_size=MAX_STATE_SIZE)
         if is_connected and channel.peer_user == 0:

@@ -20,7 +20,6 @@ import logging
 import os
 import shutil
 import socket
-import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -98,10 +97,6 @@ class EnvoyDataPlane:
 
         With ``--workers auto``, the first configuration sets the number of threads, at most ``max_workers``.
         """
-        if not sys.platform.startswith("linux"):
-            raise StartError(
-                "--envoy needs Linux, where a supervisor can hold a port for another process; omit the flag"
-            )
         self._program = find(settings.envoy)
         self._engine = engine
         self._deps = deps

@@ -98,7 +98,7 @@ class Handover:
 
     async def _receive(self, channel: Channel) -> None:
         try:
-            if channel.peer_user not in (None, os.geteuid()):
+            if channel.peer_user != os.geteuid():
                 logger.warning("another user has requested this process's sockets", extra={"user": channel.peer_user})
                 return
             request = None

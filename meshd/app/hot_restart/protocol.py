@@ -166,8 +166,16 @@ def connect_running_processes(directory: Path) -> list[socket.socket]:
 @contextmanager
 def _short_path(path: Path) -> Iterator[str]:
     """A shorter name for the path, because the address of a Unix socket has little room."""
-    if len(os.fsencode(path)) <= MAX_SOCKET_PATH_LENGTH or not Path("/proc/self/fd").exists():
+    if len(os.fsencode(path)) <= MAX_SOCKET_PATH_LENGTH:
         yield str(path)
+        return
+    if not Path("/proc/self/fd").exists():
+        import tempfile
+
+        # On macOS, TMPDIR alone takes half of the room.
+        with tempfile.TemporaryDirectory(prefix="meshd-", dir="/tmp") as temporary:
+            Path(temporary, "link").symlink_to(path.parent.absolute())
+            yield f"{temporary}/link/{path.name}"
         return
     directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -25,6 +25,10 @@ from meshd.policy.adapters.watchdog import Watchdog
 
 logger = logging.getLogger(__name__)
 
+# macOS has no real-time signals.
+_SIGRTMIN: Final[int] = getattr(signal, "SIGRTMIN", 0)
+_SIGRTMAX: Final[int] = getattr(signal, "SIGRTMAX", 0)
+
 _UNHANDLED_SIGNALS: Final = frozenset(
     {
         # No process can handle them.
@@ -76,7 +80,7 @@ def name_of(number: int) -> str:
     """The name of a signal: ``SIGUSR1``, ``SIGRTMIN+3``."""
     with contextlib.suppress(ValueError):
         return signal.Signals(number).name
-    return f"SIGRTMIN+{number - signal.SIGRTMIN}"
+    return f"SIGRTMIN+{number - _SIGRTMIN}"
 
 
 def effect_of(number: int) -> Effect:
@@ -87,7 +91,7 @@ def effect_of(number: int) -> Effect:
 def handled_signals() -> tuple[int, ...]:
     """The signals for the event loop of a process."""
     possible = (number for number in signal.valid_signals() if name_of(number) not in _UNHANDLED_SIGNALS)
-    return tuple(sorted(number for number in possible if number != signal.SIGRTMAX or _can_handle(number)))
+    return tuple(sorted(number for number in possible if number != _SIGRTMAX or _can_handle(number)))
 
 
 def _ignore(_number: int, _frame: object) -> None:

@@ -9,6 +9,7 @@ import trio
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import ProxySettings
 from meshd.net.abc import Network
+from meshd.net.linux import require_linux
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
@@ -113,6 +114,7 @@ def network_of(settings: ProxySettings, deps: ProcessDependencies) -> Network:
         StartError: this system does not support it.
     """
     if settings.envoy:
+        require_linux("--envoy", "where a supervisor can hold a port for another process; omit the flag")
         from meshd.app.envoy.ports import HeldNetwork
 
         return HeldNetwork(deps.resources)

@@ -27,6 +27,7 @@ from meshd.errors import ConfigError, DirectoryError, StartError
 from meshd.net import open_files
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
+from meshd.net.linux import require_linux
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
@@ -489,6 +490,8 @@ class Proxy:
         memory = limits.proxy.memory
         if not any(setting.name == "memory" for setting in settings.limits):
             memory = default_limit()
+        elif memory:
+            require_linux("--limit memory", "which tells a process its memory use; omit the limit")
         drain_timeout = DRAIN_TIMEOUT if settings.drain_timeout is None else settings.drain_timeout
         connections = self._max_connections(limits.proxy.connections, max_open_files)
         proxy_limits = attrs.evolve(limits.proxy, drain_timeout=drain_timeout, memory=memory, connections=connections)

@@ -174,7 +174,7 @@ class Slots:
 def make_memory(count: int) -> int:
     """Create the memory for this number of workers. Returns its descriptor."""
     if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("meshd-ledger")
+        descriptor: int = os.memfd_create("meshd-ledger")
     else:
         # Builds of Python for old versions of glibc, such as those of conda, do not have this function.
         import tempfile

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
@@ -42,6 +41,7 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.children import MIN_UPTIME, RestartBackoff
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
+from meshd.net.linux import require_linux
 from meshd.policy.limits.leases.ledger import NoLeaseStore
 from meshd.protocol.messages.problems import OWN_PROCESS
 from meshd.protocol.messages.proxy import write
@@ -385,9 +385,5 @@ def create_shared_network(resources: TransferableResources, workers: int) -> Sha
     Raises:
         StartError: this system cannot distribute connections to several processes.
     """
-    if not sys.platform.startswith("linux"):
-        value = workers or "auto"
-        raise StartError(
-            f"--workers {value} needs Linux, which distributes connections to several processes; omit the flag"
-        )
+    require_linux(f"--workers {workers or 'auto'}", "which distributes connections to several processes; omit the flag")
     return SharedNetwork(resources, workers or 1)

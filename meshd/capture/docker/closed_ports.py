@@ -23,7 +23,7 @@ from meshd.capture.docker.syn_queue import Verdict, change_sets, create_sets, op
 from meshd.capture.iptables import render
 from meshd.errors import StartError
 from meshd.net.address import Address
-from meshd.net.linux import SOCK_DIAG, find_open_ports
+from meshd.net.linux import find_open_ports, open_sock_diag
 from meshd.units import SECONDS
 
 UNKNOWN_ADDRESS_WAIT: Final = 2.5 * SECONDS
@@ -131,8 +131,7 @@ class ClosedPorts:
 
         def open_sockets(sockets: ExitStack) -> socket.socket:
             with self.kernel.inside(container):
-                kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-                self._diagnostics = sockets.enter_context(socket.socket(socket.AF_NETLINK, kind, SOCK_DIAG))
+                self._diagnostics = sockets.enter_context(open_sock_diag())
                 return sockets.enter_context(open_queue())
 
         while True:

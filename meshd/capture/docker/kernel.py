@@ -129,7 +129,7 @@ class Kernel:
 
     def open_netlink(self, protocol: int) -> socket.socket:
         """A socket to the kernel, in this thread's network."""
-        return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
+        return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)  # type: ignore[attr-defined, unused-ignore]
 
     def enter_network(self, descriptor: int) -> None:
         """Move this thread into a network namespace."""
@@ -172,7 +172,7 @@ class Kernel:
 
     def open_interface_monitor(self) -> socket.socket:
         """A socket that gets a message for each change of an interface. The containers of a build cause no event."""
-        monitor = self.open_netlink(socket.NETLINK_ROUTE)
+        monitor = self.open_netlink(socket.NETLINK_ROUTE)  # type: ignore[attr-defined, unused-ignore]
         monitor.bind((0, RTMGRP_LINK))
         return monitor
 
@@ -196,7 +196,7 @@ class Kernel:
         """Show a problem in the output of a container, where the user of ``docker compose run`` or ``logs`` looks first."""
         with suppress(OSError), ExitStack() as files:
             # The container chooses this file, so the agent examines it before it opens it with its greater rights.
-            found = os.open(self.processes / str(container.pid) / "fd/2", os.O_PATH)
+            found = os.open(self.processes / str(container.pid) / "fd/2", os.O_PATH)  # type: ignore[attr-defined, unused-ignore]
             files.callback(os.close, found)
             status = os.fstat(found)
             is_terminal = stat.S_ISCHR(status.st_mode) and os.major(status.st_rdev) == _TERMINAL_MAJOR

@@ -232,7 +232,7 @@ class ProxyLink:
     def _bind(self, container: Container, sockets: ExitStack) -> list[socket.socket]:
         with self.context.kernel.inside(container):
             state_listener = sockets.enter_context(
-                socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)  # type: ignore[attr-defined, unused-ignore]
             )
             state_listener.bind(messages.AGENT_SOCKET)
             state_listener.listen()

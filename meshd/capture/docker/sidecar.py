@@ -354,7 +354,7 @@ class CapturedContainer:
         """The engine reports the end only after its cleanup, and Compose removes the network right after that."""
         # Linux before 5.3 lacks this call.
         with suppress(OSError), ExitStack() as files:
-            process = os.pidfd_open(self.container.pid)
+            process = os.pidfd_open(self.container.pid)  # type: ignore[attr-defined, unused-ignore]
             files.callback(os.close, process)
             await trio.lowlevel.wait_readable(process)
             self.has_exited = True

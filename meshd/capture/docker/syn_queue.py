@@ -76,7 +76,7 @@ def _rules(subnets: Sequence[str], sidecar_user: int) -> Iterator[Rule]:
 
 def create_sets() -> None:
     """Create the missing sets in this thread's network. If that fails, iptables refuses the rules."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:  # type: ignore[attr-defined, unused-ignore]
         for message in (*OPEN_PORTS.create(), *OPEN_HOSTS.create()):
             kernel.send(message)
 
@@ -94,7 +94,7 @@ def open_queue() -> socket.socket:
     Raises:
         OSError: the kernel has no such queues, or another agent has this one.
     """
-    queue = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
+    queue = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)  # type: ignore[attr-defined, unused-ignore]
     try:
         queue.send(_message(_CONFIG, _SETTINGS, _NLM_F_ACK))
         # A packet may precede the acknowledgement.

@@ -59,7 +59,7 @@ def read_rule_version(network_directory: Path) -> RuleVersion | None:
 
 
 def _read_generation() -> int:
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:  # type: ignore[attr-defined, unused-ignore]
         kernel.send(NETLINK_HEADER.pack(NETLINK_HEADER.size + 4, _GET_GENERATION, 1, 0, 0) + bytes(4))
         response = kernel.recv(1024)
     if NETLINK_HEADER.unpack_from(response)[1] != _NEW_GENERATION:

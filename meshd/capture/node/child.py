@@ -54,7 +54,7 @@ class Child:
         Raises:
             OSError: the system has no room for another process.
         """
-        reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)  # type: ignore[attr-defined, unused-ignore]
         try:
             pid = os.fork()
             if pid == 0:
@@ -71,7 +71,7 @@ class Child:
     def poll(self, now: float) -> ChildResult | None:
         """Return the result once, and None at all other times. It never waits, also not for a killed child."""
         # The child stays a zombie for the moment, so no other process group can have its number.
-        status = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        status = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # type: ignore[attr-defined, unused-ignore]
         if status is None and (self._is_killed or now < self.started_at + CHILD_TIMEOUT):
             return None
         with contextlib.suppress(OSError):

@@ -83,7 +83,7 @@ class Peer:
         Raises:
             IdentityError: as for the class.
         """
-        pid, uid, gid = _CREDENTIALS.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+        pid, uid, gid = _CREDENTIALS.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))  # type: ignore[attr-defined, unused-ignore]
         if pid <= 0:
             raise IdentityError("the calling process is not visible: it is in another PID namespace than the agent")
         pidfd = _open_pidfd(sock, pid)
@@ -205,7 +205,7 @@ def _open_pidfd(sock: socket.socket, pid: int) -> int:
             if error.errno != errno.ENOPROTOOPT:
                 raise IdentityError("the calling process has ended") from error
     try:
-        return os.pidfd_open(pid)
+        return os.pidfd_open(pid)  # type: ignore[attr-defined, no-any-return, unused-ignore]
     except (OSError, AttributeError):
         return -1
 

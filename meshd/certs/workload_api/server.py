@@ -26,7 +26,7 @@ from meshd.certs.workload_api.attestation import (
 )
 from meshd.certs.workload_api.identities import Keyring
 from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
-from meshd.errors import ConfigError, IdentityError
+from meshd.errors import IdentityError
 from meshd.net.abc import Connection, Work
 from meshd.net.address import Address
 from meshd.net.grpc.calls import GrpcServer, ServerCall
@@ -102,10 +102,6 @@ def open_socket(network: SocketNetwork, path: Path) -> SocketListener[AcceptedCo
     Raises:
         ConfigError: this is not possible.
     """
-    if not hasattr(socket, "SO_PEERCRED"):
-        raise ConfigError(
-            "the node agent needs Linux to identify the processes that connect to its socket", origin=str(path)
-        )
     address = Address(str(path), 0)
 
     def adopt(sock: socket.socket, _: object) -> AcceptedConnection:

@@ -14,6 +14,7 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import print_message
 from meshd.errors import ConfigError
+from meshd.net.linux import require_linux
 
 if TYPE_CHECKING:
     from meshd.capture.iptables import CaptureConfig
@@ -359,6 +360,7 @@ def node(log_format: shared.LogFormatOption = "text", log_level: shared.LogLevel
 
     Example: meshd capture node
     """
+    require_linux("`meshd capture node`", "where the Helm chart runs it on each node")
     from meshd.app.process import logs
     from meshd.capture.node.daemon import run
 

@@ -94,7 +94,8 @@ class QuotaUsageFile:
             self._size += written
             if written != len(data):
                 raise OSError(errno.ENOSPC, "No space left on device", str(self._path))
-            os.fdatasync(descriptor)
+            # macOS has only fsync.
+            getattr(os, "fdatasync", os.fsync)(descriptor)
         finally:
             os.close(descriptor)
 
