@@ -31,6 +31,7 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.intervalsets import IntervalSet
 
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.net import open_files
 from meshd.net.timers import Timers
 from tests.support import recompilation
 from tests.support.builders.pki import TestCa, make_ca
@@ -62,6 +63,9 @@ sys.dont_write_bytecode = False
 # Who is started in the background ignores Ctrl-C, and all that it starts does, too; tests end programs by it.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN and threading.current_thread() is threading.main_thread():
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Many tests leave the files of a program open, and macOS begins with a limit of 256.
+open_files.raise_limit()
 
 # What tests write need not outlive a power failure, and waiting for the disk takes more time than most of them.
 os.fsync = lambda descriptor: None

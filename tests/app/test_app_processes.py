@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import socket
-import sys
 from pathlib import Path
 from urllib.error import HTTPError
 
@@ -19,6 +18,7 @@ from tests.support.system.programs import (
     NO_SERVERS,
     answering,
     finished_forked,
+    needs_linux,
     replace_file,
     resident_kib,
     running,
@@ -56,7 +56,7 @@ def one_line(text: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@needs_linux
 def test_a_plain_sidecar_is_small(tmp_path: Path) -> None:
     with running(tmp_path, *PLAIN, *NO_SERVERS, python=("-X", "importtime")) as program:
         program.wait_for(r"INFO ready")

@@ -14,6 +14,7 @@ import pytest
 from meshd.certs import files as certs_files
 from meshd.errors import ConfigError
 from tests.support.fakes.disk import disk_full, record_flushes
+from tests.support.system.programs import needs_linux
 
 
 def mode(path: Path) -> int:
@@ -114,6 +115,7 @@ def test_what_a_killed_process_had_begun_goes_with_the_next_start(tmp_path: Path
 
 
 @pytest.mark.parametrize("number", [1, certs_files.MAX_SEPARATE_WRITES + 1])
+@needs_linux
 def test_many_at_once(tmp_path: Path, number: int, monkeypatch) -> None:
     flushed = record_flushes(monkeypatch)
     files = {f"f{each}": str(each).encode() for each in range(number)}
@@ -167,6 +169,7 @@ def test_a_directory_that_the_kubelet_opened_for_its_group_is_private_again(tmp_
 
 
 @pytest.mark.parametrize("write", [certs_files.write, certs_files.create])
+@needs_linux
 def test_the_content_and_then_the_name_reach_the_disk(tmp_path, monkeypatch, write):
     flushed = record_flushes(monkeypatch)
     write(tmp_path / "key", b"secret")

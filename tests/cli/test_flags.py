@@ -15,7 +15,7 @@ from meshd.cli.commands import ALIASES, COMMANDS, build_application
 from meshd.cli.options import parsers
 from meshd.net.address import Address
 from tests.support.system.commands import invoke
-from tests.support.system.programs import run_command
+from tests.support.system.programs import needs_linux, run_command
 
 app = build_application()
 
@@ -101,8 +101,12 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
         (["control", "--store", "x", "--registry", "zookeeper://y"], "is not a registry"),
         (["token", "create"], "--service-account"),
         (["token", "create", "--service-account", "a", "--node", "b"], "--node for a machine's agent"),
-        (["agent", "--control", "x", "--token", "t", "--certificate", "y"], "give --token or --certificate"),
-        (["agent", "--certificate", "y"], "--certificate and --key together"),
+        pytest.param(
+            ["agent", "--control", "x", "--token", "t", "--certificate", "y"],
+            "give --token or --certificate",
+            marks=needs_linux,
+        ),
+        pytest.param(["agent", "--certificate", "y"], "--certificate and --key together", marks=needs_linux),
         (["login", "x", "--ca-hash", "sha256:ab"], "64 hexadecimal digits"),
         (["login", "x", "--trust-bundle", "/nonexistent/b"], "No such file"),
         (["login", "x", "--ca-hash", f"sha256:{'0' * 64}", "--credential-file", "/nonexistent/c"], "No such file"),

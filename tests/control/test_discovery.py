@@ -16,6 +16,7 @@ import pytest
 from meshd.certs import files
 from meshd.control import discovery
 from meshd.errors import ConfigError
+from tests.support.system.programs import needs_linux
 
 
 def make(**changes: Any) -> discovery.LocalDescriptor:
@@ -58,6 +59,7 @@ def test_one_that_was_left_behind_is_not_found(tmp_path: Path) -> None:
     assert discovery.find(tmp_path) is not None
 
 
+@needs_linux
 def test_a_process_id_that_was_used_again(tmp_path: Path) -> None:
     discovery.write(tmp_path, make(started="1"))
     assert discovery.find(tmp_path) is None
@@ -128,6 +130,7 @@ def test_where_it_is() -> None:
     assert where({"HOME": "/home/a", "XDG_STATE_HOME": "/s"}) == Path("/s/meshd")
 
 
+@needs_linux
 def test_looking_loads_nothing_heavy() -> None:
     code = (
         "import sys, meshd.control.discovery;"

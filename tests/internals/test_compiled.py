@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshd.internals.compiled import FINDER, INDEX_SUFFIX, LIBRARY, LibraryFinder, checksum, entry_name
+from tests.support.system.programs import needs_linux
 from tools.compiler import settings
 
 MODULES = settings(Path(__file__).parents[2])["modules"]
@@ -53,6 +54,7 @@ def test_the_reason_has_the_message_of_the_system(library: Path) -> None:
     assert str(library) in problem(library)
 
 
+@needs_linux
 def test_a_directory_with_noexec_is_named(library: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_NOEXEC))
     assert problem(library) == f"{library.parent} is mounted with noexec"

@@ -15,6 +15,7 @@ import trio
 
 from meshd.internals import bytecode, clock, scheduler, tls_chain
 from meshd.internals.switch import NAMES, VARIABLE, Internal, as_assignments, is_switched_off, without_settings
+from tests.support.system.programs import needs_linux
 
 
 @pytest.fixture
@@ -30,7 +31,9 @@ def fresh(monkeypatch):
     return replace
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[needs_linux] if name in {"accept", "clock"} else []) for name in NAMES]
+)
 def test_each_probe_passes(name, fresh):
     internal = fresh(name)
     assert (internal.name, internal.problem) == (name, "")
@@ -56,6 +59,7 @@ def test_a_probe_notices_a_change(name, target, replacement, fresh, monkeypatch)
     assert internal.problem.startswith("its probe")
 
 
+@needs_linux
 def test_trio_waits_itself_if_its_events_are_not_in_the_epoll(fresh, monkeypatch):
     fresh("clock")
     with select.epoll() as other:

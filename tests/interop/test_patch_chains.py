@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import ssl
-import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -39,11 +38,11 @@ from tests.support.builders.envoy import (
     typed,
 )
 from tests.support.system.http import Handler, ThreadedServer
-from tests.support.system.programs import until
+from tests.support.system.programs import needs_linux, until
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+    needs_linux,
 ]
 
 AUTHORIZER = "envoy.filters.http.ext_authz"

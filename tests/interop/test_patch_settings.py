@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import socket
 import struct
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -70,11 +69,11 @@ from tests.support.builders.envoy import (
     typed,
 )
 from tests.support.system.http import ThreadedServer
-from tests.support.system.programs import until
+from tests.support.system.programs import needs_linux, until
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+    needs_linux,
 ]
 
 PROXY = {"@type": f"{TYPES}.filters.listener.proxy_protocol.v3.ProxyProtocol"}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from tests.support.system.programs import (
     PATIENCE,
     QUIET,
     finished,
+    needs_linux,
     outbound_address,
     replace_file,
     running,
@@ -31,7 +31,7 @@ from tests.support.system.releases import released
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.long,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+    needs_linux,
 ]
 
 EARLIER = "3e94db04"

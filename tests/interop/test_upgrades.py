@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import subprocess
-import sys
 from contextlib import ExitStack, closing
 
 import pytest
@@ -16,11 +15,20 @@ from tests.support.fakes.raw_http import END_HEADERS, HEADERS, PREFACE, SETTINGS
 from tests.support.servers.web import find, listening
 from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.ports import free_port
-from tests.support.system.programs import FREE_PORTS, PATIENCE, QUIET, finished, outbound_address, running, until
+from tests.support.system.programs import (
+    FREE_PORTS,
+    PATIENCE,
+    QUIET,
+    finished,
+    needs_linux,
+    outbound_address,
+    running,
+    until,
+)
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+    needs_linux,
 ]
 
 

@@ -14,7 +14,7 @@ async def network(nursery):
 
 @pytest.fixture
 async def socket_pair(network):
-    pairs = Pairs("sockets-epoll", network)
+    pairs = Pairs("sockets", network)
     yield pairs
     pairs.close()
 

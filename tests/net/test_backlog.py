@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 
 import pytest
 import trio
@@ -17,8 +16,9 @@ from meshd.proxy.addresses import Binding, Bindings
 from tests.support.builders.snapshots import assemble, gateway, route
 from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.engine import RunningProxy
+from tests.support.system.programs import needs_linux
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it uses calls of Linux")
+pytestmark = needs_linux
 
 ANY_PORT = Address("127.0.0.1", 0)
 POST = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n"

@@ -114,7 +114,6 @@ async def test_nobody_at_the_other_end(ends: tuple[Channel, Channel]) -> None:
         await one.send(b"x")
 
 
-@pytest.mark.skipif(not hasattr(socket, "SO_PEERCRED"), reason="the system does not tell")
 async def test_who_is_at_the_other_end(ends: tuple[Channel, Channel]) -> None:
     assert ends[0].peer_user == os.geteuid()
 

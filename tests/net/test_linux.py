@@ -20,7 +20,7 @@ from meshd.net.linux import (
     parse_sockaddr,
 )
 from tests.support.system.namespaces import PATH, reason_against
-from tests.support.system.programs import PATIENCE, run_command
+from tests.support.system.programs import PATIENCE, needs_linux, run_command
 
 WHY_NOT = reason_against()
 
@@ -49,7 +49,7 @@ def test_whoever_is_there_is_not_forsaken() -> None:
     assert not is_unacknowledged(client), "it is closed"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="asked of Linux alone")
+@needs_linux
 @pytest.mark.parametrize(
     ("probes", "backoff", "unacknowledged", "found"),
     [
@@ -127,7 +127,7 @@ class Tracked(socket.socket):
         return self.answer
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="asked of Linux alone")
+@needs_linux
 def test_a_client_that_was_coming_here_was_not_captured() -> None:
     with Tracked() as sock:
         sock.answer = IPV4

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import socket
-import sys
 
 import pytest
 
 from meshd.net.address import Address
 from meshd.net.linux import is_listening
 from tests.support.system.ports import free_port
+from tests.support.system.programs import needs_linux
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="asks Linux")
+pytestmark = needs_linux
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,6 @@
 import re
 import resource
 import socket
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -11,9 +10,9 @@ import pytest
 
 from meshd.certs.workload_api.server import ServerLimits
 from meshd.control.api.listener import ServingLimits
-from tests.support.system.programs import NO_SERVERS, answering, running, until
+from tests.support.system.programs import NO_SERVERS, answering, needs_linux, running, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads the limits of other processes")
+pytestmark = needs_linux
 
 
 def limited(soft, hard):

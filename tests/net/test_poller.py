@@ -13,6 +13,9 @@ import trio
 from meshd.internals import clock
 from meshd.internals.clock import PollingClock
 from meshd.net.poller import READABLE, EdgePoller
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 
 @pytest.fixture(params=["polling", "no /proc", "Trio's"])

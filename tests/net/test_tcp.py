@@ -6,7 +6,6 @@ import contextlib
 import errno
 import random
 import socket
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,10 +16,9 @@ from meshd.errors import ConnectionLost
 from meshd.net import tcp
 from meshd.net.tcp import PIPE_SIZE, Pipes, relay_until_end
 from tests.support.fakes.connections import receive_all, until
+from tests.support.system.programs import needs_linux
 
 MIB = 1024 * 1024
-
-linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has splice")
 
 
 @pytest.fixture
@@ -119,7 +117,7 @@ async def test_what_is_cut_never_looks_whole(pair, pipes, nursery, whose):
     sink.close()
 
 
-@linux
+@needs_linux
 async def test_a_slow_reader_holds_a_pipe_and_is_seen_to_read(socket_pair, pipes, nursery):
     client, source = await socket_pair()
     sink, server = await socket_pair()
@@ -137,7 +135,7 @@ async def test_a_slow_reader_holds_a_pipe_and_is_seen_to_read(socket_pair, pipes
     assert pipes.open == 1
 
 
-@linux
+@needs_linux
 async def test_without_a_pipe_bytes_are_copied(socket_pair, nursery):
     client, source = await socket_pair()
     sink, server = await socket_pair()
@@ -149,7 +147,7 @@ async def test_without_a_pipe_bytes_are_copied(socket_pair, nursery):
     assert none.refused > 0
 
 
-@linux
+@needs_linux
 def test_a_user_who_may_fill_no_more_pipes_copies(monkeypatch):
     descriptors = len(list(Path("/proc/self/fd").iterdir()))
 
@@ -163,7 +161,7 @@ def test_a_user_who_may_fill_no_more_pipes_copies(monkeypatch):
     assert len(list(Path("/proc/self/fd").iterdir())) == descriptors
 
 
-@linux
+@needs_linux
 async def test_a_pipe_with_something_in_it_is_never_used_again(socket_pair, pipes):
     client, source = await socket_pair()
     sink, _ = await socket_pair()
@@ -177,7 +175,7 @@ async def test_a_pipe_with_something_in_it_is_never_used_again(socket_pair, pipe
     assert pipes.open == 0
 
 
-@linux
+@needs_linux
 async def test_a_fast_transfer_lets_others_run(socket_pair, pipes, nursery):
     client, source = await socket_pair()
     sink, server = await socket_pair()
@@ -199,7 +197,7 @@ async def test_a_fast_transfer_lets_others_run(socket_pair, pipes, nursery):
     assert max(sizes) <= 3 * PIPE_SIZE
 
 
-@linux
+@needs_linux
 async def test_a_connection_closed_meanwhile_ends_it(socket_pair, pipes, nursery):
     client, source = await socket_pair()
     sink, _ = await socket_pair()

@@ -12,8 +12,10 @@ from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from meshd.net.unix import connect_unix, listen_unix
+from tests.support.system.programs import needs_linux
 
 
+@needs_linux
 async def test_two_programs_meet_at_a_path(tmp_path: Path) -> None:
     path = tmp_path / "door"
     with listen_unix(path, mode=0o660) as listening:
@@ -30,6 +32,7 @@ async def test_two_programs_meet_at_a_path(tmp_path: Path) -> None:
             client.close()
 
 
+@needs_linux
 async def test_nobody_is_there(tmp_path: Path) -> None:
     async with open_socket_network() as network:
         with pytest.raises(ConnectionLost, match="no such file"):
@@ -39,6 +42,7 @@ async def test_nobody_is_there(tmp_path: Path) -> None:
             await connect_unix(network, str(tmp_path / "door"))
 
 
+@needs_linux
 def test_only_what_nobody_uses_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "door"
     listen_unix(path, mode=0o666).close()

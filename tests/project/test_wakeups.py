@@ -12,12 +12,14 @@ import trio.testing
 from meshd.net.address import Address
 from meshd.net.poller import EdgePoller
 from meshd.net.tcp import SocketConnection, receive_while
+from tests.support.system.programs import needs_linux
 from tests.support.wakeups import BROKEN_PROMISES, IS_CHECKED
 
 
 @pytest.mark.skipif(not IS_CHECKED, reason="the poller is compiled")
 @pytest.mark.parametrize("wakes_tasks", [False, True])
 @pytest.mark.parametrize("effect", ["none", "task", "deadline"])
+@needs_linux
 async def test_a_broken_promise_is_noticed(effect, wakes_tasks):
     poller, event, received = EdgePoller(), trio.Event(), []
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import sys
 from collections.abc import Awaitable, Callable
 
 import h2.events
@@ -29,8 +28,9 @@ from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.connections import LOOPBACK, open_sockets, tls_contexts
 from tests.support.fakes.http2 import GoAwayFilter, Peer
 from tests.support.mesh.engine import NoTls, RunningProxy
+from tests.support.system.programs import needs_linux
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports unsent data")]
+pytestmark = [pytest.mark.slow, needs_linux]
 
 SIZE = 384 * KIB
 """More than the client's socket holds, and less than the proxy's socket."""

@@ -31,6 +31,9 @@ from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
 from tests.support.builders.pki import MACHINE_ROOT, machine_certificate
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 Settings = Callable[[RunningControl, ControlAccess, Path], AgentSettings]
 

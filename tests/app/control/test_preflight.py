@@ -13,6 +13,7 @@ from meshd.app.control.preflight import LOCK_FILE, DirectoryUse, address_of, che
 from meshd.app.control.settings import ControlSettings
 from meshd.control import discovery
 from meshd.errors import StartError
+from tests.support.system.programs import needs_linux
 
 
 @pytest.fixture
@@ -22,6 +23,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ControlSettings
     return ControlSettings(store=tmp_path / "store")
 
 
+@needs_linux
 def test_a_second_control_plane_names_the_first_one(
     settings: ControlSettings, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -36,6 +38,7 @@ def test_a_second_control_plane_names_the_first_one(
         assert not caplog.records, "the first one has ended"
 
 
+@needs_linux
 def test_the_same_state_directory(tmp_path: Path) -> None:
     (tmp_path / "state").mkdir()
     locked = {tmp_path / "state": tmp_path / "state" / LOCK_FILE}

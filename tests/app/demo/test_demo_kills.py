@@ -6,7 +6,6 @@ import json
 import os
 import re
 import signal
-import sys
 import time
 from pathlib import Path
 
@@ -14,12 +13,12 @@ import pytest
 
 from tests.app.demo.visitor import Demo
 from tests.support.system.http import get
-from tests.support.system.programs import until
+from tests.support.system.programs import needs_linux, until
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    needs_linux,
 ]
 
 BACK_WITHIN = 60.0

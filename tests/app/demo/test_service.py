@@ -15,6 +15,7 @@ from meshd.app.settings import ListenAddress
 from meshd.errors import ConnectionLost, MeshdError, ProtocolError
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
+from tests.support.system.programs import needs_linux
 
 NOBODY = Address("127.0.0.1", 1)
 
@@ -75,6 +76,7 @@ async def test_nobody_there(deps: ProcessDependencies) -> None:
         await demo_client(deps).send(NOBODY, head("/"), max_body=10)
 
 
+@needs_linux
 async def test_two_demos_choose_different_ports(deps: ProcessDependencies) -> None:
     with closing(PortReservations()) as one, closing(PortReservations()) as other:
         first = one.take(400, deps.rng)

@@ -11,6 +11,9 @@ import pytest
 
 from meshd.app.envoy.supervisor import PREFIX, remove_abandoned_directories
 from meshd.envoy.context import EnvoySockets
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 GONE = 2**22 + 1
 """More than any process's number."""

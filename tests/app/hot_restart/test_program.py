@@ -28,7 +28,7 @@ from meshd.app.settings import ListenAddress
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import Channel
-from tests.support.system.programs import PATIENCE, eventually
+from tests.support.system.programs import PATIENCE, eventually, needs_linux
 
 WHO = ProcessIdentity("gateway", "default", "door")
 
@@ -137,6 +137,7 @@ async def test_a_successor_with_a_new_name(start: Start) -> None:
     assert new.address == old.address
 
 
+@needs_linux
 async def test_systemd_hears_who_the_service_is_now(start: Start, environ: dict[str, str], tmp_path: Path) -> None:
     """Before the old process goes, or its end would be the service's."""
     await start("old")

@@ -13,7 +13,7 @@ import pytest
 
 from meshd.app.demo.launcher import stops_demo
 from meshd.app.process.signals import Effect, RedirectedStreams, effect_of, handled_signals, name_of
-from tests.support.system.programs import PATIENCE, run_command, until
+from tests.support.system.programs import PATIENCE, needs_linux, run_command, until
 
 PROGRAM = """
 import trio
@@ -33,6 +33,7 @@ SILENT = {"SIGALRM", "SIGPIPE", "SIGXFSZ"}
 """They are ignored."""
 
 
+@needs_linux
 def test_the_effect_of_each_signal() -> None:
     effects = {name_of(number): effect_of(number) for number in handled_signals()}
     assert {name for name, effect in effects.items() if effect is Effect.STOP} == {
@@ -51,6 +52,7 @@ def test_a_closed_terminal_stops_the_demo() -> None:
     assert not stops_demo(signal.SIGUSR2)
 
 
+@needs_linux
 def test_a_renamed_file_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "meshd.log"
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o640)
@@ -73,6 +75,7 @@ def test_a_renamed_file_is_replaced(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o640
 
 
+@needs_linux
 def test_a_worker_follows_its_supervisor(tmp_path: Path) -> None:
     path = tmp_path / "meshd.log"
     supervisor, worker = (os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND) for _ in range(2))
@@ -90,6 +93,7 @@ def test_a_worker_follows_its_supervisor(tmp_path: Path) -> None:
     assert ((tmp_path / "meshd.log.1").read_text(), path.read_text()) == ("1", "2")
 
 
+@needs_linux
 def test_a_file_that_cannot_be_opened_stays_in_use(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "logs").mkdir()
     descriptor = os.open(tmp_path / "logs" / "meshd.log", os.O_WRONLY | os.O_CREAT, 0o640)
@@ -183,6 +187,7 @@ for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGTERM):
     assert (done.stderr, done.returncode) == ("meshd: ended by SIGTERM\n", -signal.SIGTERM)
 
 
+@needs_linux
 def test_a_signal_that_the_system_keeps_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     assert signal.SIGRTMAX in handled_signals()
 

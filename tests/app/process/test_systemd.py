@@ -22,7 +22,9 @@ from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
 from tests.support.system.http import get
-from tests.support.system.programs import NO_SERVERS, PATIENCE, answering, environment, run_command
+from tests.support.system.programs import NO_SERVERS, PATIENCE, answering, environment, needs_linux, run_command
+
+pytestmark = needs_linux
 
 
 def unused_descriptor() -> int:
@@ -112,7 +114,6 @@ def test_notifications(listener: socket.socket) -> None:
     Notifier().ready()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="abstract names are Linux's")
 def test_an_abstract_name() -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind(f"\0meshd-{os.getpid()}")

@@ -14,6 +14,7 @@ from meshd.control.discovery import LocalDescriptor
 from meshd.errors import StartError
 from meshd.net.unix import listen_unix
 from tests.support.builders.pki import make_ca
+from tests.support.system.programs import needs_linux
 
 
 @pytest.mark.parametrize(
@@ -50,6 +51,7 @@ def test_the_control_plane_of_this_user_needs_no_proof(
     assert discovery.find_control(access, {}, time.time) == expected
 
 
+@needs_linux
 def test_the_agent_is_where_the_environment_says_or_at_its_usual_place(tmp_path: Path) -> None:
     environ = {"MESHD_RUNTIME_DIR": str(tmp_path)}
     assert discovery.find_agent(environ) in ("", str(SYSTEM_AGENT_SOCKET))

@@ -11,8 +11,10 @@ from meshd.capture.docker.kernel import Kernel
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.unix import listen_unix
+from tests.support.system.programs import needs_linux
 
 
+@needs_linux
 async def test_the_socket_of_the_machine_replaces_a_mounted_one_that_is_dead(tmp_path):
     async def respond():
         await trio.lowlevel.wait_readable(listener)

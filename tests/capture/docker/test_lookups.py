@@ -11,6 +11,9 @@ import trio
 
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.lookups import LookupGate
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 
 @pytest.fixture

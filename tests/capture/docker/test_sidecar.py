@@ -28,6 +28,9 @@ from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
 from meshd.protocol.messages.problems import NEVER_LISTENED
 from tests.support.builders.containers import LABELLED, container
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 
 class EngineWithOneImage:

@@ -21,6 +21,9 @@ from meshd.capture.docker.settings import DockerSettings
 from meshd.errors import ConnectionLost, DeadlineExceeded, StartError
 from tests.support.builders.containers import LABELLED, NETWORKS, container, state_of
 from tests.support.fakes.docker import FakeMachine
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 CHAIN = chain_of("shop")
 LIVE, LASTING = (table_of(CHAIN, is_live=each) for each in (True, False))

@@ -47,6 +47,7 @@ from tests.support.builders.pki import (
 from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, issue, needs_chains
 from tests.support.fakes.connections import both
 from tests.support.fakes.process import ManualClock
+from tests.support.system.programs import needs_linux
 
 
 @pytest.fixture
@@ -424,6 +425,7 @@ def test_kept_contexts_are_bounded(ca, monkeypatch, contexts):
     assert len(contexts._other_contexts) == 3
 
 
+@needs_linux
 def test_keys_leave_no_file_behind(ca, clock, monkeypatch, tmp_path):
     """Also where there is no memfd."""
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))

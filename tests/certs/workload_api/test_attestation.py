@@ -32,6 +32,9 @@ from meshd.net.log_limit import LogLimit
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Entry, Selectors
 from tests.support.fakes.workload_api import ConnectCaller, FakeKeyring, call
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 STAT = "{pid} (a )b) S 1 " + "0 " * 17 + "{start} 0 0\n"
 STATUS = "Name:\tweb\nUid:\t{uid}\t{uid}\t{uid}\t{uid}\nGid:\t7\t7\t7\t7\nGroups:\t7 1001 \n"

@@ -12,6 +12,9 @@ import pytest
 from meshd.certs.workload_api.attestation import Attestor, Peer, ProgramHashes
 from meshd.certs.workload_api.selectors import Caller, matches_selectors
 from meshd.protocol.messages.node import Entry, Selectors
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 HASH = "ab" * 32
 WEB = Caller(

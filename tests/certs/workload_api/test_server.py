@@ -21,6 +21,9 @@ from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
 from meshd.protocol.messages.node import Selectors
 from tests.support.fakes.workload_api import BATCH, WEB, FakeKeyring, call
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 
 @attrs.frozen(eq=False)
@@ -50,7 +53,7 @@ async def agent(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery, timers
         nursery.cancel_scope.cancel()
 
 
-PROGRAM = str(Path("/proc/self/exe").readlink())
+PROGRAM = str(Path("/proc/self/exe").resolve())
 
 
 def select(ring: FakeKeyring, web: Selectors, batch: Selectors) -> None:

@@ -12,6 +12,7 @@ from meshd.certs.x509 import crypto, keygen
 from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import IdentityError
 from tests.support.builders.pki import REVIEWS, make_ca
+from tests.support.system.programs import needs_linux
 
 ECHO = (sys.executable, "-c", "import sys; [print(line, end='', flush=True) for line in sys.stdin]")
 
@@ -81,6 +82,7 @@ def test_a_child_gets_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "a-token" not in keygen.child_environment().values()
 
 
+@needs_linux
 def test_the_child_loads_no_trio() -> None:
     code = "import sys, meshd.certs.x509.crypto; sys.exit('trio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

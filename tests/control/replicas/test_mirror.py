@@ -22,6 +22,7 @@ from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
 from tests.support.fakes.disk import record_flushes
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.mesh.control import WallClock
+from tests.support.system.programs import needs_linux
 
 SHOP = "spiffe://cluster.local/ns/default/sa/shop"
 
@@ -191,6 +192,7 @@ async def test_a_round_with_a_conflict_is_not_complete(mirror, volume, monkeypat
     assert not await mirror_of(volume, mirror.store.client.etcd).synchronize()
 
 
+@needs_linux
 async def test_the_volume_remembers_its_mesh_and_is_flushed(mirror, volume, monkeypatch):
     again, other = mirror_of(volume, FakeEtcd()), mirror_of(volume, FakeEtcd())
     await synchronize(again)

@@ -19,6 +19,7 @@ from meshd.control.store import directory as module
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.plan import ABSENT_DIGEST, ConcurrentChange, NotWritable, digest_of, place_of
 from tests.support.fakes.disk import record_flushes
+from tests.support.system.programs import needs_linux
 
 
 @pytest.fixture
@@ -171,6 +172,7 @@ def test_a_change_can_have_more_files_than_fit_in_a_small_journal(folder: Writab
         assert not journal.exists()
 
 
+@needs_linux
 async def test_the_files_reach_the_disk_before_the_journal_and_their_names_before_its_end(folder, monkeypatch):
     flushed = record_flushes(monkeypatch)
     await folder.replace({"applied/x/a.yaml": b"A", "missing.yaml": None}, {})

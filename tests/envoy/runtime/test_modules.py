@@ -23,6 +23,9 @@ from meshd.net.poller import EdgePoller
 from tests.support.builders.wasm import plugin
 from tests.support.fakes.services import client_context
 from tests.support.system.http import ThreadedServer
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 
 def sha256(data: bytes) -> str:

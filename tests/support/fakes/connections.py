@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import sys
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -21,7 +22,8 @@ from meshd.net.poller import EdgePoller, LevelPoller
 from meshd.net.tls.connection import wrap_client, wrap_server
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
-NETWORKS = ("memory", "sockets-epoll", "sockets-fallback")
+SOCKET_NETWORKS = ("sockets-epoll", "sockets-fallback") if sys.platform == "linux" else ("sockets-fallback",)
+NETWORKS = ("memory", *SOCKET_NETWORKS)
 KINDS = (*NETWORKS, "tls")
 LOOPBACK = Address("127.0.0.1", 0)
 
@@ -37,7 +39,7 @@ async def open_network(kind: str, nursery: trio.Nursery) -> Network:
     return SocketNetwork(poller)
 
 
-open_sockets = functools.partial(open_network, "sockets-epoll")
+open_sockets = functools.partial(open_network, SOCKET_NETWORKS[0])
 
 
 async def connected_pair(network: Network) -> Pair:

@@ -23,7 +23,8 @@ PATIENCE = 120.0
 """Seconds for anything to happen on a busy machine."""
 
 
-needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="only on Linux can processes share a port")
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux")
+"""For tests that cannot pass on macOS: see ``tests/support/macos``."""
 
 
 def _network() -> str:
@@ -151,7 +152,8 @@ class Program:
         with self.output.open("ab") as file:
             if arguments[:1] == ("control",) and (api := re.search(r"INFO serving api=https://(\S+)", self.text)):
                 arguments = (*arguments, "--listen", api[1])
-            if arguments[:1] and (forked or arguments[0] not in REAL) and not python and _network() == FIRST_NETWORK:
+            can_fork = sys.platform == "linux" and not python and _network() == FIRST_NETWORK
+            if arguments[:1] and (forked or arguments[0] not in REAL) and can_fork:
                 self.process = Forked(arguments, environment(home), home, file)
                 return
             self.process = subprocess.Popen(

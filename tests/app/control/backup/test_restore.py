@@ -29,6 +29,7 @@ from meshd.errors import ConfigError, StartError
 from tests.support.fakes.disk import record_flushes
 from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.process import memory_dependencies
+from tests.support.system.programs import needs_linux
 
 CONTROL_ENV = "etc/meshd/control.env"
 
@@ -307,6 +308,7 @@ def test_a_place_that_cannot_be_written_is_found_before_the_first_change(tmp_pat
     assert not files_of(new)
 
 
+@needs_linux
 def test_the_state_appears_at_once_and_on_disk(tmp_path, monkeypatch, backup):
     new, flushed = Installation(tmp_path / "a/b/state", Location(tmp_path / "c/store")), record_flushes(monkeypatch)
     with pytest.raises(StartError):
