@@ -303,7 +303,7 @@ class LevelPoller:
 
     def unregister(self, sock: socket.socket) -> None:
         self._unread.discard(sock)
-        if self._callbacks.pop(sock, None) is not None:
+        if self._callbacks.pop(sock, None) is not None and self._nursery is not None:
             trio.lowlevel.notify_closing(sock)
 
     def rearm(self, sock: socket.socket, flags: int) -> None:

@@ -14,7 +14,7 @@ from meshd.app.control.local import SOCKET, serve_owner
 from meshd.app.docker import program
 from meshd.app.process.reload import serve_reloads, socket_name
 from meshd.app.process.runtime import open_dependencies
-from tests.support.system.programs import eventually
+from tests.support.system.programs import eventually, needs_linux
 
 
 @pytest.fixture(params=[True, False])
@@ -28,6 +28,7 @@ def is_listening(name):
         return sock.connect_ex(name) == 0
 
 
+@needs_linux
 async def test_who_may_reload(nursery, is_root):
     nursery.start_soon(serve_reloads, reload := Mock(), (), {})
     await eventually(lambda: is_listening(socket_name(os.getpid())))
@@ -35,6 +36,7 @@ async def test_who_may_reload(nursery, is_root):
         assert bool(await stream.receive_some()) == reload.called == is_root
 
 
+@needs_linux
 async def test_an_application_cannot_act_as_the_agent_of_its_sidecar(autojump_clock, monkeypatch, is_root):
     monkeypatch.setattr(program, "receive_sockets", receive := AsyncMock())
     with socket.socket(socket.AF_UNIX) as listener, trio.move_on_after(program.RECONNECT_INTERVAL / 2):
@@ -45,6 +47,7 @@ async def test_an_application_cannot_act_as_the_agent_of_its_sidecar(autojump_cl
     assert receive.called == is_root
 
 
+@needs_linux
 async def test_the_socket_of_the_owner_is_private(tmp_path_factory):
     state = tmp_path_factory.mktemp("s")
     async with open_dependencies() as deps, trio.open_nursery() as nursery:

@@ -19,6 +19,7 @@ from meshd.proxy.dns.records import NameTable
 from meshd.proxy.dns.server import DnsServer
 from meshd.proxy.limits import DnsLimits
 from meshd.telemetry.metrics.prometheus import Registry
+from tests.support.system.programs import needs_linux
 
 TABLE = NameTable({"reviews": ("10.0.0.1",), "big": tuple(f"10.0.1.{each}" for each in range(1, 101))})
 ELSEWHERE = "93.184.0.1"
@@ -127,6 +128,7 @@ async def test_all_others_are_asked_about_elsewhere(dns):
     assert dns.count("forwarded") == 1
 
 
+@needs_linux
 async def test_a_changed_resolv_conf_is_used(mock_clock, dns):
     await dns.start(refusing, answered)
     dns.resolv = ResolvConf(("127.0.0.1",))
@@ -143,17 +145,20 @@ def refusing(message: bytes) -> list[bytes]:
 @pytest.mark.parametrize(
     ("first", "limits"), [(silent, DnsLimits(dns_timeout=0.4)), (refusing, DnsLimits(dns_timeout=300))]
 )
+@needs_linux
 async def test_the_next_server_is_asked(first, limits, dns):
     await dns.start(first, answered, limits=limits)
     assert (await dns.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
     assert len(dns.asked) == 2
 
 
+@needs_linux
 async def test_when_all_refuse_the_client_hears_it(dns):
     await dns.start(refusing, refusing)
     assert (await dns.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
 
 
+@needs_linux
 async def test_what_is_no_answer_is_waited_past(dns):
 
     def forged(message: bytes) -> list[bytes]:
