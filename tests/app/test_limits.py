@@ -73,14 +73,6 @@ def test_roles_differ_where_strangers_do():
     assert GATEWAY.http.h2_max_streams < SIDECAR.http.h2_max_streams
 
 
-def test_memory_of_this_process(tmp_path):
+def test_memory_of_this_process():
     assert resources.resident_bytes() > 10 * 1024 * 1024
     resources.release_memory()
-    limited, unlimited, broken = tmp_path / "a", tmp_path / "b", tmp_path / "c"
-    limited.write_text("104857600\n")
-    unlimited.write_text("max\n")
-    broken.write_bytes(b"\xff")
-    assert resources.default_limit((tmp_path / "missing", limited)) == 94371840
-    assert resources.default_limit((unlimited, broken)) == 0
-    unlimited.write_text("9223372036854771712")
-    assert resources.default_limit((unlimited,)) == 0

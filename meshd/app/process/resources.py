@@ -5,20 +5,19 @@ from __future__ import annotations
 import gc
 import math
 import os
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 STATM = Path("/proc/self/statm")
-CGROUP_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
-"""Files of cgroup version 2 and version 1."""
+MEMORY_FILES = ("memory.max", "memory.limit_in_bytes")
+"""The limit in cgroup version 2 and version 1."""
 MEMORY_SHARE = 0.9
 """The share of the cgroup's limit that a process may use. At the full limit the kernel kills it."""
 UNLIMITED = 1 << 50
 """cgroup version 1 writes "no limit" as a number greater than the memory of any machine."""
-CPU_MAX = Path("/sys/fs/cgroup/cpu.max")
-"""A file of cgroup version 2.
-
-It has the microseconds of processor time in each period, or ``max``, and the period.
-"""
+CPU_FILES = ("cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
+"""The microseconds of processor time in each period, and the period: one file in version 2, and two in version 1."""
 AUTO = 0
 """For ``--workers``: use ProxyConfig's ``concurrency``, or else the number of processors."""
 
@@ -43,29 +42,47 @@ def release_memory() -> None:
         trim(0)
 
 
-def default_limit(files: tuple[Path, ...] = CGROUP_LIMITS) -> int:
+def _read(file: Path) -> str:
+    try:
+        return file.read_text(encoding="utf-8", errors="surrogateescape").strip()
+    except OSError:
+        return ""
+
+
+def _cgroups(controller: str, root: Path) -> Iterator[Path]:
+    """The directories of this process's cgroup and of its parents, in version 2 and version 1. All their limits apply.
+
+    A container usually sees its own cgroup at the mount point. A unit of systemd sees that of the machine there.
+    """
+    paths = {}
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        controllers, _, path = line.partition(":")[2].partition(":")
+        paths |= dict.fromkeys(controllers.split(","), path)
+    for hierarchy in ("", controller):
+        names = Path(paths.get(hierarchy, "/")).parts[1:]
+        # With "..", the cgroup is outside of this process's view.
+        for depth in range(1 if ".." in names else len(names) + 1):
+            yield root.joinpath("sys/fs/cgroup", hierarchy, *names[:depth])
+
+
+def default_limit(root: Path = Path("/")) -> int:
     """Nine tenths of the cgroup's limit, 0 without a limit."""
-    for file in files:
-        try:
-            text = file.read_text(encoding="ascii").strip()
-        except (OSError, ValueError):
-            continue
-        if text.isdigit() and int(text) < UNLIMITED:
-            return int(int(text) * MEMORY_SHARE)
-    return 0
+    texts = (_read(each / name) for each in _cgroups("memory", root) for name in MEMORY_FILES)
+    limit = min((int(text) for text in texts if text.isdecimal()), default=UNLIMITED)
+    return int(limit * MEMORY_SHARE) if limit < UNLIMITED else 0
 
 
-def processors(quota: Path = CPU_MAX) -> int:
+def processors(root: Path = Path("/")) -> int:
     """The processors that this process may use, limited by the time quota of its cgroup; at least one."""
     # Not every system has this function, and the type checker knows only one system at a time.
     affinity = getattr(os, "sched_getaffinity", None)
     allowed = len(affinity(0)) if affinity is not None else os.cpu_count() or 1
-    try:
-        limit, period = quota.read_text(encoding="ascii").split()
-        allowed = min(allowed, math.ceil(int(limit) / int(period)))
-    except (OSError, ValueError, ZeroDivisionError):
-        # There is no such cgroup, or it has no quota.
-        pass
+    for cgroup in _cgroups("cpu", root):
+        # There may be no such cgroup. Without a quota, version 2 writes "max", and version 1 writes -1.
+        with suppress(ValueError, ZeroDivisionError):
+            quota, period = map(int, " ".join(_read(cgroup / name) for name in CPU_FILES).split())
+            if quota > 0:
+                allowed = min(allowed, math.ceil(quota / period))
     return max(1, allowed)
 
 
