@@ -35,6 +35,8 @@ services:
         if [ -e /dev/shm/passed ]; then rm /dev/shm/passed; sleep 50; fi
         [ -n "${MESHD_CONTROL:-}" ] || timeout 10 python3 /opt/meshd/ready.py && : >/dev/shm/passed
       timeout: 70s
+      # On a slow machine, `up --wait` would fail.
+      start_period: 5m
     environment:
       MESHD_CONTROL_DOCKER_NODES: "*"
       MESHD_CONTROL_ACME: ${MESHD_ACME:-}
