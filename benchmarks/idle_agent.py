@@ -28,7 +28,9 @@ services:
 BATCH_SIZE = 10
 USAGE = """
 docker ps --no-trunc --filter label=meshd.dev/role --format '{{.ID}} {{.Label "meshd.dev/role"}}' |
-    while read -r id role; do echo $role $(</sys/fs/cgroup/cpuacct/docker/$id/cpuacct.usage); done
+    while read -r id role; do
+        echo $role $(cd /sys/fs/cgroup; cat cpuacct/docker/$id/cpuacct.usage || sed -n 's/^usage_usec //p' docker/$id/cpu.stat | sed s/$/000/)
+    done
 """
 RELOAD = """
 iptables-save | sed /MESHD_/d | iptables-restore; date +%s.%N

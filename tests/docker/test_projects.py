@@ -5,15 +5,14 @@ The tests run in order, and each one continues with the containers of the previo
 
 from __future__ import annotations
 
-import re
 import shutil
 
 import pytest
 
 from tests.support.builders.pki import make_ca
-from tests.support.servers.docker import reason_against, started
+from tests.support.servers.docker import follow, reason_against, started
 from tests.support.servers.node import RELEASE
-from tests.support.system.pages import STEP, example, read_page
+from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -88,26 +87,6 @@ def engine(tmp_path_factory):
         running.run("docker tag busybox:local busybox; rm .env; mv deploy/compose.yaml .; hostname myserver")
         running.run(f"ln -s {RELEASE.resolve()}/*-image-*.tar .")
         yield running
-
-
-def follow(engine, page):
-    """Save the files of a page, and run its commands. The output must have each line that the page shows."""
-    steps = list(STEP.finditer(read_page(page)))
-    for step, following in zip(steps, [*steps[1:], None], strict=True):
-        if step["file"]:
-            engine.run(f"umask 022; cat >{step['file']}", step["text"])
-        elif step["kind"] == "sh":
-            shown = following["text"].splitlines() if following and following["kind"] == "text" else ()
-            pattern = "".join(rf"(?=.*{' +'.join(map(re.escape, each.strip(' ✔').split()))})" for each in shown)
-            commands = f"exec 2>&1; umask 022\n{step['text']}"
-            # A reader repeats a request that came too early, but changes nothing twice.
-            *changes, last = commands.splitlines()
-            if last.startswith(("curl", "docker run", "docker exec")):
-                engine.run("\n".join(changes))
-                engine.until(last, rf"(?s)\A{pattern}")
-            else:
-                output = engine.run(commands)
-                assert re.match(pattern, output, re.DOTALL), output
 
 
 def call(project, host):

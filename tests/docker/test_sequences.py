@@ -258,7 +258,7 @@ def engine(tmp_path):
         running.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
         running.run(NEIGHBOURS)
         yield running
-        # The kernel cannot end a paused container.
+        # With cgroup v1, the kernel cannot end a paused container.
         running.attempt("echo THAWED | tee /sys/fs/cgroup/freezer/docker/*/freezer.state")
 
 

@@ -16,30 +16,27 @@ from pathlib import Path
 from typing import ClassVar
 
 from meshd import __version__
-from tests.support.servers.node import Node
-from tests.support.system.paths import DOCS
+from tests.support.servers.node import ARCHIVE, Node, reason_against_namespaces, reason_against_programs
+from tests.support.system.pages import STEP, read_page
+from tests.support.system.paths import CACHE, DOCS
 
 IMAGE = f"meshd.invalid/meshd:{__version__}"
 PROGRAMS = {"dockerd": "docker.io", "docker-init": "docker.io", "busybox": "busybox-static", "curl": "curl"}
 PROGRAMS |= {"pgrep": "procps", "ip": "iproute2", "nft": "nftables", "docker-compose": "docker-compose (conda-forge)"}
 """The programs that the engine needs, and their packages."""
 SUITE = os.environ.get("MESHD_TEST_DOCKER") or "forky"
-UNPACKED = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd-ci", f"docker-{SUITE}")
+UNPACKED = CACHE / f"docker-{SUITE}"
 SETTINGS = json.loads(os.environ.get("MESHD_TEST_DOCKERD") or "{}")
 CONTAINERD_STORE = {"features": {"containerd-snapshotter": True}}
 
 
 def reason_against(release: Path | None) -> str:
     """Why this machine cannot run the engine; "" if it can."""
-    if release is None or not any(release.glob("*-image-*.tar")) or not (release / "compose.yaml").exists():
+    if release is None or not (release / ARCHIVE).exists() or not (release / "compose.yaml").exists():
         return "needs the image and compose.yaml of a release: make test-docker RELEASE=DIRECTORY"
-    if os.geteuid() != 0 or not os.access("/sys/fs/cgroup/memory/cgroup.procs", os.W_OK):
-        return "the engine of the tests needs root, and writable control groups of version 1"
     if SUITE != "system" and not UNPACKED.is_dir():
         return f"needs an engine: run tests/docker/install.sh {SUITE}, or set MESHD_TEST_DOCKER=system"
-    path = f"{os.environ['PATH']}:/usr/sbin"
-    missing = sorted({package for program, package in PROGRAMS.items() if not shutil.which(program, path=path)})
-    return f"the engine needs the packages {', '.join(missing)}" if missing else ""
+    return reason_against_namespaces() or reason_against_programs(PROGRAMS)
 
 
 def commands_of(page: str, word: str) -> str:
@@ -47,6 +44,26 @@ def commands_of(page: str, word: str) -> str:
     blocks = re.findall(r"```sh example\n(.*?)```", (DOCS / page).read_text(encoding="utf-8"), re.DOTALL)
     (found,) = (each for each in blocks if word in each)
     return str(found)
+
+
+def follow(engine, page):
+    """Save the files of a page, and run its commands. The output must have each line that the page shows."""
+    steps = list(STEP.finditer(read_page(page)))
+    for step, following in zip(steps, [*steps[1:], None], strict=True):
+        if step["file"]:
+            engine.run(f"umask 022; cat >{step['file']}", step["text"])
+        elif step["kind"] == "sh":
+            shown = following["text"].splitlines() if following and following["kind"] == "text" else ()
+            pattern = "".join(rf"(?=.*{' +'.join(map(re.escape, each.strip(' ✔').split()))})" for each in shown)
+            commands = f"exec 2>&1; umask 022\n{step['text']}"
+            # A reader repeats a request that came too early, but changes nothing twice.
+            *changes, last = commands.splitlines()
+            if last.startswith(("curl", "docker run", "docker exec")):
+                engine.run("\n".join(changes))
+                engine.until(last, rf"(?s)\A{pattern}")
+            else:
+                output = engine.run(commands)
+                assert re.match(pattern, output, re.DOTALL), output
 
 
 class Engine(Node):
@@ -94,7 +111,7 @@ def started(
         (programs / program.name).symlink_to(program)
     try:
         engine.control("up")
-        engine.run(f"docker load --input {next(release.glob('*-image-*.tar')).resolve()}")
+        engine.run(f"docker load --input {(release / ARCHIVE).resolve()}")
         yield engine
     finally:
         engine.control("down")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import re
 import shutil
 import subprocess
 import textwrap
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import ClassVar
@@ -23,7 +24,8 @@ from tests.support.servers.envoy import envoy_path
 SCRIPT = Path(__file__).with_name("node.sh")
 PAGES = Path(__file__).parents[3] / "docs" / "kubernetes"
 IMAGE = f"registry.example.com/meshd:{__version__}"
-PATIENCE = 180.0
+ARCHIVE = f"meshd-{__version__}-image-{'arm64' if platform.machine() == 'aarch64' else 'amd64'}.tar"
+"""The file of a release that has the image for this machine."""
 PROGRAMS = {
     "Debian": {"containerd": "containerd", "runc": "runc", "busybox": "busybox-static", "conntrack": "conntrack"}
     | {"/usr/lib/cni/bridge": "containernetworking-plugins", "iptables": "iptables", "ip": "iproute2", "curl": "curl"}
@@ -34,22 +36,31 @@ PROGRAMS = {
 """The programs that the node needs, and their packages."""
 
 
+def reason_against_namespaces() -> str:
+    """Why this machine cannot give a node or an engine its own control groups and network; "" if it can."""
+    if os.geteuid() != 0:
+        return "needs root"
+    if Path("/sys/fs/cgroup/cgroup.controllers").exists():
+        if not Path("/run/systemd/system").is_dir():
+            return "needs systemd, which delegates the control groups of version 2"
+    elif not os.access("/sys/fs/cgroup/memory/cgroup.procs", os.W_OK):
+        return "needs writable control groups"
+    return "" if Path("/proc/sys/net/bridge").is_dir() else "needs a module of the kernel: modprobe br_netfilter"
+
+
+def reason_against_programs(programs: Mapping[str, str]) -> str:
+    """The packages that are missing for these programs; "" if there are none."""
+    path = f"{os.environ['PATH']}:/usr/sbin"
+    missing = sorted({package for program, package in programs.items() if not shutil.which(program, path=path)})
+    return f"needs the packages {', '.join(missing)}" if missing else ""
+
+
 def reason_against(release: Path | None) -> str:
     """Why this machine cannot run the node; "" if it can."""
-    if release is None or not any(release.glob("*-image-*.tar")) or not any(release.glob("meshd-chart-*.tgz")):
+    if release is None or not (release / ARCHIVE).exists() or not any(release.glob("meshd-chart-*.tgz")):
         return "needs the image and the chart of a release: make test-node RELEASE=DIRECTORY"
-    if os.geteuid() != 0:
-        return "a Kubernetes node needs root"
-    if not os.access("/sys/fs/cgroup/memory/cgroup.procs", os.W_OK):
-        return "the node of the tests needs writable control groups of version 1"
-    path = f"{os.environ['PATH']}:/usr/sbin"
-    missing = [
-        f"{package} ({source})"
-        for source, programs in PROGRAMS.items()
-        for program, package in programs.items()
-        if not shutil.which(program, path=path)
-    ]
-    return f"a Kubernetes node needs the packages {', '.join(missing)}" if missing else ""
+    programs = {name: f"{package} ({source})" for source, each in PROGRAMS.items() for name, package in each.items()}
+    return reason_against_namespaces() or reason_against_programs(programs)
 
 
 RELEASE = Path(os.environ["MESHD_RELEASE"]) if os.environ.get("MESHD_RELEASE") else None
@@ -71,6 +82,7 @@ class Node:
     directory: Path
     number: int = 1
     script: ClassVar[Path] = SCRIPT
+    patience: ClassVar[float] = 180.0
 
     def _script(self, *arguments, text=""):
         return subprocess.run(
@@ -88,10 +100,11 @@ class Node:
         done = self._script(command)
         assert done.returncode == 0, done.stdout + done.stderr
 
-    def attempt(self, commands, text="", timeout=PATIENCE):
+    def attempt(self, commands, text="", timeout=None):
         """Run shell commands on the node. Programs that they leave in the background end with them."""
         script = f"trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{commands}"
-        return self._script("run", "timeout", str(timeout), "bash", "-eo", "pipefail", "-c", script, text=text)
+        seconds = str(timeout or self.patience)
+        return self._script("run", "timeout", seconds, "bash", "-eo", "pipefail", "-c", script, text=text)
 
     def run(self, commands, text=""):
         """The output of commands that must succeed."""
@@ -101,7 +114,7 @@ class Node:
 
     def until(self, commands, pattern=""):
         """Repeat commands until they succeed with a matching output, as a reader does who was too early."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + self.patience
         while (done := self.attempt(commands)).returncode or not re.search(pattern, done.stdout):
             assert time.monotonic() < deadline, (
                 f"{commands}\nno {pattern!r} in {done.stdout}{done.stderr}\n{self.state()}"
@@ -139,7 +152,7 @@ def started(directory: Path, number: int = 1) -> Iterator[Node]:
     node = Node(directory, number)
     try:
         node.control("up")
-        node.run("ctr -n k8s.io images import meshd-*-image-*.tar")
+        node.run(f"ctr -n k8s.io images import {ARCHIVE}")
         node.run(f"ctr -n k8s.io images tag docker.io/library/meshd:{__version__} {IMAGE}")
         yield node
     finally:

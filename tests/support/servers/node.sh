@@ -3,7 +3,7 @@
 # own. The cluster has no route out, and changes no setting of the machine.
 #   BASE=DIRECTORY [NODE=2] node.sh up | run COMMAND... | reboot | down
 # Node 1 has the API server. Node 2 is optional: it starts after node 1, and ends before it. `down` kills a node.
-# It needs root, cgroup v1, and in PATH the programs that tests/support/servers/node.py lists.
+# It needs root, cgroup v1 or systemd, and in PATH the programs that tests/support/servers/node.py lists.
 set -euo pipefail
 SELF=$(readlink -f "$0")
 BASE=${BASE:?set BASE to a writable directory}
@@ -13,16 +13,12 @@ D=$BASE/node$NODE NS=$CLUSTER-node$NODE OWN=10.200.0.$NODE
 FIRST=$BASE/node1 IP=10.200.0.1 P=$BASE/node1/etc/pki
 ENV=(env -i "BASE=$BASE" "NODE=$NODE" "PATH=$PATH:/usr/sbin" "HOME=$BASE/home" "KUBECONFIG=$FIRST/etc/admin.conf" LANG=C.UTF-8)
 HIERARCHIES="cpu cpuacct cpuset memory devices freezer blkio pids systemd unified"
+SCOPE=/sys/fs/cgroup/system.slice/$NS.scope
+CGROUP_VERSION=1; [ ! -e /sys/fs/cgroup/cgroup.controllers ] || CGROUP_VERSION=2
 
 retry() { for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.3; done; echo "gave up: $*" >&2; return 1; }
 
-up() {
-    mkdir -p "$D"/{etc,log,varlib,varlog,opt,libexec,cni,pv} "$BASE/home"
-    ip netns add $NS
-    if [ "$NODE" = 2 ]; then
-        ip -n "$CLUSTER-node1" link add to-node2 type veth peer name node0 address 02:00:0a:c8:00:02 netns $NS
-        ip -n "$CLUSTER-node1" link set to-node2 master node0 up
-    fi
+make_cgroups() {
     : >"$D/cgroups"
     for h in $HIERARCHIES; do  # A subtree below the caller's own cgroup, so the caller's limits still apply.
         case $h in unified) key='' ;; systemd) key=name=systemd ;; *) key=$h ;; esac
@@ -32,12 +28,26 @@ up() {
         if [ $h = cpuset ]; then cat "$parent/cpuset.cpus" >"$own/cpuset.cpus"; cat "$parent/cpuset.mems" >"$own/cpuset.mems"; fi
         if [ $h = cpu ]; then echo 4096 >"$own/cpu.shares"; fi  # By default, all its processes together would count as one.
     done
+}
+
+up() {
+    mkdir -p "$D"/{etc,log,varlib,varlog,opt,libexec,cni,pv} "$BASE/home"
+    ip netns add $NS
+    if [ "$NODE" = 2 ]; then
+        ip -n "$CLUSTER-node1" link add to-node2 type veth peer name node0 address 02:00:0a:c8:00:02 netns $NS
+        ip -n "$CLUSTER-node1" link set to-node2 master node0 up
+    fi
+    local scope=()
+    if [ $CGROUP_VERSION = 1 ]; then
+        make_cgroups
+    else  # Only a group without processes can have controllers for its children, so the caller's own group is of no use.
+        scope=(systemd-run --quiet --collect --scope --unit="$NS" --slice=system.slice -p Delegate=yes -p TasksMax=infinity -p CPUWeight=400 unshare --cgroup)
+    fi
     rm -f "$D/log/node.log"
-    setsid "${ENV[@]}" bash "$SELF" enter >"$D/log/node.log" 2>&1 </dev/null &
+    setsid "${scope[@]}" "${ENV[@]}" bash "$SELF" enter >"$D/log/node.log" 2>&1 </dev/null &
     echo $! >"$D/pid"
-    for _ in $(seq 600); do
+    while kill -0 "$(cat "$D/pid")"; do  # The node ends if one of its steps gives up.
         if grep -qs '^cluster is up' "$D/log/node.log"; then return; fi
-        kill -0 "$(cat "$D/pid")" || break
         sleep 0.5
     done
     tail -n 20 "$D/log/node.log" >&2
@@ -45,9 +55,16 @@ up() {
 }
 
 enter() {
-    while read -r own; do echo $$ >"$own/cgroup.procs"; done <"$D/cgroups"
+    local cgroup=()
+    if [ $CGROUP_VERSION = 1 ]; then
+        while read -r own; do echo $$ >"$own/cgroup.procs"; done <"$D/cgroups"
+        cgroup=(--cgroup)
+    else  # The scope is already the root of the cgroup namespace.
+        mkdir "$SCOPE/init"; echo $$ >"$SCOPE/init/cgroup.procs"
+        sed -E 's/[^ ]+/+&/g' "$SCOPE/cgroup.controllers" >"$SCOPE/cgroup.subtree_control"
+    fi
     exec nsenter --net=/run/netns/$NS unshare --mount --propagation private --pid --fork --kill-child \
-        --mount-proc --uts --ipc --cgroup bash "$SELF" init
+        --mount-proc --uts --ipc "${cgroup[@]}" bash "$SELF" init
 }
 
 image() {  # NAME DIRECTORY COMMAND-AS-JSON: a docker-archive from a directory
@@ -65,9 +82,8 @@ make_busybox() {  # DIRECTORY
     for a in $("$R/bin/busybox" --list); do [ "$a" = busybox ] || ln -s busybox "$R/bin/$a"; done
 }
 
-prepare_machine() {
-    hostname "node$NODE"
-    mount -t sysfs sysfs /sys
+mount_cgroups() {
+    if [ $CGROUP_VERSION = 2 ]; then mount -t cgroup2 cgroup2 /sys/fs/cgroup; return; fi
     mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
     for h in $HIERARCHIES; do
         mkdir /sys/fs/cgroup/$h
@@ -77,8 +93,16 @@ prepare_machine() {
             *) mount -t cgroup -o $h cgroup /sys/fs/cgroup/$h ;;
         esac
     done
+}
+
+prepare_machine() {
+    hostname "node$NODE"
+    mount -t sysfs sysfs /sys
+    mount_cgroups
     mount -t tmpfs tmpfs /run
     mount --bind "$D/varlib" /var/lib; mount --bind "$D/varlog" /var/log; mount --bind "$D/opt" /opt
+    # With systemd-resolved, this file is a link into /run.
+    [ -e /etc/resolv.conf ] || [[ $(readlink -m /etc/resolv.conf) != /run/* ]] || install -D /dev/null "$(readlink -m /etc/resolv.conf)"
     echo "nameserver $IP" >"$D/etc/resolv.conf"; mount --bind "$D/etc/resolv.conf" /etc/resolv.conf
     printf '127.0.0.1 localhost\n%s node%s\n' "$OWN" "$NODE" >"$D/etc/hosts"; mount --bind "$D/etc/hosts" /etc/hosts
     # The kubelet would set vm.overcommit_memory and kernel.panic for the whole machine.
@@ -191,6 +215,7 @@ clusterDNS: [10.96.0.10]
 clusterDomain: cluster.local
 cgroupDriver: cgroupfs
 failCgroupV1: false
+failSwapOn: false
 protectKernelDefaults: true  # never write a sysctl
 oomScoreAdj: 0
 nodeLeaseDurationSeconds: 16  # renewed every 4 s, for the short grace period of the controller
@@ -251,7 +276,11 @@ down() {
     if [ "$NODE" = 2 ]; then ip -n "$CLUSTER-node1" link delete to-node2 || true; fi
     if pid=$(node_pid); then kill -KILL "$pid"; fi  # PID 1 of the node: the kernel ends all its processes
     for _ in $(seq 30); do kill -0 "$(cat "$D/pid")" 2>/dev/null || break; sleep 1; done
-    while read -r own; do retry find "$own" -depth -type d -exec rmdir {} + || true; done <"$D/cgroups"
+    if [ $CGROUP_VERSION = 1 ]; then
+        while read -r own; do retry find "$own" -depth -type d -exec rmdir {} + || true; done <"$D/cgroups"
+    else  # systemd removes an empty scope by itself, but the next `up` must not come earlier.
+        systemctl stop "$NS.scope" 2>/dev/null || true
+    fi
     ip netns delete "$NS"
 }
 
