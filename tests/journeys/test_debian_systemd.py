@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
+from tests.support.system.releases import built
 
 pytestmark = [
     pytest.mark.slow,
@@ -19,7 +20,7 @@ pytestmark = [
     pytest.mark.skipif(bool(REASON_AGAINST_SYSTEMD), reason=REASON_AGAINST_SYSTEMD),
     pytest.mark.undisturbed(reason="systemd owns the processes, and the steps restart them"),
 ]
-STEPS = """
+UPGRADE = """
 cd /run/test
 units="meshd-control meshd-sidecar@hello meshd-gateway"
 call() { curl --silent --max-time 300 http://127.0.0.1/ || echo "curl: $?"; }
@@ -37,6 +38,9 @@ install -m 644 gateway.yaml /etc/meshd/store/
 echo MESHD_SIDECAR_UPSTREAM=:8080 >/etc/meshd/sidecar-hello.env
 systemctl enable --now meshd-control meshd-sidecar@hello meshd-gateway.socket meshd-gateway
 until call | grep Hello; do sleep 0.2; done
+meshd ca show --pem >root.pem
+# dpkg would ask about this file if the package had changed it, too.
+echo MESHD_CONTROL_LOG_LEVEL=info >>/etc/meshd/control.env
 
 old=$(systemctl show --value --property MainPID meshd-sidecar@hello)
 while [ ! -e upgraded ]; do call; sleep 0.1; done >responses &
@@ -48,7 +52,8 @@ touch upgraded
 wait $calls
 echo upgraded: $(systemctl is-active $units) $(systemctl show --value --property NRestarts $units)
 sort -u responses
-
+"""
+LIFE = """
 refused() { ! systemctl reload $1 && journalctl --sync && journalctl --unit $1 --priority err --output cat | grep -o "$2" | sort -u; }
 systemctl reload $units
 echo MESHD_SIDECAR_LOG_LEVEL=verbose >>/etc/meshd/sidecar-hello.env
@@ -71,6 +76,27 @@ dpkg --force-unsafe-io --remove meshd >&2
 echo removed: $(systemctl is-active $units meshd-gateway.socket) $(ls -d /usr/lib/meshd /var/lib/meshd/control)
 dpkg --force-unsafe-io --purge meshd >&2
 echo purged: $(ls -d /etc/meshd /var/lib/meshd) $(find /etc/systemd/system -type l -name 'meshd-*')
+"""
+ROLLBACK = """
+meshd ca show --pem | cmp root.pem - && echo the same root
+until [ $(meshd proxy-status -o json | grep -c '"release": "0.2.0') = 2 ]; do sleep 0.2; done
+meshd check >&2
+
+echo MESHD_GATEWAY_WORKERS=2 >>/etc/meshd/gateway.env
+dpkg --force-unsafe-io --install first.deb >&2
+for unit in $units; do until runs $unit 0.1.0; do sleep 0.2; done; done
+until call | grep Hello; do sleep 0.2; done
+
+# A program that continues after the upgrade starts its children from its own release.
+printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
+chmod +x /usr/sbin/policy-rc.d
+dpkg --force-unsafe-io --install second.deb >&2
+workers() { pgrep --parent $(systemctl show --value --property MainPID meshd-gateway) --full 'meshd/0.1.0-.*worker'; }
+killed=$(workers)
+kill -KILL $killed
+for each in $killed; do while [ -e /proc/$each ]; do sleep 0.2; done; done
+until [ $(workers | wc -l) = 2 ]; do sleep 0.2; done
+until call | grep Hello; do sleep 0.2; done
 """
 JOBS = """
 cd /run/test
@@ -127,7 +153,7 @@ HELLO = "Hello, spiffe://cluster.local/ns/istio-system/sa/istio-ingressgateway!"
 
 
 def test_the_life_of_an_installation(tmp_path: Path) -> None:
-    output, logs = boot(tmp_path, STEPS, first="0.2.0rc1", second="0.2.0")
+    output, logs = boot(tmp_path, UPGRADE + LIFE, first="0.2.0rc1", second="0.2.0")
     assert output == [
         "installed: inactive inactive inactive",
         HELLO,
@@ -140,6 +166,14 @@ def test_the_life_of_an_installation(tmp_path: Path) -> None:
         "removed: inactive inactive inactive inactive /var/lib/meshd/control",
         "purged:",
     ], logs
+
+
+# The first release with a package, and the last one with the version 0.1.0.
+@pytest.mark.parametrize("commit", ["3e94db045", "1cb6eff8e"])
+def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str) -> None:
+    (package,) = built(commit, "deb").glob("*.deb")
+    output, logs = boot(tmp_path, UPGRADE + ROLLBACK, first=package, second="0.2.0")
+    assert output[1:] == [HELLO, "upgraded: active active active 0 0 0", HELLO, "the same root", HELLO, HELLO], logs
 
 
 def test_the_everyday_jobs(tmp_path: Path) -> None:

@@ -128,13 +128,16 @@ def copy_program(target: Path) -> None:
                 shutil.copy(str(file.locate()), target / file)
 
 
-def boot(tmp_path: Path, steps: str, **versions: str) -> tuple[list[str], str]:
-    """Run steps under systemd, with a package for each version. Return the lines of their output, and all logs."""
+def boot(tmp_path: Path, steps: str, **versions: str | Path) -> tuple[list[str], str]:
+    """Run steps under systemd, with a package for each version or file. Return the lines of their output, and all logs."""
     files, copy = tmp_path / "files", tmp_path / "copy"
     files.mkdir()
     copy.mkdir()
     copy_program(tmp_path / "packages")
     for name, version in versions.items():
+        if isinstance(version, Path):
+            shutil.copy(version, files / f"{name}.deb")
+            continue
         built = deb.build(attrs.evolve(RELEASE, version=version), tmp_path / "packages", tmp_path)
         built.rename(files / f"{name}.deb")
     for name, text in (("steps", steps), ("steps.service", UNIT), ("gateway.yaml", GATEWAY)):

@@ -13,11 +13,17 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.support.system.programs import run_command
+from tests.support.system.paths import CACHE
+from tests.support.system.programs import output_of, run_command
 from tools.artefacts.archives import Member, files_below, tar
 
 ROOT = Path(__file__).parents[3]
 PACKAGES = "opt/meshd/lib/site-packages"
+BUILD = {
+    "deb": ("-c", "from tools import release; release.compiled_versions = lambda *_: []; release.main()"),
+    "image": ("-m", "tools.release", "--quick"),
+}
+"""Arguments of Python for each artefact. Compiled modules take minutes, and only the image needs them."""
 
 
 def released(commit: str, cache: Path) -> str:
@@ -34,6 +40,21 @@ def released(commit: str, cache: Path) -> str:
             if not package.exists():
                 (Path(directory) / "unpacked").rename(package)
     return f'#!/bin/sh\nPYTHONPATH={package} exec {sys.executable} -m meshd "$@"\n'
+
+
+def built(commit: str, artefact: str) -> Path:
+    """The directory with the ``deb`` or the ``image`` of an earlier release, built once with its own tools."""
+    target = CACHE / f"release-{commit}-{artefact}"
+    if not (target / "SHA256SUMS").exists():
+        shutil.rmtree(target, ignore_errors=True)
+        with TemporaryDirectory() as clone:
+            # This skips the test in a clone without the commit.
+            unpack(commit, Path(clone), "LICENSE")
+            source = Path(clone, "source")
+            output_of(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, source])
+            output_of(["git", "checkout", "--quiet", commit], cwd=source)
+            output_of([sys.executable, "-B", *BUILD[artefact], "--only", artefact, "--output", target], cwd=source)
+    return target
 
 
 def unpack(commit: str, directory: Path, *paths: str) -> None:

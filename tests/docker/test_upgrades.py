@@ -1,0 +1,73 @@
+"""The steps of docs/install/upgrade.md for Compose, with the image and the Compose file of an earlier release."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd import __version__
+from tests.support.servers.docker import reason_against, started
+from tests.support.servers.node import RELEASE
+from tests.support.system.pages import example
+from tests.support.system.releases import built
+
+REASON = reason_against(RELEASE)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.skipif(bool(REASON), reason=REASON)]
+
+PROJECT = """
+x-client: &client
+  image: busybox:local
+  init: true
+  command: [sh, -c, "while sleep 0.3; do timeout 60 wget -qO- http://shop/ || echo failed; done"]
+services:
+  shop:
+    image: busybox:local
+    init: true
+    command: [sh, -c, "echo shop >/tmp/index.html; exec httpd -f -h /tmp"]
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/host: shop.localhost}
+  client: {<<: *client, labels: {sidecar.istio.io/inject: "true"}}
+  intruder: *client
+"""
+MESHD = "docker compose exec -T mesh meshd"
+CALLS = "docker logs store-client-1 2>/dev/null"
+
+
+def assert_runs(engine, **versions):
+    """These containers have these versions, and requests succeed."""
+    for name, version in versions.items():
+        engine.until(f"docker exec store-{name.replace('_', '-')} meshd version", rf"\Ameshd {version}")
+    engine.until("curl --silent --max-time 60 http://shop.localhost/", "^shop$")
+    engine.until(f"{CALLS} --since $(date +%s) --follow | head -n 1 || true", "^shop$")
+    engine.until(f"{MESHD} check", "4 proxies, all connected")
+
+
+def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path):
+    earlier, old, new = built("1cb6eff8e", "image"), "0.1.0", __version__
+    with started(tmp_path, RELEASE) as engine:
+
+        def switch(release):
+            engine.run(f"cp {release.resolve()}/compose.yaml deploy/; docker compose up --detach")
+
+        engine.run(f"docker load --input {earlier}/*.tar; cat >compose.yaml", PROJECT)
+        engine.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
+        engine.run(f"cp {earlier}/compose.yaml deploy/; docker compose up --detach mesh")
+        root = engine.until(f"{MESHD} ca show --pem", "BEGIN")
+        switch(earlier)
+        assert_runs(engine, mesh_gateway=old)
+        before = engine.run(CALLS)
+
+        switch(RELEASE)
+        assert_runs(engine, mesh_1=new, mesh_agent_1=new, mesh_gateway=new, shop_1_sidecar=old, client_1_sidecar=old)
+        assert set(engine.run(CALLS).removeprefix(before).split()) == {"shop"}
+        engine.run("docker restart store-shop-1")
+        assert_runs(engine, shop_1_sidecar=new, client_1_sidecar=old)
+
+        switch(earlier)
+        assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old)
+        assert engine.run(f"{MESHD} ca show --pem") == root
+        assert set(engine.run("docker logs store-intruder-1 2>/dev/null").split()) == {"failed"}
+
+        switch(RELEASE)
+        assert_runs(engine, mesh_gateway=new)
+        engine.run("docker compose down")
+        engine.until("docker ps --all --quiet", r"\A\Z")
+        assert "meshd" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()
