@@ -16,7 +16,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-applications test-compiled test-libraries test-no-internals lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-applications test-compiled test-libraries test-no-internals lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -63,6 +63,9 @@ test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real K
 
 test-docker: $(VENV)/.dev ## the image and compose.yaml of `make release` on a real Docker engine (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 -m "not long" tests/docker $(ARGS)
+
+test-server: $(VENV)/.dev ## the package and the Compose example in a virtual machine with Debian 13, outside CI (needs root)
+	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/server $(ARGS)
 
 test-applications: $(VENV)/.dev ## real applications on a real Docker engine, without and with the mesh (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)

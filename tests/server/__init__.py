@@ -1,0 +1,1 @@
+"""A release on a stock server, in a virtual machine: ``make test-server``."""
