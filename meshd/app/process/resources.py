@@ -54,7 +54,7 @@ def _cgroups(controller: str, root: Path) -> Iterator[Path]:
 
     A container usually sees its own cgroup at the mount point. A unit of systemd sees that of the machine there.
     """
-    paths = {}
+    paths: dict[str, str] = {}
     for line in _read(root / "proc/self/cgroup").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         paths |= dict.fromkeys(controllers.split(","), path)
