@@ -16,10 +16,10 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-applications test-compiled test-libraries test-no-internals lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-applications test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "%-17s %s\n", $$1, $$2}'
 
 $(VENV)/.run: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh
@@ -88,6 +88,9 @@ lint: $(VENV)/.dev ## ruff, and flake8-async's rules
 
 types: $(VENV)/.dev ## mypy
 	$(BIN)/mypy
+
+types-darwin: $(VENV)/.dev ## mypy, with the names that Python has on macOS
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 format: $(VENV)/.dev ## let ruff mend what it can
 	$(BIN)/ruff check --fix .

@@ -10,6 +10,7 @@ from meshd.app.process import resources
 from meshd.errors import ConfigError
 from meshd.net.http.limits import HttpLimits
 from meshd.proxy.limits import DnsLimits, ProxyLimits
+from tests.support.system.programs import needs_linux
 
 
 def test_every_limit_can_be_set():
@@ -73,6 +74,7 @@ def test_roles_differ_where_strangers_do():
     assert GATEWAY.http.h2_max_streams < SIDECAR.http.h2_max_streams
 
 
+@needs_linux
 def test_memory_of_this_process():
     assert resources.resident_bytes() > 10 * 1024 * 1024
     resources.release_memory()
