@@ -7,6 +7,7 @@ a new deadline, would then wait for the next unrelated event. Most tests have su
 from __future__ import annotations
 
 import functools
+import sys
 
 from trio._core._run import GLOBAL_RUN_CONTEXT
 
@@ -35,7 +36,8 @@ def _checked(method):
     return call
 
 
-if IS_CHECKED:
+# The poller of other systems does not rely on the promise.
+if IS_CHECKED and sys.platform == "linux":
     tcp.SocketConnection._wake = _checked(tcp.SocketConnection._wake)
     # This includes the delayed sends.
     poller.EdgePoller._dispatch = _checked(poller.EdgePoller._dispatch)
