@@ -18,6 +18,9 @@ from meshd.proxy.addresses import Binding, Bindings
 from tests.support.builders.snapshots import forward, gateway, route, tcp
 from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
+from tests.support.system.programs import needs_linux
+
+pytestmark = needs_linux
 
 PIECES = 50
 GET = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"

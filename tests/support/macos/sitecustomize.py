@@ -12,6 +12,7 @@ import functools
 import os
 import resource
 import select
+import selectors
 import signal
 import socket
 import struct
@@ -284,7 +285,7 @@ def install():
 
     import trio
 
-    trio._core._io_epoll.select = LINUX
+    trio._core._io_epoll.select = selectors.select = LINUX
     remove_names(select, "EPOLL POLLRDHUP epoll")
     remove_names(os, "waitid")
     select.poll = Poll
