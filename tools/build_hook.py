@@ -3,12 +3,14 @@
 It adds the commit to source archives and wheels, so that ``meshd version`` can print it.
 
 With ``MESHD_WHEEL_COMPILED=1``, a wheel also gets the compiled modules of ``tools/compiler.py``. A release has compiled
-them already, and names their directory in ``MESHD_WHEEL_LIBRARY``. Without these variables, wheels contain only Python.
+them already for several Pythons, and names their directory in ``MESHD_WHEEL_LIBRARY``. Without these variables, wheels
+contain only Python.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -49,7 +51,8 @@ class BuildHook(BuildHookInterface):
         if library and self.target_name == "wheel":
             build_data["force_include"] |= {str(file): file.name for file in sorted(Path(library).iterdir())}
             build_data["pure_python"] = False
-            build_data["infer_tag"] = True
+            # Each Python can install the wheel, because one without a library of its own runs the source.
+            build_data["tag"] = f"py3-none-{re.sub(r'[-.]', '_', sysconfig.get_platform())}"
 
     def _compile(self, target: Path) -> Path | None:
         compiler = os.environ.get("CC", "cc").split()[0]

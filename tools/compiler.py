@@ -2,6 +2,7 @@
 
 ``python -m tools.compiler DIRECTORY`` writes the files that ``meshd/internals/compiled.py`` loads. They belong beside the package
 ``meshd``. The variable ``CC`` selects the C compiler. The flags do not depend on how this Python was built.
+For another type of processor, name a cross compiler, and give ``--headers`` and ``--suffix`` of the same version of Python.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import argparse
 import os
 import shlex
 import subprocess
+import sys
 import sysconfig
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
@@ -29,6 +31,8 @@ FLAGS = (
     "-DNDEBUG",
     "-fwrapv",
     "-fstack-protector-strong",
+    # On ARM, gcc would multiply and add without rounding in between, so results would differ from those of plain Python.
+    "-ffp-contract=off",
     # Only Python's loader needs symbols of the library. Without the others, a process starts faster.
     "-fvisibility=hidden",
     # Nobody can act on warnings about generated code, and the search for them takes a quarter of the time.
@@ -81,20 +85,24 @@ def entries(work: Path, loaders: dict[str, str]) -> str:
     return "entries.c"
 
 
-def header_flags(directories: list[str]) -> list[str]:
+def header_flags(directories: list[str], python: Path) -> list[str]:
     """The compiler flags for these headers and those of Python. The library must not contain their paths."""
-    python = Path(sysconfig.get_path("include"))
     flags = [flag for each in (*directories, python) for flag in (f"-I{each}", f"-ffile-prefix-map={each}=.")]
     # Debian has a part of Python's headers in the parent directory. The headers of the C library must be the compiler's.
     return [*flags, "-idirafter", str(python.parent)]
 
 
-def compile_modules(modules: list[str], target: Path, *, optimize: bool = True) -> None:
+def compile_modules(modules: list[str], target: Path, python_headers: Path, suffix: str, *, optimize: bool) -> None:
     """Write the library and its index into a directory. The modules are below the current directory."""
+    # mypyc reads the first suffix when it is imported, and writes it into ``__file__`` of each module.
+    EXTENSION_SUFFIXES.insert(0, suffix)
     # Only builds with compiled modules have this package.
     from mypyc.build import mypycify
 
-    library = target.resolve() / f"{LIBRARY}{EXTENSION_SUFFIXES[0]}"
+    # mypy reads the types of meshd's libraries, which a release has in the target directory. They may be for another
+    # processor, so mypy's own imports above must not find them.
+    sys.path.append(str(target.resolve()))
+    library = target.resolve() / f"{LIBRARY}{suffix}"
     with TemporaryDirectory(prefix="meshd-compiler-") as folder:
         work = Path(folder)
         shared, *loaders = mypycify(
@@ -111,7 +119,7 @@ def compile_modules(modules: list[str], target: Path, *, optimize: bool = True) 
             target_dir=folder,
             group_name="meshd",
         )
-        headers = header_flags(["." if each == folder else each for each in shared.include_dirs])
+        headers = header_flags(["." if each == folder else each for each in shared.include_dirs], python_headers)
         flags = (*FLAGS, *shared.extra_compile_args, *(OPTIMIZING_FLAGS if optimize else QUICK_FLAGS))
         compiling = (*flags, *headers, *cold_error_paths(work))
         sources = [os.path.relpath(each, work) for each in shared.sources]
@@ -138,8 +146,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("directory", type=Path)
     parser.add_argument("--quick", action="store_true", help="do not optimize, which is enough for tests")
+    parser.add_argument("--headers", type=Path, default=sysconfig.get_path("include"), help="the directory of Python.h")
+    parser.add_argument("--suffix", default=EXTENSION_SUFFIXES[0], help="the end of the names of extension modules")
     given = parser.parse_args()
-    compile_modules(settings(Path.cwd())["modules"], given.directory, optimize=not given.quick)
+    modules = settings(Path.cwd())["modules"]
+    compile_modules(modules, given.directory, given.headers, given.suffix, optimize=not given.quick)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import subprocess
 from hashlib import sha256
 
 from tests.support.servers.docker import UNPACKED
-from tools.artefacts.libraries import apt_sources
+from tools.artefacts.pythons import apt_sources
 
 SUITE = "trixie"
 TOOLS = ("busybox", "curl", "netbase", "procps", "python3")

@@ -5,8 +5,11 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import shutil
 import subprocess
+import sys
+import sysconfig
 import tarfile
 from hashlib import sha256
 from itertools import pairwise
@@ -21,10 +24,13 @@ from meshd import __version__
 from tests.support.system.debian import RELEASE, packages
 from tests.support.system.paths import ROOT
 from tools import chart, release, versions
-from tools.artefacts import deb, image, libraries, sbom
+from tools.artefacts import deb, image, libraries, notes, pythons, sbom, tree
+from tools.artefacts.architectures import ARCHITECTURES, NATIVE
 from tools.artefacts.archives import Member, directory, files_below, tar
 
 __all__ = ["packages"]
+
+(FOREIGN, *_) = (each for each in ARCHITECTURES.values() if each.is_foreign)
 
 
 def test_an_archive_depends_only_on_its_contents(tmp_path: Path) -> None:
@@ -97,11 +103,15 @@ def test_dpkg_reads_the_package(packages: Path, tmp_path: Path) -> None:
     assert "python3 (>= 3.11), python3 (<< 3.15)" in output("--field", str(first), "Depends")
     assert output("--info", str(first), "conffiles") == "/etc/meshd/control.env\n/etc/meshd/gateway.env\n"
     assert "./usr/lib/meshd/program/lib/site-packages/meshd/cli/main.py" in output("--contents", str(first))
+    for name, architecture in ARCHITECTURES.items():
+        path = deb.build(attrs.evolve(RELEASE, architecture=architecture), packages, tmp_path)
+        assert path.name.endswith(f"_{name}.deb")
+        assert output("--field", str(path), "Architecture") == f"{name}\n"
 
 
 def test_container_engines_find_each_part_of_the_image(tmp_path: Path) -> None:
     layers = [tar([Member("a", b"1")], 0), tar([Member("b", b"2")], 0)]
-    archive = tar(image._layout(RELEASE, layers), 0)
+    archive = tar(image._layout(attrs.evolve(RELEASE, architecture=ARCHITECTURES["arm64"]), layers), 0)
     files = {}
     with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
         for info in opened:
@@ -120,6 +130,7 @@ def test_container_engines_find_each_part_of_the_image(tmp_path: Path) -> None:
     configuration = json.loads(follow(manifest["config"]))
     assert configuration["rootfs"]["diff_ids"] == [f"sha256:{sha256(each).hexdigest()}" for each in layers]
     assert configuration["config"]["User"] == "65532:65532"
+    assert configuration["architecture"] == "arm64"
     (for_docker,) = json.loads(files["manifest.json"])
     assert for_docker["RepoTags"] == ["meshd:0.2.0rc1", "meshd.invalid/meshd:0.2.0rc1"]
     assert [sha256(follow(each)).hexdigest() for each in manifest["layers"]] == [
@@ -169,17 +180,56 @@ def test_the_bill_of_materials_has_versions_licences_and_dependencies(packages: 
     assert value["dependencies"][0]["dependsOn"] == [linked["bom-ref"], "pkg:pypi/shop@1.0"]
 
 
+CHANGELOG = """# Changelog
+
+## Unreleased
+
+### Added
+
+## 0.2.0 - 2026-12-01
+
+- [New](docs/x.md#steps), [old](https://example.com) and [first](#010).
+
+## 0.1.0
+
+First.
+
+## 0.0.1
+"""
+
+
 def test_the_notes_are_the_section_of_the_changelog() -> None:
-    text = "# Changelog\n\n## 0.2.0\n\n- [New](docs/x.md) and [old](https://example.com).\n\n## 0.1.0\n\nFirst.\n"
-    assert release.notes(text, "0.2.0") == "- New and [old](https://example.com).\n"
-    assert release.notes(text, "0.1.0") == "First.\n"
-    assert release.notes(text, "0.1.0.dev0") == release.notes(text, "0.1.0rc1") == "First.\n"
-    with pytest.raises(SystemExit, match=r"no section for version 0\.3\.0"):
-        release.notes(text, "0.3.0")
+    assert notes.text(CHANGELOG, "0.1.0") == "First.\n"
+    assert notes.text(CHANGELOG, "0.1.0.dev0") == notes.text(CHANGELOG, "0.1.0rc1") == "First.\n"
+    for version in ("0.3.0", "0.2", "0.0.1"):
+        with pytest.raises(SystemExit, match=f"no section for version {version}"):
+            notes.text(CHANGELOG, version)
+
+
+@pytest.mark.parametrize("origin", ["https://github.com/a/b", "git@github.com:a/b.git", "https://u:p@github.com/a/b/"])
+def test_the_links_of_the_notes_lead_to_the_files_of_the_tag(origin: str) -> None:
+    tag = "https://github.com/a/b/blob/v0.2.0rc1"
+    expected = f"- [New]({tag}/docs/x.md#steps), [old](https://example.com) and [first]({tag}/CHANGELOG.md#010).\n"
+    assert notes.text(CHANGELOG, "0.2.0rc1", origin) == expected
+
+
+@pytest.mark.parametrize("origin", ["", "/srv/meshd.git", "https://example.com/a/b", "https://notgithub.com/a/b"])
+def test_without_github_the_notes_name_the_linked_files(origin: str) -> None:
+    expected = "- New (`docs/x.md#steps`), [old](https://example.com) and first (`CHANGELOG.md#010`).\n"
+    assert notes.text(CHANGELOG, "0.2.0", origin) == expected
+
+
+def test_unreleased_changes_stop_a_release_but_no_build_for_own_use(tmp_path: Path) -> None:
+    assert release.release_notes(CHANGELOG, "0.1.0", "", is_complete=True) == "First.\n"
+    changed = CHANGELOG.replace("### Added\n", "### Added\n\n- A change.\n")
+    with pytest.raises(SystemExit, match="changes under Unreleased"):
+        release.release_notes(changed, "0.1.0", "", is_complete=True)
+    assert release.release_notes(changed, "0.1.0", "", is_complete=False) == ""
+    assert "gh release" not in release.summary(RELEASE, tmp_path, "", has_notes=False)
 
 
 def test_the_changelog_has_a_section_for_this_version() -> None:
-    assert release.notes((ROOT / "CHANGELOG.md").read_text("utf-8"), __version__)
+    assert notes.text((ROOT / "CHANGELOG.md").read_text("utf-8"), __version__)
 
 
 def test_a_new_release_replaces_only_an_earlier_one(tmp_path: Path) -> None:
@@ -194,23 +244,57 @@ def test_a_new_release_replaces_only_an_earlier_one(tmp_path: Path) -> None:
     release.clear(tmp_path)
 
 
-def test_a_build_names_the_missing_packages_of_debian(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_build_names_the_missing_programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    assert release.missing_packages(["chart"]) == []
-    assert release.missing_packages(["image"]) == release.missing_packages(["deb"]) == ["gcc", "mmdebstrap", "uidmap"]
-    assert release.missing_packages(["compiled", "chart"]) == ["gcc"]
+    monkeypatch.setattr(pythons, "KEYRING", tmp_path)
+    monkeypatch.setattr(pythons, "OWN", "3.10")
+    assert release.missing_programs(["chart"], [], [FOREIGN]) == []
+    for name in ("image", "deb"):
+        assert release.missing_programs([name], ["3.13"], [NATIVE]) == ["gcc", "mmdebstrap", "uidmap"]
+    assert release.missing_programs(["compiled"], ["3.12"], [NATIVE]) == ["gcc", "micromamba"]
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert release.missing_packages(["image"]) == ["gcc", "mmdebstrap"]
+    assert release.missing_programs(["image"], ["3.13"], [NATIVE]) == ["gcc", "mmdebstrap"]
+    hint = release.installation_hint(release.missing_programs(["deb"], ["3.12"], [FOREIGN]))
+    for_debian, for_conda = hint.splitlines()
+    assert re.search(r"apt-get install gcc gcc-(aarch64|x86-64)-linux-gnu .*qemu-user-static$", for_debian)
+    assert for_conda.endswith("--pythons 3.11,3.13")
 
 
-def test_each_file_gets_the_modules_for_its_pythons(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(release, "OWN", "3.12")
+def test_each_file_gets_the_modules_for_its_pythons() -> None:
     assert release.compiled_versions(["wheel", "chart", "sbom"], ["3.14"]) == []
-    assert release.compiled_versions(["compiled"]) == ["3.12"]
     assert release.compiled_versions(["image"], ["3.14"]) == ["3.13"]
-    assert release.compiled_versions(["deb", "image"]) == ["3.11", "3.12", "3.13"]
-    assert release.compiled_versions(["file"], ["3.14"]) == ["3.11", "3.12", "3.13", "3.14"]
+    assert release.compiled_versions(["deb", "image"], ["3.11"]) == ["3.11", "3.13"]
+    for name in ("compiled", "file", "deb"):
+        assert release.compiled_versions([name], ["3.12", "3.14"]) == ["3.12", "3.14"]
+
+
+def test_a_release_is_for_all_machines_and_a_quick_build_for_this_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pythons, "OWN", "3.12")
+
+    def selected(*arguments: str):
+        given = release.parse_arguments(list(arguments))
+        return [each.name for each in given.architectures], given.pythons
+
+    assert selected() == (["amd64", "arm64"], list(tree.PYTHONS))
+    assert selected("--quick") == ([NATIVE.name], ["3.11", "3.12", "3.13"])
+    assert selected("--quick", "--architectures=arm64", "--pythons=3.14") == (["arm64"], ["3.14"])
+    for flag in ("--only", "--architectures", "--pythons"):
+        with pytest.raises(SystemExit):
+            selected(flag, "3.10")
+
+
+def test_the_python_of_this_process_compiles_only_for_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pythons, "OWN", "3.14")
+    monkeypatch.setattr(sys, "abiflags", "")
+    monkeypatch.setattr(sysconfig, "get_path", lambda _name: str(tmp_path))
+    assert pythons.provider("3.14", NATIVE) == "micromamba"
+    (tmp_path / "Python.h").touch()
+    assert pythons.get("3.14", NATIVE, tmp_path / "root") == pythons.Python((sys.executable,), tmp_path)
+    assert pythons.provider("3.14", FOREIGN) == "micromamba"
+    assert pythons.provider("3.13", NATIVE) == "mmdebstrap"
+    monkeypatch.setattr(sys, "abiflags", "t")
+    assert pythons.provider("3.14", NATIVE) == "micromamba"
 
 
 def test_a_release_names_the_pythons_without_compiled_modules(tmp_path: Path) -> None:
@@ -223,20 +307,6 @@ def test_files_without_optimization_get_no_command_that_publishes_them(tmp_path:
     assert "gh release" in release.summary(RELEASE, tmp_path, "")
     (tmp_path / release.ONLY_FOR_TESTS).touch()
     assert "gh release" not in release.summary(RELEASE, tmp_path, "")
-
-
-@pytest.mark.parametrize(
-    ("answer", "message"),
-    [("3.10 True", "is not one of the Pythons"), ("3.14t True", "is not one of"), ("3.12 False", "python3.12-dev")],
-)
-def test_a_python_that_cannot_compile_stops_the_release(tmp_path: Path, answer: str, message: str) -> None:
-    program = tmp_path / "python"
-    with pytest.raises(SystemExit, match="no such program"):
-        libraries.installed_pythons([str(program)])
-    program.write_text(f"#!/bin/sh\necho {answer}\n")
-    program.chmod(0o755)
-    with pytest.raises(SystemExit, match=message):
-        libraries.installed_pythons([str(program)])
 
 
 def test_a_library_that_needs_a_newer_glibc_stops_the_release(tmp_path: Path) -> None:

@@ -51,6 +51,16 @@ def test_without_a_home_directory_there_is_another_one(program: Path, tmp_path: 
     assert (tmp_path / "cache" / "meshd-program").stat().st_mode & 0o777 == 0o700
 
 
+def test_the_file_for_another_processor_says_so(program: Path, tmp_path: Path) -> None:
+    other = tmp_path / "other"
+    with zipfile.ZipFile(program) as own, zipfile.ZipFile(other, "w") as archive:
+        for name in own.namelist():
+            archive.writestr(name, own.read(name).replace(b'MACHINE = ""', b'MACHINE = "vax"'))
+    done = run(other, SHIV_ROOT=str(tmp_path))
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr.startswith("meshd: this file is for vax, and this machine has ")
+
+
 def test_a_slow_start_prints_one_line(program: Path, tmp_path: Path) -> None:
     done = run(program, SHIV_ROOT=str(tmp_path), TAKES="0.6")
     assert (

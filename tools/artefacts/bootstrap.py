@@ -20,6 +20,8 @@ from pathlib import Path
 from typing import Any
 
 OLDEST = (3, 11)
+MACHINE = ""
+"""The type of processor for which the file has libraries. The build sets it."""
 MOMENT = 0.5
 """Seconds of silence before the line."""
 WEEK = 7 * 86400
@@ -90,6 +92,8 @@ def main(loader: Any) -> None:
     """Select a directory, and start."""
     if sys.version_info < OLDEST:
         sys.exit(f"meshd: needs Python 3.11 or newer, and {sys.executable} is {sys.version.split()[0]}")
+    if MACHINE not in {"", os.uname().machine}:
+        sys.exit(f"meshd: this file is for {MACHINE}, and this machine has {os.uname().machine}: get the file for it")
     given = os.environ.get("SHIV_ROOT")
     root = Path(given).expanduser() if given else choose(candidates())
     if root is None:

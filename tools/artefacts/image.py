@@ -28,7 +28,8 @@ import attrs
 
 from meshd import __version__
 from tools.artefacts.archives import Member, directory, gzipped, tar
-from tools.artefacts.libraries import SUITES, Libraries, apt_sources, installed_pythons
+from tools.artefacts.libraries import Compiler
+from tools.artefacts.pythons import SUITES, apt_sources
 from tools.artefacts.source import Release
 from tools.artefacts.tree import environment, install
 
@@ -82,11 +83,13 @@ def layers(release: Release, packages: Path) -> tuple[bytes, bytes]:
         # Without root rights, mmdebstrap runs the hooks as another user, who cannot read our files. So it unpacks the
         # program itself, and gets the text of the script and not its path.
         prepare = (release.source / "deploy/image/prepare").read_text(encoding="utf-8").strip()
+        emulator = release.architecture.emulator if release.architecture.is_foreign else ""
         subprocess.run(
             [
                 "mmdebstrap",
                 "--quiet",
                 "--variant=extract",
+                f"--architectures={release.architecture}",
                 f"--include={PACKAGES}",
                 f"--extract-hook=tar-in {shlex.quote(str(program))} /",
                 f"--extract-hook={prepare}",
@@ -95,7 +98,7 @@ def layers(release: Release, packages: Path) -> tuple[bytes, bytes]:
                 "-",
             ],
             input=apt_sources(DEBIAN),
-            env=os.environ | {"SOURCE_DATE_EPOCH": str(release.time)},
+            env=os.environ | {"SOURCE_DATE_EPOCH": str(release.time), "EMULATOR": emulator},
             check=True,
         )
         members = list(_members(root))
@@ -199,7 +202,7 @@ def configuration(release: Release, digests: list[str]) -> dict[str, Any]:
     second = 1_000_000_000
     check = ["CMD", "python3", f"/{PROGRAM}/ready.py"]
     return {
-        "architecture": release.architecture,
+        "architecture": release.architecture.name,
         "os": "linux",
         "created": datetime.fromtimestamp(release.time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
         "config": {
@@ -242,8 +245,8 @@ def main() -> None:
     release = Release(Path.cwd(), __version__, "", int(Path("pyproject.toml").stat().st_mtime))
     with TemporaryDirectory() as folder:
         packages = Path(folder, "packages")
-        install(release.source, release.source / "constraints.txt", packages)
-        Libraries(release.source, packages, installed_pythons([sys.executable])).build(PYTHON, Path(folder, "library"))
+        install(release.source, release.source / "constraints.txt", packages, release.architecture)
+        Compiler.install(release.source, PYTHON, Path(folder, "compiler")).build(release.architecture, packages)
         for layer in layers(release, packages):
             subprocess.run(["tar", "--extract", "--numeric-owner", "--directory", root], input=layer, check=True)
 

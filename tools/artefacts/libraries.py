@@ -1,7 +1,7 @@
-"""Compiles the request path once for each Python of a release.
+"""Compiles the request path once for each Python of a release, and for each type of processor.
 
-The Pythons of Debian need not be installed: their packages are unpacked into a directory, and run from there. The C
-compiler is always that of this machine.
+mypyc always runs natively, because its C code is the same for all 64-bit processors. For another type of processor, a
+cross compiler translates this code with the headers of that type's Python, and an emulator loads the result.
 """
 
 from __future__ import annotations
@@ -10,26 +10,16 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-from collections.abc import Iterable
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import attrs
 
 from meshd.internals.compiled import LIBRARY
 from tools import compiler
-from tools.artefacts.tree import PYTHONS, pip
+from tools.artefacts import pythons
+from tools.artefacts.architectures import GLIBC, NATIVE, Architecture
+from tools.artefacts.tree import pip
 
-SUITES = {"3.11": "bookworm", "3.13": "trixie"}
-"""The Pythons of Debian 12 and 13."""
-OWN = f"{sys.version_info.major}.{sys.version_info.minor}"
-GLIBC = (2, 34)
-"""The oldest glibc that a release supports."""
-ABOUT = """
-import os, sys, sysconfig
-print("%d.%d" % sys.version_info[:2] + sys.abiflags, os.path.exists(sysconfig.get_path("include") + "/Python.h"))
-"""
 IMPORT_ALL = """
 import importlib, sys
 from meshd.internals.compiled import FINDER
@@ -37,41 +27,6 @@ for module in FINDER.modules:
     importlib.import_module(module)
 sys.exit(FINDER.problem() or 0)
 """
-
-
-def apt_sources(suite: str) -> bytes:
-    """The input of mmdebstrap for a release of Debian with its updates."""
-    archives = (("debian", suite), ("debian", f"{suite}-updates"), ("debian-security", f"{suite}-security"))
-    return "".join(f"deb http://deb.debian.org/{archive} {name} main\n" for archive, name in archives).encode()
-
-
-def installed_pythons(programs: Iterable[str]) -> dict[str, str]:
-    """These programs by their versions. A later one replaces an earlier one."""
-    found = {}
-    for program in programs:
-        if (path := shutil.which(program)) is None:
-            raise SystemExit(f"{program}: there is no such program")
-        about = subprocess.run([path, "-c", ABOUT], capture_output=True, text=True, check=False).stdout
-        version, _, has_headers = about.strip().partition(" ")
-        if version not in PYTHONS:
-            raise SystemExit(f"{program} is not one of the Pythons of a release: {', '.join(PYTHONS)}")
-        if has_headers != "True":
-            raise SystemExit(f"{program} has no headers: sudo apt-get install python{version}-dev")
-        found[version] = str(Path(path).absolute())
-    return found
-
-
-def unpack_python(suite: str, root: Path) -> list[str]:
-    """Unpack the Python of a release of Debian, and return the command that starts it with its own C library."""
-    # Without root rights, the files that mmdebstrap writes into a directory belong to another user.
-    archive = root.with_suffix(".tar")
-    options = ("--quiet", "--variant=extract", "--include=python3,libpython3-dev,libstdc++6")
-    subprocess.run(["mmdebstrap", *options, suite, archive, "-"], input=apt_sources(suite), check=True)
-    root.mkdir()
-    subprocess.run(["tar", "--extract", "--file", archive, "--directory", root, "--exclude=./dev"], check=True)
-    directories = [*root.glob("lib/*-linux-gnu"), *root.glob("usr/lib/*-linux-gnu")]
-    loader = next(file for each in directories for file in each.glob("ld-linux*.so.*"))
-    return [str(loader), "--library-path", ":".join(map(str, directories)), str(root / "usr/bin/python3")]
 
 
 def check_glibc(library: Path) -> None:
@@ -82,37 +37,48 @@ def check_glibc(library: Path) -> None:
 
 
 @attrs.frozen
-class Libraries:
-    """Compiles the source of one release."""
+class Compiler:
+    """Compiles the source of one release for one version of Python."""
 
     source: Path
-    packages: Path
-    """The directory with meshd and its libraries. mypyc reads their types."""
-    installed: dict[str, str]
-    """The Pythons of this machine, by their versions."""
-    quick: bool = False
+    version: str
+    python: pythons.Python
+    """The Python that runs mypyc."""
+    work: Path
+    quick: bool
 
-    def build(self, version: str, target: Path) -> None:
-        """Write the files for one Python into a new directory, and add them to ``packages``."""
-        target.mkdir(parents=True)
-        with TemporaryDirectory(prefix="meshd-python-") as folder:
-            work = Path(folder)
-            program = self.installed.get(version)
-            python = [program] if program else unpack_python(SUITES[version], work / "root")
-            options = ("--only-binary=:all:", f"--python-version={version}", "--constraint")
-            needed = compiler.settings(self.source)["compiler"]
-            pip(work / "tools", *options, str(self.source / "constraints.txt"), *needed)
-            command = [*python, "-S", "-m", "tools.compiler", str(target), *(["--quick"] if self.quick else [])]
-            _run(command, self.source, work / "tools", self.packages)
-            for library in target.glob(f"{LIBRARY}.*.so"):
-                check_glibc(library)
-            shutil.copytree(target, self.packages, dirs_exist_ok=True)
-            _run([*python, "-S", "-c", IMPORT_ALL], self.packages)
+    @classmethod
+    def install(cls, source: Path, version: str, work: Path, *, quick: bool = False) -> Compiler:
+        """Get Python and mypyc. They are stored in the new directory ``work``."""
+        work.mkdir()
+        needed = compiler.settings(source)["compiler"]
+        pip(work / "tools", version, NATIVE, "--constraint", str(source / "constraints.txt"), *needed)
+        return cls(source, version, pythons.get(version, NATIVE, work / NATIVE.name), work, quick)
+
+    def build(self, architecture: Architecture, packages: Path) -> None:
+        """Add the compiled modules to the directory with meshd and its libraries, and check that they load."""
+        python, environment = self.python, {}
+        if architecture.is_foreign:
+            python = pythons.get(self.version, architecture, self.work / architecture.name)
+            environment = {"CC": f"{architecture.triplet}-gcc"}
+        suffix = f".cpython-{self.version.replace('.', '')}-{architecture.triplet}.so"
+        options = [f"--headers={python.headers}", f"--suffix={suffix}", *(["--quick"] if self.quick else [])]
+        command = [*self.python.command, "-S", "-m", "tools.compiler", str(packages), *options]
+        _run(command, self.source, PYTHONPATH=str(self.work / "tools"), **environment)
+        check_glibc(packages / f"{LIBRARY}{suffix}")
+        _run([*python.command, "-S", "-c", IMPORT_ALL], packages, PYTHONPATH="")
 
 
-def _run(command: list[str], directory: Path, *path: Path) -> None:
+def copy(packages: Path, target: Path) -> None:
+    """Copy the files that ``Compiler`` has added into a new directory."""
+    target.mkdir()
+    for path in packages.glob(f"{LIBRARY}.*"):
+        shutil.copy(path, target)
+
+
+def _run(command: list[str], directory: Path, **environment: str) -> None:
     # Python must write no bytecode into the files of the release.
-    fixed = {"PYTHONPATH": ":".join(map(str, path)), "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
-    done = subprocess.run(command, cwd=directory, env=os.environ | fixed, capture_output=True, text=True, check=False)
+    environment = os.environ | {"PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"} | environment
+    done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         raise SystemExit(f"{done.stdout}{done.stderr}the modules could not be compiled and loaded")

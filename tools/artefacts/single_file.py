@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import stat
 import sys
+import sysconfig
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,9 @@ def write_with_fixed_mode(*arguments: Any, **options: Any) -> None:
 def main() -> None:
     """Build the file."""
     text = START.read_text(encoding="utf-8")
+    system, _, machine = sysconfig.get_platform().partition("-")
+    if system == "linux":
+        text = text.replace('MACHINE = ""', f'MACHINE = "{machine}"')
     # shiv fills this template with ``str.format``.
     builder.MAIN_TEMPLATE = text.replace("{", "{{").replace("}", "}}")
     builder.write_to_zipapp = write_with_fixed_mode

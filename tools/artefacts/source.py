@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import platform
 import re
 import subprocess
 from pathlib import Path
 
 import attrs
 
-ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""Types of processor, and their names in Debian and in container images."""
+from tools.artefacts.architectures import NATIVE, Architecture
 
 
 @attrs.frozen
@@ -23,11 +21,7 @@ class Release:
     commit: str
     time: int
     """The time of the commit, in seconds since 1970. All files have this time."""
-
-    @property
-    def architecture(self) -> str:
-        """The type of processor of this machine."""
-        return ARCHITECTURES.get(platform.machine(), platform.machine())
+    architecture: Architecture = NATIVE
 
     @property
     def identifier(self) -> str:

@@ -18,6 +18,7 @@ from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tools.artefacts.architectures import Architecture
 from tools.artefacts.archives import Member, files_below
 
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
@@ -27,17 +28,15 @@ ABOUT_PIP = ("RECORD", "INSTALLER", "REQUESTED", "direct_url.json")
 """Files that describe one installation by pip. They contain paths of the build machine."""
 
 
-def install(wheel: Path, constraints: Path, target: Path) -> None:
+def install(wheel: Path, constraints: Path, target: Path, architecture: Architecture) -> None:
     """Install a wheel and its dependencies into an empty directory, for all versions of Python."""
-    pip(target, "--constraint", str(constraints), str(wheel))
-    own = f"{sys.version_info.major}.{sys.version_info.minor}"
+    pip(target, PYTHONS[0], architecture, "--constraint", str(constraints), str(wheel))
     found = [each for each in distributions(path=[str(target)]) if _tags(each) and FOR_ONE_PYTHON.search(_tags(each))]
     names = [f"{each.name}=={each.version}" for each in found]
-    for python in PYTHONS:
-        if python != own:
-            with TemporaryDirectory() as folder:
-                pip(Path(folder), "--no-deps", "--only-binary=:all:", f"--python-version={python}", *names)
-                _add_extensions(Path(folder), target)
+    for python in PYTHONS[1:]:
+        with TemporaryDirectory() as folder:
+            pip(Path(folder), python, architecture, "--no-deps", *names)
+            _add_extensions(Path(folder), target)
     # lupa has seven versions of Lua, and meshd uses one. The others would add 16 MB.
     for path in target.glob("lupa/lua*.so"):
         if not path.name.startswith("luajit21."):
@@ -48,10 +47,11 @@ def install(wheel: Path, constraints: Path, target: Path) -> None:
             path.unlink()
 
 
-def pip(target: Path, *arguments: str) -> None:
-    """Install packages into a directory."""
+def pip(target: Path, python: str, architecture: Architecture, *arguments: str) -> None:
+    """Install packages for a version of Python into a directory. The C library of this machine has no influence."""
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
-    subprocess.run([*command, "--target", str(target), *arguments], check=True)
+    system = (f"--python-version={python}", *(f"--platform={each}" for each in architecture.wheel_platforms))
+    subprocess.run([*command, "--only-binary=:all:", *system, "--target", str(target), *arguments], check=True)
     _remove_data_files(target, "pcre2")
 
 
