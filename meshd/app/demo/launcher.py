@@ -39,8 +39,8 @@ from meshd.certs.files import ensure_directory, permission_problem
 from meshd.control import discovery
 from meshd.errors import ConfigError, MeshdError, StartError
 
-READY_TIMEOUT = 90.0
-"""Seconds."""
+READY_TIMEOUT = 300.0
+"""Seconds. An emulated processor is ten times slower, and needs minutes to start all processes."""
 POLL_INTERVAL = 0.05
 VISIT_INTERVAL = 1.0
 

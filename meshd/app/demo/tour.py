@@ -453,7 +453,7 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
     done = 0
     tour = Tour(plan, children, visitor)
     steps = tour.steps()
-    with trio.move_on_after(TOUR_TIMEOUT - elapsed):
+    with trio.move_on_after(TOUR_TIMEOUT):
         for title, step in steps:
             failed += not await _run_step(title, step, report)
             done += 1
