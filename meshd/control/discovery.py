@@ -201,6 +201,7 @@ def _is_running(descriptor: LocalDescriptor) -> bool:
 def _process_start_time(pid: int) -> str:
     try:
         # After the last ")" of the name, the 20th field is the start time (proc(5), field 22).
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
+        # qemu invents /proc/PID/stat for the process itself, but not the file of its main thread.
+        return Path(f"/proc/{pid}/task/{pid}/stat").read_text().rpartition(")")[2].split()[19]
     except (OSError, IndexError):
         return ""
