@@ -16,7 +16,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-applications test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "%-17s %s\n", $$1, $$2}'
@@ -69,6 +69,9 @@ test-server: $(VENV)/.dev ## the package and the Compose example in a virtual ma
 
 test-applications: $(VENV)/.dev ## real applications on a real Docker engine, without and with the mesh (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)
+
+test-arm: $(VENV)/.dev ## the arm64 files of `make release` under qemu, outside CI (needs root)
+	tests/arm/run.sh $(RELEASE) $(ARGS)
 
 test-nodes: $(VENV)/.dev ## upgrade, drain and failures on two nodes, if a file that they depend on has changed
 	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m pytest -p tests.kubernetes.changes --exitfirst --verbose --durations=0 tests/kubernetes/test_failures.py $(ARGS)
@@ -126,8 +129,8 @@ $(VENV)/.wheel: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh dev wheel
 	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary
 
-wheel-compiled: $(VENV)/.wheel ## dist/*.whl for this platform, with the request path compiled to C (needs a C compiler)
-	@rm -rf dist/compiled
+wheel-compiled: $(VENV)/.wheel ## dist/*.whl for this platform, with the request path compiled to C for this Python (needs a C compiler)
+	@rm -rf dist/compiled dist/*linux_*.whl
 	MESHD_WHEEL_COMPILED=1 $(BIN)/python -m hatchling build -t wheel -d dist/compiled
 	@$(BIN)/python -m auditwheel repair --patcher=none --wheel-dir dist dist/compiled/*.whl
 	@ls -lh dist/*.whl
