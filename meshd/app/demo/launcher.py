@@ -40,7 +40,7 @@ from meshd.control import discovery
 from meshd.errors import ConfigError, MeshdError, StartError
 
 READY_TIMEOUT = 300.0
-"""Seconds. An emulated processor is ten times slower, and needs minutes to start all processes."""
+"""Seconds. An emulated processor needs minutes to start all processes."""
 POLL_INTERVAL = 0.05
 VISIT_INTERVAL = 1.0
 
