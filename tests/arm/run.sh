@@ -75,6 +75,10 @@ check_version() {
     grep -q "compiled to C" "$SCRATCH/version" || fail "meshd does not run its compiled modules"
 }
 
+run_tour() {
+    inside meshd demo --check --keep || fail "$(tail --lines=10 "$ROOT"/tmp/meshd-demo-*/logs/*.log)"
+}
+
 check_image() {
     mkdir "$SCRATCH/layers" "$SCRATCH/image"
     tar --extract --file "$FILES"/*-image-arm64.tar --directory "$SCRATCH/layers"
@@ -84,7 +88,7 @@ check_image() {
     OWNER=65532:65532
     enter image
     check_version meshd
-    inside meshd demo --check
+    run_tour
 }
 
 check_deb() {
@@ -93,7 +97,7 @@ check_deb() {
     # dpkg does not know the unpacked packages.
     inside dpkg --force-depends --force-unsafe-io --install /tmp/meshd.deb 2>"$SCRATCH/dpkg" || fail "$(cat "$SCRATCH/dpkg")"
     check_version meshd
-    inside meshd demo --check
+    run_tour
 }
 
 # These two contain the same code as the Debian package, so a few requests are enough.
