@@ -203,7 +203,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call() -> Iterator[None]:
     BROKEN_PROMISES.clear()
-    yield
+    try:
+        yield
+    except pytest.skip.Exception as skip:
+        # pytest-trio replaces the skip of an async test with one that has no reason.
+        cause = skip.__context__
+        while isinstance(cause, BaseExceptionGroup):
+            cause = cause.exceptions[0]
+        raise cause if isinstance(cause, pytest.skip.Exception) else skip from None
     assert not BROKEN_PROMISES
 
 
