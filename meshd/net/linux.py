@@ -95,8 +95,11 @@ def read_tcp_info(sock: socket.socket, size: int) -> bytes:
         OSError: the kernel does not tell it.
     """
     if sys.platform == "linux":
-        return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, size)
-    raise OSError("only Linux has TCP_INFO")
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, size)
+        # qemu passes on only the first four bytes.
+        if len(info) == size:
+            return info
+    raise OSError("this system has no complete TCP_INFO")
 
 
 def is_unacknowledged(sock: socket.socket) -> bool:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshd.net.address import Address
+from meshd.net.keepalive import has_timed_out
 from meshd.net.linux import (
     MAX_RETRANSMISSIONS,
     default_route_interface,
@@ -148,3 +149,12 @@ def test_a_directory_is_local_unless_it_is_on_or_above_a_network_file_system(tmp
     )
     names = ("/no such", "/no such/shared/config", "/no such/shared/own", "/no such/other")
     assert [is_local_directory(Path(each), mounts) for each in names] == [False, False, True, True]
+
+
+def test_a_short_tcp_info_counts_as_unknown() -> None:
+    class EmulatedSocket:
+        def getsockopt(self, *_arguments):
+            return b"\x01\x00\x09\x09"
+
+    assert not is_unacknowledged(EmulatedSocket())  # type: ignore[arg-type]
+    assert not has_timed_out(EmulatedSocket())  # type: ignore[arg-type]
