@@ -103,7 +103,8 @@ jobs:
       - *micromamba
       - name: Build and try the files
         run: |
-          apt-get install -y -qq --no-install-recommends make python3-venv python3-dev gcc mmdebstrap systemd gh
+          apt-get install -y -qq --no-install-recommends make python3-venv python3-dev gcc mmdebstrap systemd gh \
+            debian-archive-keyring gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
           version=${GITHUB_REF_NAME#v}
           grep -qxF "__version__ = \"$version\"" meshd/__init__.py || { echo "the tag is not the version of meshd/__init__.py"; exit 1; }
           make release

@@ -24,7 +24,7 @@ from tests.kubernetes.workloads import (
     wait_replaced,
     workload,
 )
-from tests.support.servers.node import IMAGE, REASON, Node, blocks, started
+from tests.support.servers.node import ARCHIVE, IMAGE, REASON, Node, blocks, started
 from tests.support.system.releases import unpack, with_package
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -144,7 +144,7 @@ def node(tmp_path_factory):
     directory = tmp_path_factory.mktemp("nodes")
     unpack(OLD_COMMIT, directory, "meshd", "deploy/chart")
     with started(directory) as first, started(directory, 2) as second:
-        (image,) = directory.glob("meshd-*-image-*.tar")
+        image = directory / ARCHIVE
         (directory / "old.tar").write_bytes(with_package(image, directory / "unpacked" / "meshd", OLD_IMAGE))
         for each in (first, second):
             each.run("ctr -n k8s.io images import old.tar")

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.system.programs import run_command
+from tests.support.system.programs import needs_linux, run_command
 from tools.artefacts import bootstrap, single_file
 
 BOOTSTRAP = """
@@ -79,6 +79,7 @@ def test_directories_that_others_can_change_are_not_used(tmp_path: Path, monkeyp
     assert not bootstrap.is_usable(tmp_path / "own")
 
 
+@needs_linux
 def test_a_directory_with_noexec_is_the_last_choice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     home, other = tmp_path / "home", tmp_path / "other"
     monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_NOEXEC if path == home else 0))
