@@ -64,7 +64,7 @@ enter() {
     mountpoint -q "$ROOT/proc" && return
     mount -t proc proc "$ROOT/proc"
     mount --rbind /dev "$ROOT/dev"
-    cp -r examples "$ROOT/tmp/"
+    cp -r --parents examples meshd/app/demo/store "$ROOT/tmp/"
 }
 inside() { chroot --userspec="$OWNER" "$ROOT" env -i PATH=/opt/meshd/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp "$@"; }
 
