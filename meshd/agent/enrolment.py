@@ -159,11 +159,16 @@ class Enrolment:
         with closing(Channel(self._control, lambda: BootstrapTrust(""))) as channel:
             return await _fetch_bundle(channel)
 
-    async def find_contact_problem(self) -> str:
-        """Return why no control plane responds, with the solution; "" if one responds.
+    async def no_token_error(self, subject: str, token_name: str, hint: str, ignored_reason: str) -> StartError:
+        """The error of a proxy or machine that has nothing to join with. A wrong address is reported first."""
+        ignored = f" (a stored certificate was ignored: {ignored_reason})" if ignored_reason else ""
+        missing = f"has no certificate{ignored} and no {token_name}. {hint}"
+        if problem := await self._find_contact_problem():
+            return StartError(f"{problem}. This {subject} also {missing}")
+        return StartError(f"cannot join the mesh at {self._control.failover}: this {subject} {missing}")
 
-        A proxy without a token needs this to report the first cause.
-        """
+    async def _find_contact_problem(self) -> str:
+        """Return why no control plane responds, with the solution; "" if one responds."""
         problem, failover = "", self._control.failover
         for _ in failover.addresses:
             address = failover.current

@@ -242,12 +242,8 @@ class NodeAgent:
 
     async def _join(self, channel: Channel) -> None:
         if not self._may_join:
-            ignored = f" (a stored certificate was ignored: {self._ignored_reason})" if self._ignored_reason else ""
-            missing = f"has no certificate{ignored} and no proof of its name"
             hint = "Create a token with `meshd token create --node NAME`, and use it with --token or --token-file"
-            if problem := await self._enrolment.find_contact_problem():
-                raise StartError(f"{problem}. This machine also {missing}. {hint}")
-            raise StartError(f"cannot join the mesh at {self._failover.current}: this machine {missing}. {hint}")
+            raise await self._enrolment.no_token_error("machine", "proof of its name", hint, self._ignored_reason)
         await self._enrolment.join_when_reachable(channel)
 
     def _on_new_identity(self, identity: Identity) -> None:

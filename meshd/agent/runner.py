@@ -42,7 +42,6 @@ from meshd.agent.settings import AgentConfig, AgentDependencies, AgentStatus
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.storage import Keystore
-from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, ContainerPort, Registration, write
@@ -346,7 +345,7 @@ class Agent:
             config = attrs.evolve(config, trust_bundle="")
         reason = identity_problem(identity, config, self._deps.wall_clock())
         if reason:
-            self._ignored_reason = f" (a stored certificate was ignored: {reason})"
+            self._ignored_reason = reason
             log.warning("the stored identity does not match the configuration and is ignored", extra={"why": reason})
         return not reason
 
@@ -372,11 +371,8 @@ class Agent:
 
     async def _join(self, channel: Channel) -> None:
         if not self._enrolment.token:
-            missing = f"has no certificate{self._ignored_reason} and no join token"
             hint = "Create a token with `meshd token create`, then run the printed `meshd join` command or use --token"
-            if problem := await self._enrolment.find_contact_problem():
-                raise StartError(f"{problem}. This proxy also {missing}. {hint}")
-            raise StartError(f"cannot join the mesh at {self._failover}: this proxy {missing}. {hint}")
+            raise await self._enrolment.no_token_error("proxy", "join token", hint, self._ignored_reason)
         await self._enrolment.join_when_reachable(channel)
 
     async def _poll(self, channel: Channel) -> None:
