@@ -218,6 +218,20 @@ class NodeIdentity:
     registration: Registration
 
 
+def _seed_identity(access: ControlAccess, identity: NodeIdentity, now: float) -> None:
+    """On a machine that has joined, give the proxy the identity that the machine has for it."""
+    if access.identity is not None:
+        # Other machines need not load this module.
+        from meshd.app.proxy.identity import seed_proxy_identity
+
+        seed_proxy_identity(access, identity.state, now)
+    elif not access.token and has_joined(os.environ):
+        from meshd.app.proxy.identity import seed_for_control_flag
+
+        workload = Workload(identity.namespace, identity.service_account)
+        seed_for_control_flag(access, workload, identity.state, now, os.environ)
+
+
 def create_control_feed(
     access: ControlAccess,
     identity: NodeIdentity,
@@ -232,16 +246,7 @@ def create_control_feed(
     Raises:
         ConfigError: the state directory is not valid.
     """
-    if access.identity is not None:
-        # Only on machines that have joined.
-        from meshd.app.proxy.identity import seed_proxy_identity
-
-        seed_proxy_identity(access, identity.state, deps.wall_clock())
-    elif not access.token and has_joined(os.environ):
-        from meshd.app.proxy.identity import seed_for_control_flag
-
-        workload = Workload(identity.namespace, identity.service_account)
-        seed_for_control_flag(access, workload, identity.state, deps.wall_clock(), os.environ)
+    _seed_identity(access, identity, deps.wall_clock())
     control, *others = access.addresses
     config = AgentConfig(
         control=control,
