@@ -6,7 +6,6 @@ and does not depend on the number of commits in a change.
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from hashlib import sha256
@@ -14,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd-ci", "nodes")
+from tests.support.system.paths import CACHE, ROOT
+
 SUCCESS = pytest.StashKey[Path]()
 INSTALLED = ("meshd", "constraints.txt", "deploy/image", "deploy/chart")
 """The contents of the image and the chart. The pods run nearly every package of meshd, so none is left out."""
@@ -46,7 +45,7 @@ def files_hash(root: Path) -> str:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    config.stash[SUCCESS] = success = CACHE / files_hash(ROOT)
+    config.stash[SUCCESS] = success = CACHE / "nodes" / files_hash(ROOT)
     if success.exists():
         for item in items:
             item.add_marker(
@@ -57,5 +56,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
     outcomes = terminalreporter.stats.keys()
     if exitstatus == 0 and "passed" in outcomes and outcomes.isdisjoint({"skipped", "deselected"}):
-        CACHE.mkdir(parents=True, exist_ok=True)
+        config.stash[SUCCESS].parent.mkdir(parents=True, exist_ok=True)
         config.stash[SUCCESS].touch()
