@@ -175,7 +175,7 @@ def missing_programs(names: list[str], versions: list[str], architectures: list[
         if each.is_foreign:
             found[f"gcc-{each.triplet.replace('_', '-')}"] = shutil.which(f"{each.triplet}-gcc")
             found[f"libc6-dev-{each}-cross"] = Path("/usr", each.triplet, "include/stdio.h").exists()
-            found["qemu-user-static"] = shutil.which(each.emulator)
+            found["qemu-user-static"] = shutil.which(each.emulator[0])
     providers = {pythons.provider(version, each) for version in versions for each in (NATIVE, *architectures)}
     if "image" in names or "mmdebstrap" in providers:
         found["mmdebstrap"] = shutil.which("mmdebstrap")

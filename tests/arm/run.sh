@@ -66,7 +66,11 @@ enter() {
     mount --rbind /dev "$ROOT/dev"
     cp -r --parents examples meshd/app/demo/store "$ROOT/tmp/"
 }
-inside() { chroot --userspec="$OWNER" "$ROOT" env -i PATH=/opt/meshd/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp "$@"; }
+# This is the processor of a Raspberry Pi 4. tools/artefacts/architectures.py has the reason.
+inside() {
+    env -i QEMU_CPU=cortex-a72 PATH=/opt/meshd/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp \
+        chroot --userspec="$OWNER" "$ROOT" env "$@"
+}
 
 # The arguments are the command `meshd`.
 check_version() {

@@ -20,6 +20,8 @@ class Architecture:
     """The name in Linux, gcc and Python."""
     conda: str
     """The name in conda-forge."""
+    model: str = "max"
+    """The processor that qemu emulates."""
 
     def __str__(self) -> str:
         return self.name
@@ -35,9 +37,9 @@ class Architecture:
         return f"{self.machine}-linux-gnu"
 
     @property
-    def emulator(self) -> str:
-        """The program that runs foreign programs. It needs no libraries, so it also works after a chroot."""
-        return f"qemu-{self.machine}-static"
+    def emulator(self) -> tuple[str, ...]:
+        """The command that runs foreign programs. It needs no libraries, so it also works after a chroot."""
+        return f"qemu-{self.machine}-static", "-cpu", self.model
 
     @property
     def wheel_platforms(self) -> list[str]:
@@ -48,7 +50,8 @@ class Architecture:
 
 ARCHITECTURES = {
     "amd64": Architecture("amd64", "x86_64", "linux-64"),
-    "arm64": Architecture("arm64", "aarch64", "linux-aarch64"),
+    # Newer models sign return addresses, which makes Debian 13's Python six times slower in qemu.
+    "arm64": Architecture("arm64", "aarch64", "linux-aarch64", "cortex-a72"),
 }
 NATIVE = next(
     (each for each in ARCHITECTURES.values() if each.machine == platform.machine()),

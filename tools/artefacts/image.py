@@ -83,7 +83,7 @@ def layers(release: Release, packages: Path) -> tuple[bytes, bytes]:
         # Without root rights, mmdebstrap runs the hooks as another user, who cannot read our files. So it unpacks the
         # program itself, and gets the text of the script and not its path.
         prepare = (release.source / "deploy/image/prepare").read_text(encoding="utf-8").strip()
-        emulator = release.architecture.emulator if release.architecture.is_foreign else ""
+        emulator = " ".join(release.architecture.emulator) if release.architecture.is_foreign else ""
         subprocess.run(
             [
                 "mmdebstrap",

@@ -68,7 +68,7 @@ def _from_debian(version: str, architecture: Architecture, root: Path) -> Python
     directories = [root / each / architecture.triplet for each in ("lib", "usr/lib")]
     loader = next(file for each in directories for file in each.glob("ld-linux*.so.*"))
     command = (str(loader), "--library-path", ":".join(map(str, directories)), str(root / "usr/bin/python3"))
-    emulator = (architecture.emulator,) if architecture.is_foreign else ()
+    emulator = architecture.emulator if architecture.is_foreign else ()
     return Python((*emulator, *command), root / f"usr/include/python{version}")
 
 
@@ -78,5 +78,5 @@ def _from_conda(version: str, architecture: Architecture, root: Path) -> Python:
     package = f"python={version}.*=*_cp{version.replace('.', '')}" if version >= "3.13" else f"python={version}"
     subprocess.run([*create, f"--platform={architecture.conda}", "--prefix", root, package], check=True)
     # The C library is that of the cross compiler.
-    emulator = (architecture.emulator, "-L", f"/usr/{architecture.triplet}") if architecture.is_foreign else ()
+    emulator = (*architecture.emulator, "-L", f"/usr/{architecture.triplet}") if architecture.is_foreign else ()
     return Python((*emulator, str(root / f"bin/python{version}")), root / f"include/python{version}")
