@@ -119,5 +119,5 @@ def test_a_reboot_needs_no_step_and_opens_nothing(machine):
     assert_only_the_unit_has_its_identity(machine)
     assert machine.until(roots) == before
     machine.until(CHECK, "2 containers captured")
-    assert machine.run("systemctl --failed --no-legend 'meshd-*'") == ""
+    assert machine.run("systemctl list-units --failed --no-legend 'meshd-*'") == ""
     assert not re.findall(r'apparmor="DENIED".*(?:meshd|python).*', machine.run("journalctl --no-pager --output cat"))
