@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd import __version__
-from tests.support.servers.docker import reason_against, started
+from tests.support.servers.docker import commands_of, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 from tests.support.system.releases import built
@@ -40,8 +40,10 @@ def assert_runs(engine, **versions):
     engine.until(f"{MESHD} check", "4 proxies, all connected")
 
 
-def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path):
-    earlier, old, new = built("1cb6eff8e", "image"), "0.1.0", __version__
+# Earlier releases have no Compose file.
+@pytest.mark.parametrize("commit", ["93d002fe", "1cb6eff8e"])
+def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path, commit):
+    earlier, old, new = built(commit, "image"), "0.1.0", __version__
     with started(tmp_path, RELEASE) as engine:
 
         def switch(release):
@@ -61,6 +63,10 @@ def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_pa
         engine.run("docker restart store-shop-1")
         assert_runs(engine, shop_1_sidecar=new, client_1_sidecar=old)
 
+        if commit == "93d002fe":
+            # This agent does not know the tables of nftables, which would hold all new containers.
+            remove_rules = commands_of("reference/compose.md", "nft list tables").replace("sudo ", "")
+            engine.run(f"docker compose stop mesh-agent; set +o pipefail\n{remove_rules}")
         switch(earlier)
         assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old)
         assert engine.run(f"{MESHD} ca show --pem") == root
