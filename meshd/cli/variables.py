@@ -14,8 +14,8 @@ OTHER_NAMES: Final = frozenset(
     {
         "MESHD_RUNTIME_DIR",
         switch.VARIABLE,
-        # Images and scripts set these.
-        *("MESHD_VERSION", "MESHD_CREDENTIAL"),
+        # Images, scripts and the agent for Docker set these.
+        *("MESHD_VERSION", "MESHD_CREDENTIAL", "MESHD_PROXY_PLAN"),
         # The tests and the build read these, and start meshd.
         *("MESHD_CORPUS", "MESHD_RELEASE", "MESHD_CONSUL", "MESHD_NOMAD", "MESHD_VAULT", "MESHD_KUBE_APISERVER"),
         *("MESHD_GATEWAY_API_CRDS", "MESHD_GATEWAY_API_SUITE", "MESHD_UPDATE_GOLDEN", "MESHD_RECORD"),

@@ -50,6 +50,15 @@ def test_the_variables_of_the_manual_and_the_examples_are_known():
     assert warnings(*names - LOG_OPERATORS - of_compose) == []
 
 
+@pytest.mark.slow
+def test_the_variables_that_meshd_sets_are_known():
+    """A command in a container of meshd, such as `docker exec SIDECAR meshd version`, inherits them."""
+    texts = (path.read_text("utf-8") for path in ROOT.glob("meshd/**/*.py"))
+    names = {name for text in texts for name in re.findall(r'"(MESHD_[A-Z_]*[A-Z])["=]', text)}
+    assert len(names) > 20
+    assert warnings(*names - LOG_OPERATORS) == []
+
+
 def test_a_command_warns_and_runs():
     result = CliRunner().invoke(build_application(["version"]), ["version"], env={"MESHD_VERSION_OUTPT": "json"})
     assert result.exit_code == 0
