@@ -239,7 +239,7 @@ async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_cl
     sent, is_full, poller = [], itertools.cycle((False, True)), FakePoller()
     if step == "send":
         next(is_full)
-    monkeypatch.setattr(os, "splice", lambda *_, **__: send(b"d"))
+    monkeypatch.setattr(os, "splice", lambda *_, **__: send(b"d"), raising=False)
     buffer = SendBuffer(Mock(send=send, fileno=int, shutdown=lambda _: sent.append(b"d")), poller, None)
     buffer.send_nowait(b"abc")
     nursery.start_soon(
