@@ -120,6 +120,7 @@ RELEASES = (
     # 93d002fe does not start with cryptography 51. The next commit differs only in that line.
     Release("d5b2b0cd", None, None, bans_and_quotas=True),
     Release("1cb6eff8e", None, None, bans_and_quotas=True),
+    Release("156a8cc04", None, None, bans_and_quotas=True),
 )
 
 
