@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from meshd.errors import ProtocolError
+from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net.http.body import Encoder
 from meshd.net.http.h2.connection import H2Engine, Waiter
 from meshd.net.http.h2.state import DEFAULT_WINDOW
@@ -72,15 +72,18 @@ class H2Body:
         Raises:
             ProtocolError: the body is longer or shorter than declared.
         """
+        if self._error is not None:
+            return
         self._arrived += len(data)
+        if self._declared_length is not None and self._arrived > self._declared_length:
+            # The reader must never get more than the declared length, which it may have forwarded.
+            raise _wrong_length_error()
         if data:
             self._pieces.append(data)
             if len(self._pieces) >= MAX_BODY_PIECES:
                 self._pieces = _join_pieces(self._pieces)
         if ended:
             self.complete(None)
-        elif self._declared_length is not None and self._arrived > self._declared_length:
-            raise _wrong_length_error()
         if self._waiter is not None:
             self._waiter.wake()
 
@@ -90,6 +93,8 @@ class H2Body:
         Raises:
             ProtocolError: the body is longer or shorter than declared.
         """
+        if self._error is not None:
+            return
         if self._declared_length not in (None, self._arrived):
             raise _wrong_length_error()
         self._complete = True
@@ -104,8 +109,6 @@ class H2Body:
         if self._error is None:
             self._error = error
         if at_once and self._pieces:
-            # The reader must not take the rest for the whole body.
-            self._complete = False
             self.discard()
         if self._waiter is not None:
             self._waiter.wake()
@@ -115,6 +118,10 @@ class H2Body:
         if self._window is not None:
             self._close_window()
         if self._pieces:
+            # A reader must not take the rest for the whole body.
+            self._complete = False
+            if self._error is None:
+                self._error = ConnectionLost("the stream was closed before its body was read")
             size = sum(map(len, self._pieces))
             self._pieces.clear()
             assert self._stream is not None, "no data arrives after the end"
