@@ -311,6 +311,9 @@ class RequestUpload:
             self._forget_if_long()
 
     def _forget_if_long(self) -> None:
+        if self._scope is not None and self._scope.cancel_called:
+            # Another attempt is decided, and needs the beginning.
+            return
         if self._kept is not None and len(self._kept) > self._max_kept_size:
             self._kept = None
 
