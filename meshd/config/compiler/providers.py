@@ -18,7 +18,7 @@ from meshd.config.extensions.abc import ServiceCluster
 from meshd.config.kinds.mesh.providers import ExtensionProvider, GrpcService, HttpHeader
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.hosts import DOMAIN, is_ip, resolve
+from meshd.config.model.hosts import DOMAIN, is_ip, is_visible, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
@@ -140,7 +140,11 @@ def _service(view: ProxyView, host: str, namespace: str) -> Service | None:
     """The service with this full name, or with the short name that the workload's DNS resolves."""
     by_host, full = view.mesh.by_host, resolve(host, view.scope.namespace)
     candidates = (each for name in (full, f"{full}.svc.{DOMAIN}", f"{full}.{DOMAIN}") for each in by_host.get(name, ()))
-    return next((each for each in candidates if not namespace or each.namespace == namespace), None)
+    services = [each for each in candidates if not namespace or each.namespace == namespace]
+    usable = (
+        each for each in services if each.registry or is_visible(each.export_to, each.namespace, view.scope.namespace)
+    )
+    return next(usable, next(iter(services), None))
 
 
 def _tls(view: ProxyView, settings: ClientTLSSettings | None) -> UpstreamTls | None:

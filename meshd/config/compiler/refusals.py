@@ -80,7 +80,25 @@ def _is_own_service(selection: Selection, targets: Iterable[Target]) -> bool:
     clusters = selection.traffic
     if not isinstance(clusters, Clusters) or clusters.plaintext or Direction.INBOUND not in selection.directions:
         return False
-    return any(each.service.host == clusters.service for each in targets)
+    return _has_service(clusters, targets)
+
+
+def _has_service(clusters: Clusters, targets: Iterable[Target]) -> bool:
+    services = (each.service for each in targets)
+    return any(each.host == clusters.service and clusters.namespace in {"", each.namespace} for each in services)
+
+
+def _is_overridden(workloads: Workloads, view: ProxyView) -> bool:
+    """Whether the Sidecar of a proxy has priority over ``Workloads.default_of``."""
+    if not workloads.default_of or (sidecar := view.own_sidecar) is None:
+        return False
+    if workloads.default_of == "MeshConfig":
+        return sidecar.resource.outboundTrafficPolicy is not None
+    selector = sidecar.resource.workloadSelector
+    return bool(selector and selector.labels) or sidecar.namespace not in {
+        workloads.namespace,
+        view.mesh.root_namespace,
+    }
 
 
 def selects_proxy(workloads: Workloads, view: ProxyView) -> bool:
@@ -91,7 +109,7 @@ def selects_proxy(workloads: Workloads, view: ProxyView) -> bool:
         in_namespace = (
             workloads.namespace in {"", scope.namespace} and scope.namespace not in workloads.excluded_namespaces
         )
-        return in_namespace and selects(workloads.labels, labels)
+        return in_namespace and selects(workloads.labels, labels) and not _is_overridden(workloads, view)
     # A proxy may serve a Gateway without having its name as a label.
     servers = servers_of(view.mesh.gateways, scope, view.targets) if view.is_gateway else ()
     served = {tuple(map(each.gateway.annotations.get, (GATEWAY_NAMESPACE, GATEWAY_NAME))) for each in servers}
@@ -174,7 +192,7 @@ def _inbound_test(clusters: Clusters, targets: tuple[Target, ...]) -> ChainTest:
         name = names.inbound_cluster(port) if port else names.INBOUND_PASSTHROUGH
         return (
             clusters.name in {"", name}
-            and clusters.service in {"", *hosts}
+            and (not clusters.service or _has_service(clusters, port_targets))
             and not clusters.subset
             and clusters.port in {0, port, *(each.port.number for each in port_targets)}
             and clusters.port_name in {"", *(each.port.name for each in port_targets)}
@@ -374,6 +392,7 @@ def _matches_cluster(clusters: Clusters, cluster: Cluster) -> bool:
         name is not None
         and name.direction == "outbound"
         and clusters.service in {"", name.host, cluster.service}
+        and clusters.namespace in {"", cluster.service_namespace}
         and clusters.subset in {"", name.subset}
         and clusters.port in {0, cluster.port}
     )

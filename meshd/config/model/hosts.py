@@ -101,6 +101,12 @@ def gateway_name(name: str, namespace: str) -> str:
     return f"{domain.partition('.')[0]}/{short}" if dot else f"{namespace}/{name}"
 
 
+def namespace_of(host: str) -> str:
+    """The namespace in the full host of a Service; "" for other hosts."""
+    name = host.removesuffix(f".svc.{DOMAIN}")
+    return "" if name == host else name.rpartition(".")[2]
+
+
 def is_visible(export_to: tuple[str, ...], owner: str, viewer: str) -> bool:
     """Whether an object of the namespace ``owner`` is visible in the namespace ``viewer``.
 

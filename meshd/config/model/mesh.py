@@ -268,6 +268,10 @@ class Mesh:
         in_namespace = [each for each in candidates if each.namespace == viewer]
         return next(iter(in_namespace or candidates), None)
 
+    def named_service(self, host: str, namespace: str) -> Service | None:
+        """The service that a policy of a namespace names: the one that the namespace sees, else a hidden one."""
+        return self.service(host, namespace) or next(iter(self.by_host.get(host, ())), None)
+
     def backends_at(self, service: Service, port: int | None = None) -> list[Backend]:
         """The backends of a service at one port, or at all. The compiler uses ``backends_of``."""
         by_port = self.backends.get((service.host, service.namespace), ())

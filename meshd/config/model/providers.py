@@ -18,7 +18,7 @@ from meshd.config.kinds.mesh.providers import (
     LogFormat,
 )
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.hosts import resolve
+from meshd.config.model.hosts import is_visible, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
@@ -68,15 +68,18 @@ def authorizer_errors(authorizer: Authorizer) -> Iterator[tuple[str, str]]:
         yield "includeAdditionalHeadersInCheck", error.message
 
 
-def service_of(mesh: Mesh, authorizer: Authorizer) -> Service:
-    """The service of an authorizer: ``[namespace/]host``.
+def service_of(mesh: Mesh, authorizer: Authorizer, viewer: str) -> Service:
+    """The service of an authorizer: ``[namespace/]host``. ``viewer`` is the namespace of the workload.
 
     Raises:
         ConfigError: There is no such service, or there are several.
     """
     namespace, slash, host = authorizer.service.rpartition("/")
     services = [each for each in mesh.by_host.get(host, ()) if not slash or each.namespace == namespace]
-    if len(services) == 1:
+    # No other namespace can replace a Service, or make a host ambiguous for workloads that do not see its definition.
+    visible = [each for each in services if is_visible(each.export_to, each.namespace, viewer)]
+    services = [each for each in services if each.registry] or visible or services
+    if len({each.namespace for each in services}) == 1:
         return services[0]
     if not services:
         where = f" in namespace {namespace}" if slash else ""
@@ -85,7 +88,7 @@ def service_of(mesh: Mesh, authorizer: Authorizer) -> Service:
     raise ConfigError(f"there are services {host} in several namespaces ({namespaces}): write NAMESPACE/{host}")
 
 
-def unusable_provider_reason(mesh: Mesh, names: frozenset[str]) -> str:
+def unusable_provider_reason(mesh: Mesh, names: frozenset[str], viewer: str) -> str:
     """The reason why the policies of one workload cannot use these providers; "" if they can."""
     if len(names) > 1:
         return f"all policies of a workload must name the same provider, but they name {', '.join(sorted(names))}"
@@ -102,7 +105,7 @@ def unusable_provider_reason(mesh: Mesh, names: frozenset[str]) -> str:
     for field, reason in authorizer_errors(authorizer):
         return f"{field} of the extensionProvider {name!r}: {reason}"
     try:
-        service_of(mesh, authorizer)
+        service_of(mesh, authorizer, viewer)
     except ConfigError as error:
         return f"the service of the extensionProvider {name!r}: {error.message}"
     return ""
@@ -115,13 +118,13 @@ def find_service(mesh: Mesh, name: str, port: int, namespace: str) -> Service:
         ConfigError: There is no such service, or it does not have this port.
     """
     host = resolve(name, namespace)
-    services = sorted(mesh.by_host.get(host, ()), key=lambda each: (each.namespace != namespace, each.namespace))
-    if not services:
+    service = mesh.named_service(host, namespace)
+    if service is None:
         raise ConfigError(f"there is no service {host}")
-    if services[0].port(port) is None:
-        ports = ", ".join(str(each.number) for each in services[0].ports)
+    if service.port(port) is None:
+        ports = ", ".join(str(each.number) for each in service.ports)
         raise ConfigError(f"the service {host} has no port {port}; it has {ports or 'none'}")
-    return services[0]
+    return service
 
 
 PEER_FILTER_STATES: Final = ("upstream_peer", "downstream_peer")

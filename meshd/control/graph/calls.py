@@ -15,6 +15,7 @@ import trio
 from meshd.certs import files
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.hosts import is_visible
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.proxy.handlers import ProxyApi
@@ -182,9 +183,14 @@ def is_credible(kind: CallKind, node: Node, mesh: Mesh) -> bool:
     The sidecar of a service reports the calls to it. The sidecar of a caller reports only calls to other hosts.
     """
     services = mesh.by_host.get(kind.service, ())
+    # A record has only the host, so a ServiceEntry of another namespace must not add calls to those of a Service.
+    services = tuple(each for each in services if each.registry) or services
     if kind.gateway:
         return node.scope.kind == "gateway"
     if any(is_sidecar_of(node.scope, service) for service in services):
         return True
     node_identity = node.scope.identity.removeprefix("spiffe://")
-    return kind.caller == node_identity and not any(service.selector for service in services)
+    visible = (
+        each for each in services if each.registry or is_visible(each.export_to, each.namespace, node.scope.namespace)
+    )
+    return kind.caller == node_identity and not any(service.selector for service in visible)

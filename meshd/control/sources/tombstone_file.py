@@ -15,17 +15,18 @@ import trio
 from meshd.certs import files
 from meshd.config.documents.source import ListedClusters
 from meshd.config.kinds.problems import Level
+from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.findings import LIMIT_REACHED, Finding
-from meshd.config.model.hosts import service_aliases
+from meshd.config.model.hosts import namespace_of, service_aliases
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.autosave import load_json, save_json, save_on_change
 from meshd.control.sources.sidecars.history import SavedHistory, SidecarHistory
 from meshd.control.sources.tombstones import (
-    DeclaredHosts,
+    DeclaredServices,
     KnownService,
-    declared_hosts,
+    declared_services,
     is_protected,
     undeclared_services,
 )
@@ -57,15 +58,15 @@ class ServiceMemory:
     def __init__(self, path: Path, on_forgotten: Callable[[], None] = lambda: None) -> None:
         self._path = path
         self._on_forgotten = on_forgotten
-        self._known: dict[str, KnownService] = {}
-        self._learned_services: dict[str, Service] = {}
-        self._learned: tuple[DeclaredHosts, Mesh] | None = None
+        self._known: dict[ServiceKey, KnownService] = {}
+        self._learned_services: dict[ServiceKey, Service] = {}
+        self._learned: tuple[DeclaredServices, Mesh] | None = None
         self._documents: Sequence[Document] = ()
         self._checked: tuple[object, ...] = ()
         self._gone: dict[KnownService, Document] = {}
-        self._silent: frozenset[str] = frozenset()
-        self._clusters: dict[str, str] = {}
-        self._hosts = DeclaredHosts()
+        self._silent: frozenset[ServiceKey] = frozenset()
+        self._clusters: dict[ServiceKey, str] = {}
+        self._declared = DeclaredServices()
         self._json_cache = ListMapper()
         self._changed = trio.Event()
         self.sidecars = SidecarHistory(self._notify)
@@ -78,13 +79,13 @@ class ServiceMemory:
     @property
     def findings(self) -> tuple[Finding, ...]:
         """The findings about services and instances that lack their sidecars."""
-        gone = (service.finding(silent=service.host in self._silent) for service in self._gone)
+        gone = (service.finding(silent=service.key in self._silent) for service in self._gone)
         full = (Finding(LIMIT_REACHED, Level.ERROR, problem),) if (problem := self._limit_problem()) else ()
         return (*full, *gone, *self.sidecars.findings)
 
     def refusal_of(self, host: str) -> str:
         """Why no sidecar may register for this service; "" if it may."""
-        return "" if host in self._known else self._limit_problem()
+        return "" if (host, namespace_of(host)) in self._known else self._limit_problem()
 
     def _limit_problem(self) -> str:
         if max(len(self._known), len(self.sidecars.hosts), len(self.sidecars.written)) < MAX_SERVICES:
@@ -96,68 +97,63 @@ class ServiceMemory:
 
     def load(self) -> None:
         """Restore the services of the previous process."""
-        self._known = {service.host: service for service in _read(self._path, tuple[KnownService, ...]) or ()}
-        self._clusters = dict(_read(self._path.with_name(CLUSTERS_FILE), tuple[tuple[str, str], ...]) or ())
+        self._known = {service.key: service for service in _read(self._path, tuple[KnownService, ...]) or ()}
+        clusters = _read(self._path.with_name(CLUSTERS_FILE), tuple[tuple[str, str], ...]) or ()
+        self._clusters = {(host, namespace_of(host)): cluster for host, cluster in clusters}
         self.sidecars.restore(_read(self._path.with_name(SIDECARS_FILE), SavedHistory) or SavedHistory())
 
     def complete(self, documents: Sequence[Document], listed: ListedClusters = ListedClusters()) -> Sequence[Document]:
         """Return the resources, and one for each known service that none of them declares."""
         removed, added = difference(self._documents, documents)
         self._documents = documents
-        old, new, hosts = declared_hosts(removed), declared_hosts(added), self._hosts
-        if old != new and old == DeclaredHosts():
-            self._hosts = DeclaredHosts(
-                hosts.active | new.active, hosts.silent | new.silent, {**hosts.clusters, **new.clusters}
-            )
+        old, new = declared_services(removed), declared_services(added)
+        if old != new and old == DeclaredServices():
+            self._declared |= new
         elif old != new:
-            self._hosts = declared_hosts(documents)
+            self._declared = declared_services(documents)
         # Each change of the known services creates a new event.
-        if self._checked != (self._hosts, listed, self._changed):
+        if self._checked != (self._declared, listed, self._changed):
             self._find_gone(listed)
-            self._checked = (self._hosts, listed, self._changed)
-        tombstones = [document for service, document in self._gone.items() if service.host not in self._silent]
+            self._checked = (self._declared, listed, self._changed)
+        tombstones = [document for service, document in self._gone.items() if service.key not in self._silent]
         return concatenate(documents, tombstones) if tombstones else documents
 
     def _find_gone(self, listed: ListedClusters) -> None:
-        before, declared = self._gone, self._hosts
+        before, declared = self._gone, self._declared
         if listed.complete:
             missing = self._clusters.keys() - declared.active
-            for host in [host for host in missing if self._clusters[host] in listed.names]:
-                self._drop(host)
+            for key in [key for key in missing if self._clusters[key] in listed.names]:
+                self._drop(key)
                 self._notify()
-        self._gone = {
-            each: before.get(each) or each.document for each in undeclared_services(self._known, declared.active)
-        }
+        self._gone = {each: before.get(each) or each.document for each in undeclared_services(self._known, declared)}
         self._silent = declared.silent
 
     def learn(self, mesh: Mesh) -> None:
         """Remember the services of this mesh that callers reach with mutual TLS."""
-        before, self._learned = self._learned, (self._hosts, mesh)
-        hosts: Iterable[str] = mesh.by_host
-        if before is not None:
-            hosts = sorted(filter(mesh.by_host.__contains__, _changed_hosts(before, self._learned)))
+        before, self._learned = self._learned, (self._declared, mesh)
+        keys: Iterable[ServiceKey] = (
+            mesh.backends if before is None else sorted(_changed_services(before, self._learned))
+        )
         changed = False
-        for services in map(mesh.by_host.__getitem__, hosts):
-            # If several services have the same host, always remember the same one.
-            is_shared = len(services) > 1
-            service = (
-                next((each for each in services if is_protected(mesh, each)), services[0]) if is_shared else services[0]
-            )
-            if self._learned_services.get(service.host) is service or not is_protected(mesh, service):
+        for key in keys:
+            host, namespace = key
+            services = (each for each in mesh.by_host.get(host, ()) if each.namespace == namespace)
+            service = next((each for each in services if is_protected(mesh, each)), None)
+            if service is None or self._learned_services.get(key) is service:
                 continue
-            if service.host in self._silent:
+            if key in self._silent:
                 # An operator may just have removed it, together with its silent sidecars.
                 continue
-            self._learned_services[service.host] = service
+            self._learned_services[key] = service
             entry = KnownService.of(service)
-            if self._known.get(service.host) != entry:
-                self._known[service.host] = entry
+            if self._known.get(key) != entry:
+                self._known[key] = entry
                 changed = True
-            cluster = self._hosts.clusters.get(service.host)
+            cluster = self._declared.clusters.get(key)
             # A remembered service keeps the cluster that it came from.
-            if service.host in self._hosts.active and self._clusters.get(service.host) != cluster:
-                self._clusters.pop(service.host, None)
-                self._clusters |= {} if cluster is None else {service.host: cluster}
+            if key in self._declared.active and self._clusters.get(key) != cluster:
+                self._clusters.pop(key, None)
+                self._clusters |= {} if cluster is None else {key: cluster}
                 changed = True
         if changed:
             self._notify()
@@ -170,10 +166,10 @@ class ServiceMemory:
         Returns:
             Its host; "" if the name matches no such service.
         """
-        gone = (each.host for each in self._gone if name.lower() in service_aliases(each.host, namespace))
-        host = next(gone, "")
+        gone = (each.key for each in self._gone if name.lower() in service_aliases(each.host, namespace))
+        host, owner = min(gone, key=lambda key: key[1] != namespace, default=("", ""))
         if host:
-            self._drop(host)
+            self._drop((host, owner))
             self._notify()
         if self.sidecars.forget(host or name.lower()):
             host = host or name.lower()
@@ -185,10 +181,10 @@ class ServiceMemory:
         """Write the file shortly after every change, until cancelled."""
         await save_on_change(lambda: self._changed, self._save, "known services")
 
-    def _drop(self, host: str) -> None:
-        self._known.pop(host, None)
-        self._clusters.pop(host, None)
-        self._learned_services.pop(host, None)
+    def _drop(self, key: ServiceKey) -> None:
+        self._known.pop(key, None)
+        self._clusters.pop(key, None)
+        self._learned_services.pop(key, None)
         self._learned, self._checked = None, ()
 
     def _notify(self) -> None:
@@ -199,20 +195,21 @@ class ServiceMemory:
         texts = self._json_cache.map("services", _to_json, tuple(self._known.values()))
         files.write(self._path, f"[{', '.join(texts)}]".encode())
         if self._clusters or self._path.with_name(CLUSTERS_FILE).exists():
-            files.write(self._path.with_name(CLUSTERS_FILE), json.dumps(list(self._clusters.items())).encode())
+            clusters = [(host, cluster) for (host, _), cluster in self._clusters.items()]
+            files.write(self._path.with_name(CLUSTERS_FILE), json.dumps(clusters).encode())
         history, path = self.sidecars.saved, self._path.with_name(SIDECARS_FILE)
         if history != SavedHistory() or path.exists():
             save_json(path, SavedHistory, history)
 
 
-def _changed_hosts(before: tuple[DeclaredHosts, Mesh], after: tuple[DeclaredHosts, Mesh]) -> set[str]:
+def _changed_services(before: tuple[DeclaredServices, Mesh], after: tuple[DeclaredServices, Mesh]) -> set[ServiceKey]:
     (old, old_mesh), (new, mesh) = before, after
-    hosts = {host for host, _ in changed_keys(old_mesh.backends, mesh.backends)}
-    hosts.update(each.host for side in difference(old_mesh.services, mesh.services) for each in side)
+    keys = set(changed_keys(old_mesh.backends, mesh.backends))
+    keys.update((each.host, each.namespace) for side in difference(old_mesh.services, mesh.services) for each in side)
     if old is not new:
-        hosts.update(old.active ^ new.active, old.silent ^ new.silent)
-        hosts.update(host for host, _ in old.clusters.items() ^ new.clusters.items())
-    return hosts
+        keys.update(old.active ^ new.active, old.silent ^ new.silent)
+        keys.update(key for key, _ in old.clusters.items() ^ new.clusters.items())
+    return keys
 
 
 def _to_json(service: KnownService) -> str:

@@ -9,22 +9,25 @@ A Service that was deleted from its Kubernetes cluster is not remembered: the cl
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import attrs
 
 from meshd.config.documents.version import CLUSTER_PREFIX
-from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.kubernetes import ServicePort as KubernetesPort
 from meshd.config.kinds.networking.entries import Location, Resolution, ServiceEntry, ServicePort
 from meshd.config.kinds.problems import Level
+from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.services import EXPORT_TO, Protocol, Service, Source
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import service_host
+from meshd.config.model.hosts import is_visible, namespace_of, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import SERVICE_LABEL
+from meshd.config.model.settings import config_of
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.sidecars.workloads import UNREADY, is_silent_service
 
@@ -74,6 +77,11 @@ class KnownService:
         )
 
     @property
+    def key(self) -> ServiceKey:
+        """Its host and namespace."""
+        return self.host, self.namespace
+
+    @property
     def document(self) -> Document:
         """Return a resource that declares the service without endpoints."""
         if self.registry:
@@ -121,35 +129,72 @@ def is_protected(mesh: Mesh, service: Service) -> bool:
 
 
 @attrs.frozen
-class DeclaredHosts:
-    """The hosts of the services that the resources declare."""
+class DeclaredServices:
+    """The services that the resources declare."""
 
-    active: frozenset[str] = frozenset()
-    silent: frozenset[str] = frozenset()
+    active: frozenset[ServiceKey] = frozenset()
+    silent: frozenset[ServiceKey] = frozenset()
     """Those that only silent sidecars declare, or only unready containers. The mesh does not begin to remember them."""
-    clusters: Mapping[str, str] = attrs.field(factory=dict)
-    """The cluster of each host that is a Service for the pods of a Kubernetes cluster."""
+    clusters: Mapping[ServiceKey, str] = attrs.field(factory=dict)
+    """The cluster of each Service for the pods of a Kubernetes cluster."""
+    exports: frozenset[tuple[ServiceKey, tuple[str, ...]]] = frozenset()
+    """Those of ServiceEntries, each with its ``exportTo``."""
+    default_export_to: tuple[str, ...] = ()
+
+    def __or__(self, other: DeclaredServices) -> DeclaredServices:
+        return DeclaredServices(
+            self.active | other.active,
+            self.silent | other.silent,
+            {**self.clusters, **other.clusters},
+            self.exports | other.exports,
+            self.default_export_to or other.default_export_to,
+        )
 
 
-def declared_hosts(documents: Iterable[Document]) -> DeclaredHosts:
-    """Return the hosts of the services that the resources declare."""
-    active: set[str] = set()
-    silent: set[str] = set()
-    clusters: dict[str, str] = {}
+def declared_services(documents: Iterable[Document]) -> DeclaredServices:
+    """Return the services that the resources declare."""
+    active: set[ServiceKey] = set()
+    silent: set[ServiceKey] = set()
+    clusters: dict[ServiceKey, str] = {}
+    exports: set[tuple[ServiceKey, tuple[str, ...]]] = set()
+    maps = []
     for document in documents:
         if isinstance(document.resource, KubernetesService):
-            host = service_host(document.name, document.namespace)
-            (silent if is_silent_service(document) else active).add(host)
+            key = (service_host(document.name, document.namespace), document.namespace)
+            (silent if is_silent_service(document) else active).add(key)
             # A job with the image of a server has its ports, and ends without having served.
             if UNREADY in document.annotations:
-                silent.add(host)
+                silent.add(key)
             if document.origin.file.startswith(CLUSTER_PREFIX) and SERVICE_LABEL not in document.resource.selector:
-                clusters[host] = document.cluster
+                clusters[key] = document.cluster
         elif isinstance(document.resource, ServiceEntry):
-            active.update(document.resource.hosts)
-    return DeclaredHosts(frozenset(active), frozenset(silent), clusters)
+            exports.update(((host, document.namespace), document.resource.exportTo) for host in document.resource.hosts)
+        elif isinstance(document.resource, ConfigMap):
+            maps.append(document)
+    active.update(key for key, _ in exports)
+    default = config_of(maps).defaultServiceExportTo
+    return DeclaredServices(frozenset(active), frozenset(silent), clusters, frozenset(exports), default)
 
 
-def undeclared_services(services: Mapping[str, KnownService], declared: Collection[str]) -> tuple[KnownService, ...]:
-    """Return the known services (by host) that no resource declares."""
-    return tuple(services[host] for host in sorted(services.keys() - declared))
+def undeclared_services(
+    services: Mapping[ServiceKey, KnownService], declared: DeclaredServices
+) -> tuple[KnownService, ...]:
+    """Return the known services that no resource declares.
+
+    A ServiceEntry may move to another namespace, as long as all its callers still see it. A Service cannot move.
+    """
+    missing = [services[key] for key in sorted(services.keys() - declared.active)]
+    movable = {each.host for each in missing if not each.registry}
+    exports = grouped(
+        (host, (export_to or declared.default_export_to, namespace))
+        for (host, namespace), export_to in (declared.exports if movable else ())
+        if host in movable
+    )
+
+    def has_moved(service: KnownService) -> bool:
+        viewers = (service.namespace if each == "." else each for each in service.export_to or ("*",))
+        return (service.host, namespace_of(service.host)) in declared.active or all(
+            any(is_visible(*each, viewer) for each in exports.get(service.host, ())) for viewer in viewers
+        )
+
+    return tuple(each for each in missing if each.registry or not has_moved(each))

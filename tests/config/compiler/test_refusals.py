@@ -155,7 +155,7 @@ async def test_only_plaintext_is_refused(mesh: Mesh, text: str) -> None:
     "text",
     [
         guard("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}),
-        guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
+        guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": {**REGISTRY_ONLY, "rootNamespace": "a"}}),
         guard("install.istio.io/v1alpha1", "IstioOperator", {"values": {"meshConfig": {**REGISTRY_ONLY, "a": 1}}}),
         SETTINGS,
     ],

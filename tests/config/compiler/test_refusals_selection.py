@@ -88,6 +88,12 @@ TO_SERVICE = "http plaintext tcp"
 INBOUND, OUTBOUND = "SIDECAR_INBOUND", "SIDECAR_OUTBOUND"
 HOST = "reviews.default.svc.cluster.local"
 TLS_SOCKET = {"transport_socket": {"name": "tls", "typed_config": {"@type": "a.v3.Tls"}}}
+ALL_HOSTS = {"egress": [{"hosts": ["*/*"]}]}
+ONLY_REVIEWS = {"workloadSelector": {"labels": {"app": "reviews"}}}
+
+
+def invalid_sidecar(namespace: str, **spec: Any) -> str:
+    return guard(NETWORKING, "Sidecar", {**REGISTRY_ONLY, "egres": [], **spec}, name="invalid", namespace=namespace)
 
 
 def network_filter(context: str, **match: Any) -> dict[str, Any]:
@@ -255,10 +261,18 @@ SIDECARS = {
     "invalid Sidecar": (guard("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}), "unknown"),
     "invalid MeshConfig": (SETTINGS, "unknown"),
     "IstioOperator": (
-        guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
+        guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="istio-system"),
         "unknown",
     ),
-    "open IstioOperator": (guard("install.istio.io/v1alpha1", "IstioOperator", {}, namespace="other"), ""),
+    "open IstioOperator": (guard("install.istio.io/v1alpha1", "IstioOperator", {}), ""),
+    "invalid MeshConfig, other Sidecar": (SETTINGS + guard(NETWORKING, "Sidecar", ALL_HOSTS), "unknown"),
+    "invalid MeshConfig, overridden": (SETTINGS + guard(NETWORKING, "Sidecar", {"outboundTrafficPolicy": {"mode": "ALLOW_ANY"}}), ""),
+    "invalid root Sidecar": (invalid_sidecar("istio-system"), "unknown"),
+    "invalid root Sidecar, overridden": (invalid_sidecar("istio-system") + guard(NETWORKING, "Sidecar", ALL_HOSTS), ""),
+    "invalid root Sidecar with a selector": (invalid_sidecar("istio-system", **ONLY_REVIEWS), ""),
+    "invalid Sidecar with a selector": (invalid_sidecar("default", **ONLY_REVIEWS), "unknown"),
+    "invalid Sidecar, second": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS), "unknown"),
+    "invalid Sidecar, overridden": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS | ONLY_REVIEWS), ""),
     "opa": (SIDECAR_CASES["opa"][0], ALL_HTTP),
     "old tokens": (old_policy(origins=ORIGINS), ALL_INBOUND),
     "old tokens elsewhere": (old_policy(namespace="other", origins=ORIGINS), ""),

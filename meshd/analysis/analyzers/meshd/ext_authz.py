@@ -76,7 +76,7 @@ def conflicting_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
 def missing_authorizers(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds policies whose provider is not defined or not usable."""
     name = _provider_name(document)
-    reason = unusable_provider_reason(context.mesh, frozenset((name,))) if name else ""
+    reason = unusable_provider_reason(context.mesh, frozenset((name,)), document.namespace) if name else ""
     if reason:
         summary = f"its provider is not usable: {reason}"
         message = f"every request that this policy matches is denied, because {summary}"

@@ -30,6 +30,7 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import Action
 from meshd.config.model.discovery.services import Service
+from meshd.config.model.hosts import is_visible
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import routed_hosts
@@ -108,7 +109,11 @@ def responds_or_mirrors(rule: NamedResource[VirtualService]) -> bool:
 
 def _routes_elsewhere(mesh: Mesh, rule: NamedResource[VirtualService], service: Service) -> bool:
     for host in routed_hosts(rule):
-        for other in mesh.by_host.get(host, ()):
+        services = mesh.by_host.get(host, ())
+        visible = [
+            each for each in services if each.registry or is_visible(each.export_to, each.namespace, rule.namespace)
+        ]
+        for other in visible or services:
             # A Service for one version usually selects some of the same pods.
             is_part = bool(service.selector) and set(service.selector) <= set(other.selector)
             if other.namespace != service.namespace or not (other.host == service.host or is_part):
@@ -137,7 +142,8 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
     caller = KnownCaller(scope.identity.removeprefix("spiffe://"), scope.address)
     checks = []
     for each in view.flow.call(unchecked_services, view.mesh):
-        if each.only_responds and scope.envoy:
+        is_other_service = view.services.get(each.service.host, each.service).namespace != each.service.namespace
+        if is_other_service or (each.only_responds and scope.envoy):
             continue
         unsupported = next((policy for policy in each.protections if not policy.accepts_unsupported), None)
         reason = (

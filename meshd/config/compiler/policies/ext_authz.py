@@ -61,7 +61,7 @@ def compile_external_authorization(
     if not custom:
         return CompiledAuthorizers()
     providers = frozenset(each.resource.provider.name if each.resource.provider else "" for each in custom)
-    problem = unusable_provider_reason(view.mesh, providers)
+    problem = unusable_provider_reason(view.mesh, providers, view.scope.namespace)
     http, tcp = (
         ExternalAuthorization(
             provider=",".join(sorted(providers)),
@@ -82,7 +82,7 @@ def compile_external_authorization(
 def _with_cluster(
     view: ProxyView, authorizer: Authorizer, http: ExternalAuthorization, tcp: ExternalAuthorization
 ) -> CompiledAuthorizers:
-    cluster = service_cluster(view, service_of(view.mesh, authorizer), authorizer.port)
+    cluster = service_cluster(view, service_of(view.mesh, authorizer, view.scope.namespace), authorizer.port)
     http, tcp = (_with_provider_settings(each, authorizer, cluster) for each in (http, tcp))
     identity = view.scope.identity
     return CompiledAuthorizers(

@@ -169,8 +169,8 @@ def _adapter_cluster(view: ProxyView, adapter: RemoteHandler) -> tuple[Cluster, 
 def _find_service(view: ProxyView, host: str, namespace: str) -> Service | None:
     """The service of the mesh with this name in the namespace of the handler."""
     for name in (host, f"{host}.{namespace}.svc.{DOMAIN}", f"{host}.svc.{DOMAIN}", f"{host}.{DOMAIN}"):
-        if services := view.mesh.by_host.get(name):
-            return min(services, key=lambda each: (each.namespace != namespace, each.namespace))
+        if service := view.mesh.named_service(name, namespace):
+            return service
     return None
 
 

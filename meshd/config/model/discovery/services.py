@@ -34,7 +34,7 @@ from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.kubernetes import ServicePort as KubernetesPort
 from meshd.config.kinds.networking.entries import Location, Resolution, ServiceEntry
 from meshd.config.model.discovery.localities import TrafficDistribution, traffic_distribution
-from meshd.config.model.hosts import is_visible, service_host
+from meshd.config.model.hosts import is_visible, namespace_of, service_host
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.route import Session
 
@@ -406,6 +406,14 @@ def from_service_entry(
 def precedence(service: Service) -> tuple[bool, tuple[str, str, str], str]:
     """A sort key: the service that represents a host first. That is the Kubernetes Service, else the oldest."""
     return (not service.registry, service.age_key, service.host)
+
+
+def ingress_services(services: Sequence[Service]) -> dict[str, Service]:
+    """The service that an Ingress means by each host: that of the namespace in the host, else the oldest."""
+    by_host = {each.host: each for each in reversed(services)}
+    if len(by_host) < len(services):
+        by_host |= {each.host: each for each in reversed(services) if each.namespace == namespace_of(each.host)}
+    return by_host
 
 
 def merge_services_by_visibility(services: Iterable[Service]) -> tuple[Service, ...]:

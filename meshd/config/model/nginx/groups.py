@@ -9,7 +9,7 @@ import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import IngressNginxController, MeshConfig
-from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.services import Service, ingress_services
 from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.classes import ControllerMaps
@@ -54,7 +54,7 @@ class NginxConverter:
         class_documents = [each for each in documents if each.kind == "IngressClass"]
         maps = ControllerMaps(kinds.get("ConfigMap", ()), class_documents, config)
         classes = controllers(class_documents)
-        by_host = {each.host: each for each in reversed(services)}
+        by_host = ingress_services(services)
         secrets = dict(lists.map("certificates", _has_certificate, kinds.get("Secret", ())))
         earlier, self._classes = self._classes, {}
         parts: list[Conversion] = []

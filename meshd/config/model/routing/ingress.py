@@ -180,7 +180,8 @@ def _read_ingress(document: Document, classes: IngressClasses, config: MeshConfi
 
 def _rules_by_host(patterns: frozenset[str], ingress: _Ingress, *services: Service) -> list[_HostRules]:
     document, host_rules = ingress.document, []
-    ports = {(each.host, port.name): port.number for each in services for port in each.ports}
+    own_last = sorted(services, key=lambda each: each.namespace == document.namespace)
+    ports = {(each.host, port.name): port.number for each in own_last for port in each.ports}
     scope, refusal = refusal_of(document)
     for index, rule in enumerate(look_up_list(document.resource.get("spec", "rules"))):
         if look_up(rule, "http") is not None or scope is RefusalScope.HOSTS:

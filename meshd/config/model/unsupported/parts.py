@@ -7,7 +7,7 @@ stop reporting it: the error and the refusal both come from that report.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import attrs
 
@@ -44,6 +44,8 @@ class Workloads:
     unnamed: bool = False
     """Only those that do not get the policies of the Gateway, because they lack its label or its namespace."""
     excluded_namespaces: tuple[str, ...] = ()
+    default_of: Literal["", "MeshConfig", "Sidecar"] = ""
+    """Only those without a Sidecar that overrides the outbound traffic policy of such a resource."""
 
 
 @attrs.frozen
@@ -76,6 +78,8 @@ class Routes(RouteCondition):
 class Clusters(ClusterCondition):
     """The traffic to some destinations, with the conditions of an EnvoyFilter's ``match.cluster``."""
 
+    namespace: str = ""
+    """That of the service. Other namespaces may have services with the same host."""
     port_name: str = ""
     excluded_services: tuple[str, ...] = ()
     plaintext: bool = False

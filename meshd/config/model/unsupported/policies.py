@@ -10,7 +10,7 @@ import attrs
 
 from meshd.config.kinds.fields import TRUE, Map, look_up, look_up_list, look_up_map, look_up_port, look_up_text
 from meshd.config.kinds.mesh.config import OutboundTrafficPolicyMode
-from meshd.config.kinds.mesh.installation import SETTINGS_PATHS
+from meshd.config.kinds.mesh.installation import SETTINGS_PATHS, is_for_mesh
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute
 from meshd.config.kinds.security import DRY_RUN, Action, AuthorizationPolicy
 from meshd.config.model.ambient import SETTING
@@ -107,20 +107,33 @@ def unsupported_pseudo_headers(document: Document) -> Iterator[UnsupportedPart]:
 def unsupported_invalid_resource(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
     """The substitute for an invalid resource (``documents/substitute.py``)."""
     if document.kind in ("Sidecar", "ConfigMap"):
-        selections = targets.select(document, OUTBOUND, UNKNOWN_HOSTS)
+        selections = (Selection(_restricted_workloads(document, targets), OUTBOUND, UNKNOWN_HOSTS),)
         yield UnsupportedPart(("spec",), "REGISTRY_ONLY", selections=selections)
     else:
         chains = Chains(tcp=document.kind == "AccessList")
         yield UnsupportedPart(("spec",), "the policy", selections=targets.select(document, POLICY_DIRECTIONS, chains))
 
 
+def _restricted_workloads(document: Document, targets: Targets) -> Workloads:
+    """The workloads that would get the outbound traffic policy of a resource."""
+    if document.kind != "Sidecar":
+        return Workloads(default_of="MeshConfig")
+    if labels := look_up_map(document.resource.get("spec", "workloadSelector", "labels")):
+        # The selector of a Sidecar counts only in its own namespace, also in the root namespace.
+        return Workloads(document.namespace, tuple(sorted(labels.items())))
+    namespace = "" if document.namespace == targets.config.rootNamespace else document.namespace
+    return Workloads(namespace, default_of="Sidecar")
+
+
 def unsupported_installation(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
-    """An IstioOperator that refuses unknown hosts, unless the mesh's own settings do this too."""
+    """An IstioOperator of the mesh that refuses unknown hosts, unless the mesh's own settings do this too."""
+    if not is_for_mesh(document) and document.namespace != targets.config.rootNamespace:
+        return
     paths = [(*prefix, "outboundTrafficPolicy", "mode") for prefix in reversed(SETTINGS_PATHS["mesh"])]
     path = next((each for each in paths if document.resource.get(*each)), paths[0])
     current_mode = targets.config.outboundTrafficPolicy.mode
     if document.resource.get(*path) == "REGISTRY_ONLY" and current_mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
-        selections = (Selection(Workloads(), OUTBOUND, UNKNOWN_HOSTS),)
+        selections = (Selection(_restricted_workloads(document, targets), OUTBOUND, UNKNOWN_HOSTS),)
         yield UnsupportedPart(
             path, "REGISTRY_ONLY", selections=selections, alternative="the same setting in the ConfigMap istio"
         )
@@ -130,7 +143,8 @@ def unsupported_attached_policy(document: Document, targets: Targets) -> Iterato
     """A policy of another product that is attached to a Gateway or a route that meshd serves."""
     served = targets.served_routes
     routes = {
-        route
+        # A route may also have other parents than the Gateway with the policy.
+        (route, each.name if each.kind == "Gateway" else "")
         for each in references_of(document)
         for route in served.get((each.kind, document.namespace, each.name), ())
     }
@@ -139,7 +153,14 @@ def unsupported_attached_policy(document: Document, targets: Targets) -> Iterato
             ("kind",),
             f"the kind {document.kind}",
             protects=not _HARMLESS_POLICY.search(document.kind),
-            selections=tuple(Selection(Workloads(), ALL_DIRECTIONS, Routes(origin=each)) for each in sorted(routes)),
+            selections=tuple(
+                Selection(
+                    Workloads(document.namespace if gateway else "", gateway=gateway),
+                    ALL_DIRECTIONS,
+                    Routes(origin=route),
+                )
+                for route, gateway in sorted(routes)
+            ),
         )
 
 

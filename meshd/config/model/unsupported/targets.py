@@ -23,6 +23,7 @@ from meshd.config.kinds.fields import (
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
 from meshd.config.model.ambient import USE_WAYPOINT, WAYPOINT_NAMESPACE
+from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.gateway_api.listeners import WAYPOINT_CLASS, serves_gateway_class
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.unsupported.parts import ALL_DIRECTIONS, Clusters, Selection, Traffic, Workloads
@@ -73,9 +74,9 @@ class Targets:
 
     def behind_waypoint(self, namespace: str, reference: PolicyTargetReference) -> Iterator[Selection]:
         """The traffic to the services of a target, if only a waypoint serves the target."""
-        for host in self._hosts(namespace, reference):
+        for host, owner in self._services(namespace, reference):
             # The callers refuse it too, because a workload in ambient mode has no proxy.
-            yield Selection(Workloads(), ALL_DIRECTIONS, Clusters(service=host))
+            yield Selection(Workloads(), ALL_DIRECTIONS, Clusters(service=host, namespace=owner))
 
     def is_for_waypoint(self, namespace: str, reference: PolicyTargetReference) -> bool:
         """Whether only a waypoint serves a target."""
@@ -85,25 +86,25 @@ class Targets:
             return (namespace, reference.name) in self._waypoints
         return reference.kind in ("Service", "ServiceEntry")
 
-    def _hosts(self, namespace: str, reference: PolicyTargetReference) -> Iterable[str]:
+    def _services(self, namespace: str, reference: PolicyTargetReference) -> Iterable[ServiceKey]:
         if not self.is_for_waypoint(namespace, reference):
             return ()
         if reference.kind == "Service":
-            return (service_host(reference.name, namespace, DOMAIN),)
+            return ((service_host(reference.name, namespace, DOMAIN), namespace),)
         if reference.kind == "ServiceEntry":
-            return self._entries.get((namespace, reference.name), ())
+            return [(host, namespace) for host in self._entries.get((namespace, reference.name), ())]
         if reference.kind == "Gateway":
             return self._waypoints[namespace, reference.name]
-        return [host for hosts in self._waypoints.values() for host in hosts]
+        return [key for keys in self._waypoints.values() for key in keys]
 
     @cached_property
     def _entries(self) -> dict[tuple[str, str], tuple[str, ...]]:
         return {(each.namespace, each.name): each.resource.hosts for each in self.kind("ServiceEntry", NETWORKING)}
 
     @cached_property
-    def _waypoints(self) -> dict[tuple[str, str], list[str]]:
-        """The hosts that use each waypoint, by its namespace and name."""
-        found: dict[tuple[str, str], list[str]] = {
+    def _waypoints(self) -> dict[tuple[str, str], list[ServiceKey]]:
+        """The services that use each waypoint, by its namespace and name."""
+        found: dict[tuple[str, str], list[ServiceKey]] = {
             (each.namespace, each.name): []
             for each in self.kind("Gateway", GATEWAY_API)
             if each.resource.gatewayClassName == WAYPOINT_CLASS
@@ -115,7 +116,8 @@ class Targets:
             if name != "none":
                 service_hosts = (service_host(each.name, each.namespace, DOMAIN),)
                 hosts = service_hosts if each.kind == "Service" else each.resource.hosts
-                found.setdefault((labels.get(WAYPOINT_NAMESPACE, each.namespace), name), []).extend(hosts)
+                users = found.setdefault((labels.get(WAYPOINT_NAMESPACE, each.namespace), name), [])
+                users.extend((host, each.namespace) for host in hosts)
         return found
 
     @cached_property

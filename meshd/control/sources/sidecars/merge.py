@@ -135,7 +135,8 @@ class _Steps:
         instances, pods = Step(flow, self._join_instances), Step(flow, self._keep_sidecars)
         pods.stale = dict.fromkeys(history.pods)
         self._bypass = BypassSearch(flow, local_addresses, history, self._has_sidecar, self._close_written)
-        self._hosts: Index[str, Key] = Index(flow)
+        self._hosts: Index[tuple[str, str], Key] = Index(flow)
+        """The resources that declare a service, by its namespace and host."""
         self._groups: Index[tuple[str, str], Document] = Index(flow)
         self._instances: Index[str, Document] = Index(flow, instances)
         self._plain_pods: Index[Pod, str] = Index(flow, pods)
@@ -174,7 +175,7 @@ class _Steps:
             return
         self._bypass.add(document)
         for host in set(hosts_of(document)):
-            self._hosts.put(host, document.key)
+            self._hosts.put((document.namespace, host), document.key)
         if document.kind == "WorkloadGroup":
             self._groups.put((document.namespace, document.name), document)
         elif is_instance(document):
@@ -189,7 +190,7 @@ class _Steps:
         document = self._documents.get(position)
         if document is None or document.origin != ORIGIN:
             return
-        if any(self._hosts.get(host) for host in hosts_of(document)):
+        if any(self._hosts.get((document.namespace, host)) for host in hosts_of(document)):
             self._replaced.put(position, None)
             return
         if _is_sidecar(document):

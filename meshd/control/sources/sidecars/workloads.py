@@ -1,7 +1,7 @@
 """Converts registered sidecars to WorkloadEntry and Service resources. Pure.
 
 A sidecar with a service becomes a ``WorkloadEntry``, and its service becomes a ``Service`` that selects these
-entries. If another resource declares the same host, that resource replaces the generated Service. A sidecar that
+entries. A resource of the same namespace with the same host replaces the generated Service. A sidecar that
 names a ``WorkloadGroup`` gets the group's settings. So there is only one kind of service discovery, and manually
 written Services, ServiceEntries and selectors can use registered sidecars like any other workload.
 
@@ -231,17 +231,17 @@ def is_user_actionable(finding: Finding) -> bool:
 
 
 def drop_redeclared_services(merged: tuple[Document, ...]) -> tuple[Document, ...]:
-    """Remove the generated Services whose host another resource declares.
+    """Remove the generated Services whose host another resource of their namespace declares.
 
     This is decided on the merged set, so that the order of the sources does not matter.
     """
-    declared = {host for each in merged if each.origin != ORIGIN for host in hosts_of(each)}
+    declared = {(each.namespace, host) for each in merged if each.origin != ORIGIN for host in hosts_of(each)}
 
     def needless(document: Document) -> bool:
         return (
             document.origin == ORIGIN
             and document.kind == "Service"
-            and service_host(document.name, document.namespace) in declared
+            and (document.namespace, service_host(document.name, document.namespace)) in declared
         )
 
     return tuple(document for document in merged if not needless(document))

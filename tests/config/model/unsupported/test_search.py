@@ -49,7 +49,7 @@ def without_patches(**spec: Any) -> str:
 
 
 def installation(**spec: Any) -> str:
-    return guard("install.istio.io/v1alpha1", "IstioOperator", spec, namespace="other")
+    return guard("install.istio.io/v1alpha1", "IstioOperator", spec, namespace="istio-system")
 
 
 PROTECTING = {
