@@ -127,12 +127,7 @@ class ConnectionRefused(ConnectionLost):
 
 
 class TlsAlert(ConnectionLost):
-    """The peer ended TLS with a fatal alert, such as ``unknown ca``.
-
-    If the alert comes before any response, the peer has not processed any sent data: a TLS 1.3 server verifies the
-    client's certificate only after the client has finished its side of the handshake. An end of the stream without an
-    alert does not prove this.
-    """
+    """The peer ended TLS with a fatal alert, such as ``unknown ca``."""
 
     tls_fault = TlsFault.ALERT
 

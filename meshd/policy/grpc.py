@@ -7,12 +7,14 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.request.exchange import Subrequest, SubrequestResult
 
 
-def grpc_request(cluster: str, host: str, method: str, message: bytes, timeout: float) -> Subrequest:
+def grpc_request(
+    cluster: str, host: str, method: str, message: bytes, timeout: float, *, idempotent: bool = False
+) -> Subrequest:
     """The request that calls a method with one message."""
     body = frame(message)
     headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
     head = RequestHead(b"POST", method.encode(), host.encode(), headers, length=len(body), version="HTTP/2")
-    return Subrequest(cluster, head, body, timeout, grpc=True)
+    return Subrequest(cluster, head, body, timeout, grpc=True, idempotent=idempotent)
 
 
 def response_message(result: SubrequestResult) -> bytes:

@@ -165,6 +165,9 @@ class Subrequest:
     """Whether clients get their responses without this service, as without a collector."""
     has_client_host: bool = False
     """Whether the client has chosen the host in ``head``. This host must not decide where the request goes."""
+    idempotent: bool = False
+    """Whether it may be executed twice whatever its method is, as a check that changes nothing. Then it is sent again if
+    the server closes a reused connection without a response."""
 
 
 @attrs.frozen(eq=False)

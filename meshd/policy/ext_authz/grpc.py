@@ -164,7 +164,9 @@ class GrpcAuthorizer:
     def _call(self, attributes: Any) -> Subrequest:
         specification = self._specification
         message = MESSAGES.CheckRequest(attributes=attributes).SerializeToString()
-        subrequest = grpc_request(specification.cluster, specification.host, METHOD, message, specification.timeout)
+        subrequest = grpc_request(
+            specification.cluster, specification.host, METHOD, message, specification.timeout, idempotent=True
+        )
         for name, value in specification.added_headers:
             subrequest.head.headers.add(name.encode(), value.encode())
         return subrequest

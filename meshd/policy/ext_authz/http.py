@@ -79,7 +79,9 @@ class HttpAuthorizer:
         )
         if self._add_headers is not None:
             self._add_headers(exchange, head)
-        return Subrequest(specification.cluster, head, body, specification.timeout, has_client_host=True)
+        return Subrequest(
+            specification.cluster, head, body, specification.timeout, has_client_host=True, idempotent=True
+        )
 
     def verdict(self, exchange: Exchange, result: SubrequestResult) -> Verdict:
         head = result.head

@@ -78,7 +78,7 @@ class AuthService:
         host, target = self._host(request), self._target(request)
         headers = request.outgoing_headers([(name, template(request)) for name, template in self._headers])
         head = RequestHead(self._auth.method.encode(), target, host, headers, length=0)
-        return Subrequest(self._auth.cluster, head, timeout=TIMEOUT)
+        return Subrequest(self._auth.cluster, head, timeout=TIMEOUT, idempotent=True)
 
     async def __call__(self, request: NginxRequest) -> Reply | None:
         with request.as_subrequest(self._auth.path.encode() or request.uri):

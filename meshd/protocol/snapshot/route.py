@@ -67,14 +67,18 @@ class RetryPolicy:
     """No retry begins earlier (``backoff`` of the Gateway API)."""
 
     @property
+    def is_default(self) -> bool:
+        """Whether these are the retries of a route without a policy of the user."""
+        return (self.attempts, self.on) == (_DEFAULT_RETRIES.attempts, _DEFAULT_RETRIES.on)
+
+    @property
     def is_exclusive(self) -> bool:
         """Whether only this policy repeats a request whose connection has ended, and not also the server's sidecar.
 
         Otherwise their attempts would multiply. The default policy does without this, because it costs a header.
         """
-        is_default = (self.attempts, self.on) == (_DEFAULT_RETRIES.attempts, _DEFAULT_RETRIES.on)
         covers_resets = not {"connect-failure", *RESET_CONDITIONS}.isdisjoint(self.on)
-        return self.attempts > 0 and covers_resets and not is_default and not self.read_timeout
+        return self.attempts > 0 and covers_resets and not self.is_default and not self.read_timeout
 
 
 _DEFAULT_RETRIES: Final = RetryPolicy()

@@ -35,6 +35,7 @@ from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, Forward, RetryPolicy
+from meshd.proxy.http.execution import AttemptFacts, is_unexecuted
 from meshd.proxy.http.headers import has_login
 from meshd.proxy.http.logins import LoginAttempts
 from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
@@ -68,6 +69,8 @@ class UpstreamAttempts:
         "flags",
         "grpc_deadline",
         "host",
+        "is_forwarded_response",
+        "is_repeatable",
         "login",
         "plan",
         "repeated",
@@ -111,6 +114,10 @@ class UpstreamAttempts:
         is_exclusive = plan.retry is not None and plan.retry.is_exclusive and exchange.request.method in IDEMPOTENT
         if is_exclusive and exchange.connection.direction is not Direction.INBOUND:
             headers.put(_CALLER_RETRIES, _CALLER_RETRIES + b": 1")
+        self.is_repeatable = False
+        """Whether the request may be executed twice, although its method is not idempotent."""
+        self.is_forwarded_response = False
+        """Whether a proxy has forwarded the last response before, which shows that the endpoint has not created it."""
         self.avoid: list[Host] = []
         self.earlier_hosts: list[Host] = []
         """The hosts of earlier attempts, when retries must use other localities."""
@@ -195,16 +202,18 @@ class UpstreamAttempts:
         """
         exchange = self.exchange
         if isinstance(outcome, Exception):
-            failure = classify_attempt_error(outcome, exchange)
-            if self._may_repeat(failure):
+            alert = _tls_alert(outcome, exchange.lease)
+            unexecuted = self._is_unexecuted(alert or outcome)
+            failure = classify_attempt_error(outcome, exchange, alert if unexecuted else None)
+            if self._may_repeat(failure, unexecuted=unexecuted):
                 failed = await self._release_attempt()
                 if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(failure, "flag", None):
                     self._avoid(failed)
                 return
             failure = add_protocol_hint(failure, exchange, self.upstream.cluster)
             self._record_failure(failure)
-            if not self._should_retry_failure(failure):
-                if self._may_use_other_sidecar(failure):
+            if not self._should_retry_failure(failure, unexecuted=unexecuted):
+                if unexecuted and self._may_use_other_sidecar(failure):
                     await self._release_attempt()
                     return
                 raise failure from (None if failure is outcome else outcome)
@@ -290,6 +299,20 @@ class UpstreamAttempts:
 
     # Decisions after an attempt.
 
+    def _is_unexecuted(self, outcome: ResponseHead | Exception) -> bool:
+        lease, host = self.exchange.lease, self.host
+        if lease is None or host is None:
+            return is_unexecuted(AttemptFacts(outcome, is_sent=False))
+        tls = lease.pooled.link[1]
+        is_proxy = (lease.pooled.mtls or _has_sidecar(host)) and not self.upstream.cluster.opaque
+        facts = AttemptFacts(
+            outcome,
+            is_sent=lease.stream.request_bytes_sent,
+            is_handshake_open=tls is not None and tls.version == "TLSv1.3" and lease.pooled.client.requests == 1,
+            is_proxy_response=is_proxy and not self.is_forwarded_response,
+        )
+        return is_unexecuted(facts)
+
     def _record_failure(self, failure: Exception) -> None:
         """Record an attempt without a response for its host, if the host was responsible."""
         exchange, host = self.exchange, self.host
@@ -301,7 +324,7 @@ class UpstreamAttempts:
             record = host.outcomes.missed if isinstance(failure, StreamIdle) else host.outcomes.silent
             record(reason)
 
-    def _may_repeat(self, failure: Exception) -> bool:
+    def _may_repeat(self, failure: Exception, *, unexecuted: bool) -> bool:
         """Whether the connection closed by chance.
 
         Then the attempt may be repeated immediately, whatever the conditions of the retry policy are. If the server may
@@ -312,11 +335,14 @@ class UpstreamAttempts:
         if self.repeated >= MAX_REPEATS or exchange.failure is not None:
             return False
         elapsed = trio.current_time() - self.attempt_started
-        if not failed_on_closing_connection(failure, method=exchange.request.method, reused=reused, after=elapsed):
+        idempotent = self.is_repeatable or exchange.request.method in IDEMPOTENT
+        if not failed_on_closing_connection(
+            failure, idempotent=idempotent, unexecuted=unexecuted, reused=reused, after=elapsed
+        ):
             return False
         if self.upload is not None and not self.upload.replayable:
             return False
-        retry, seen = self.retry, isinstance(failure, UpstreamError) and failure.sent
+        retry, seen = self.retry, not unexecuted
         if seen and (self._caller_retries or (retry is not None and retry.is_exclusive)):
             return False
         # nginx does not count such an attempt.
@@ -336,7 +362,7 @@ class UpstreamAttempts:
         exchange, upstream, host = self.exchange, self.upstream, self.host
         if host is None or not isinstance(failure.__cause__, ConnectionRefused) or exchange.failure is not None:
             return False
-        if not (host.endpoint.mtls or host.endpoint.identity) or isinstance(upstream, PassthroughUpstream):
+        if not _has_sidecar(host) or isinstance(upstream, PassthroughUpstream):
             return False
         if self.repeated >= MAX_REPEATS or (self.upload is not None and not self.upload.replayable):
             return False
@@ -349,19 +375,18 @@ class UpstreamAttempts:
         exchange.note_try(failure, trio.current_time() - self.attempt_started)
         return True
 
-    def _should_retry_failure(self, error: Exception) -> bool:
+    def _should_retry_failure(self, error: Exception, *, unexecuted: bool) -> bool:
         exchange, retry = self.exchange, self.retry
         if retry is None or exchange.failure is not None:
             return False
-        lease = exchange.lease
-        sent = error.sent if isinstance(error, UpstreamError) else lease is not None and lease.stream.request_bytes_sent
-        return retry.wants_failure(error, method=exchange.request.method, sent=sent) and self._may_retry()
+        return retry.wants_failure(error, method=exchange.request.method, unexecuted=unexecuted) and self._may_retry()
 
     def _should_retry_response(self, head: ResponseHead) -> bool:
         retry = self.retry
         if retry is None:
             return False
-        retriable = retry.wants(head, grpc=self.exchange.grpc, method=self.exchange.request.method)
+        exchange, unexecuted = self.exchange, self._is_unexecuted(head)
+        retriable = retry.wants(head, grpc=exchange.grpc, method=exchange.request.method, unexecuted=unexecuted)
         return retriable and self._may_retry()
 
     def _may_retry(self) -> bool:
@@ -454,6 +479,10 @@ class UpstreamAttempts:
             current.abort(TryTimeout())
 
 
+def _has_sidecar(host: Host) -> bool:
+    return host.endpoint.mtls or bool(host.endpoint.identity)
+
+
 def _read_rest(stream: ClientStream) -> None:
     """Read the rest of an unneeded response that has already arrived, so that its connection can be reused."""
     body = stream.body
@@ -467,18 +496,19 @@ def _read_rest(stream: ClientStream) -> None:
 # Finds the error that explains why an attempt failed.
 
 
-def classify_attempt_error(error: Exception, exchange: ProxyExchange) -> Exception:
-    """The error that ended the exchange or its current attempt, for an exception that the attempt raised."""
+def classify_attempt_error(error: Exception, exchange: ProxyExchange, refusal: TlsAlert | None) -> Exception:
+    """The error that ended the exchange or its current attempt, for an exception that the attempt raised.
+
+    ``refusal``: the alert with which the server has ended TLS before it read the request.
+    """
     lease = exchange.lease
     if exchange.failure is not None:
         return exchange.failure
     sent = lease is not None and lease.stream.request_bytes_sent
     if isinstance(error, ProtocolError):
         return upstream_protocol_error(str(error))
-    alert = _tls_alert(error, lease)
-    if alert is not None:
-        # With TLS 1.3, the server's refusal arrives after the handshake. The server has not read the request.
-        return upstream_connection_error(f"TLS: {alert}")
+    if refusal is not None:
+        return upstream_connection_error(f"TLS: {refusal}")
     if isinstance(error, (ConnectionLost, OSError)):
         error = termination_error(str(error), sent=sent)
     if isinstance(error, UpstreamError) and lease is not None and lease.pooled.unproven:
@@ -488,12 +518,15 @@ def classify_attempt_error(error: Exception, exchange: ProxyExchange) -> Excepti
 
 
 def _tls_alert(error: Exception, lease: StreamHandle | None) -> TlsAlert | None:
-    """The TLS alert with which a server refused this proxy, if that is the reason for the failure."""
+    """The TLS alert with which the server has ended the connection, if that is the reason for the failure."""
     if isinstance(error, TlsAlert):
         return error
     if isinstance(error.__cause__, TlsAlert):
         return error.__cause__
     if lease is None or lease.pooled.client.requests > 1 or lease.stream.connection.tls is None:
+        return None
+    if lease.pooled.multiplexed and not lease.pooled.client.is_closed():
+        # Its reader needs all bytes.
         return None
     try:
         # When sending fails, the alert may still be unread.

@@ -176,7 +176,7 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             else:
                 await attempts.upload.begin(stream, head, exchange)
             outcome = await stream.receive_head(exchange)
-            _end_attempt(exchange, host, outcome, started)
+            _end_attempt(attempts, host, outcome, started)
         except (MeshdError, OSError) as error:
             outcome = error
         finally:
@@ -228,14 +228,17 @@ def _begin_attempt(exchange: ProxyExchange, host: Host, pooled: PooledConnection
     return head
 
 
-def _end_attempt(exchange: ProxyExchange, host: Host, response: ResponseHead, started: float) -> None:
+def _end_attempt(attempts: UpstreamAttempts, host: Host, response: ResponseHead, started: float) -> None:
     """Record that a response head arrived, and after how long."""
+    exchange = attempts.exchange
     if exchange.idle is not None:
         exchange.touch()
     exchange.responded = now = exchange.config.now()
     exchange.upstream_service_time_ms = service_time = int((now - started) * 1000)
     headers = response.headers
-    headers.remove(_SERVICE_TIME)
+    attempts.is_forwarded_response = headers.has(_SERVICE_TIME)
+    if attempts.is_forwarded_response:
+        headers.remove(_SERVICE_TIME)
     headers.put(_SERVICE_TIME, b"x-envoy-upstream-service-time: %d" % service_time)
     if host.load is not None:
         host.load.update(headers, exchange.config.now())
@@ -297,8 +300,8 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
         UpstreamError: the endpoint accepted a WebSocket with a wrong key (an HTTP/2 client cannot check this itself).
     """
     exchange.detail = "via_upstream"
-    if (head.status >= 400 or exchange.grpc) and exchange.connection.direction is Direction.GATEWAY:
-        _hide_reason(head)
+    if (head.status >= 400 or exchange.grpc) and head.headers.has(REASON_HEADER):
+        _edit_reason(exchange, head)
     if head.status == 101 or (exchange.request.method == b"CONNECT" and 200 <= head.status < 300):
         request = exchange.request
         if (
@@ -312,12 +315,19 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
     return Response(head, body)
 
 
-def _hide_reason(head: ResponseHead) -> None:
-    """Clients outside the mesh see only the flag. The explanation of another proxy is for the mesh."""
-    flags = reason_flags(head)
-    head.headers.remove(REASON_HEADER)
-    if flags:
-        head.headers.add(REASON_HEADER, ",".join(flags).encode("latin-1"))
+def _edit_reason(exchange: ProxyExchange, head: ResponseHead) -> None:
+    """Change the reason that another proxy has written."""
+    connection, headers = exchange.connection, head.headers
+    is_from_application = connection.direction is Direction.INBOUND or (connection.mtls and not exchange.upstream_mtls)
+    if is_from_application and reason_flags(head):
+        # The flags concern a call of the application. With them, the caller would repeat an executed request.
+        headers.set(REASON_HEADER, b"-; the application has forwarded: " + (headers.get(REASON_HEADER) or b""))
+    if connection.direction is Direction.GATEWAY:
+        # Clients outside the mesh see only the flags.
+        flags = reason_flags(head)
+        headers.remove(REASON_HEADER)
+        if flags:
+            headers.add(REASON_HEADER, ",".join(flags).encode("latin-1"))
 
 
 def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: PooledConnection) -> RequestHead:

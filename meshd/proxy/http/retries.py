@@ -3,7 +3,7 @@
 The conditions are those of Envoy's ``retry_on``. One rule is stricter than Envoy's: **a request that the server may
 have executed is not repeated unless its method is idempotent.** After a reset, a closed connection or a per-try
 timeout, the proxy does not know whether the server has executed the request. Therefore ``5xx``, ``gateway-error`` and
-``reset`` repeat a POST only when the server cannot have executed it. A *response* is different, because the server
+``reset`` repeat a POST only with a proof from ``execution.py``. A *response* is different, because the server
 itself reports the failure: the status codes and gRPC statuses in the policy are retried for all methods, as in Istio.
 
 Source: Envoy's router filter.
@@ -19,6 +19,7 @@ import attrs
 from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.http.headers import ResponseHead, read_grpc_status
 from meshd.protocol.snapshot.route import RESET_CONDITIONS, RetryPolicy
+from meshd.proxy.http.execution import UNREACHABLE_STATUS
 from meshd.proxy.http.replies import reason_flags
 
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
@@ -26,9 +27,6 @@ IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b
 
 
 RATE_LIMITED: Final = b"x-envoy-ratelimited"
-
-UNREACHABLE_STATUS: Final = 503
-"""The status that a proxy sends when it cannot reach the server."""
 
 MAX_REPEATS: Final = 3
 """Maximum number of attempts that one request may repeat because connections closed by chance."""
@@ -39,7 +37,9 @@ CLOSE_RACE_WINDOW: Final = 1.0
 request."""
 
 
-def failed_on_closing_connection(error: Exception, *, method: bytes, reused: bool, after: float) -> bool:
+def failed_on_closing_connection(
+    error: Exception, *, idempotent: bool, unexecuted: bool, reused: bool, after: float
+) -> bool:
     """Whether an attempt failed only because its connection was already ending.
 
     Either side may close an idle connection while the next request is on its way. A request that the server has not
@@ -49,13 +49,14 @@ def failed_on_closing_connection(error: Exception, *, method: bytes, reused: boo
 
     Args:
         error: The error of the attempt.
-        method: The method of the request.
+        idempotent: Whether the request may be executed twice.
+        unexecuted: Whether the attempt provably was not executed.
         reused: Whether the connection had served other requests.
         after: Seconds since the start of the attempt.
     """
     if not isinstance(error, NoResponseError):
         return False
-    return not error.sent or (reused and after < CLOSE_RACE_WINDOW and method in IDEMPOTENT)
+    return unexecuted or (reused and after < CLOSE_RACE_WINDOW and idempotent)
 
 
 _GRPC_CONDITIONS: Final = {
@@ -96,6 +97,7 @@ class RetryPlan:
     read_timeout: float
     min_interval: float
     is_exclusive: bool
+    is_default: bool
 
     @classmethod
     def of(cls, policy: RetryPolicy, header_names: Iterable[bytes] = ()) -> RetryPlan:
@@ -133,34 +135,39 @@ class RetryPlan:
             read_timeout=policy.read_timeout,
             min_interval=policy.min_interval,
             is_exclusive=policy.is_exclusive,
+            is_default=policy.is_default,
         )
 
     def wants_status(self, status: int) -> bool:
         """Whether this response is retried."""
         return (self.server_errors and 500 <= status < 600) or status in self.statuses
 
-    def wants(self, head: ResponseHead, *, grpc: bool, method: bytes) -> bool:
+    def wants(self, head: ResponseHead, *, grpc: bool, method: bytes, unexecuted: bool) -> bool:
         """Whether this response head is retried. For responses of a rate limit, only if the policy says so."""
         if RATE_LIMITED in head.headers:
             return self.rate_limited
         if self.wants_status(head.status) or any(name in head.headers for name in self.header_names):
             return True
-        if head.status == UNREACHABLE_STATUS and self._wants_reason(reason_flags(head), method):
+        if head.status == UNREACHABLE_STATUS and (unexecuted or method in IDEMPOTENT) and self._wants_reason(head):
             return True
         grpc_status = read_grpc_status(head.headers) if grpc and self.grpc_statuses else None
-        return grpc_status is not None and self.wants_grpc(grpc_status)
+        if grpc_status is None or not self.wants_grpc(grpc_status):
+            return False
+        # A sidecar also sends UNAVAILABLE for a call that its application has received, and has not answered.
+        return not self.is_default or _UNANSWERED_FLAGS.isdisjoint(reason_flags(head))
 
-    def _wants_reason(self, flags: list[str], method: bytes) -> bool:
+    def _wants_reason(self, head: ResponseHead) -> bool:
         """Whether the sidecar of the server reports a failure that would be retried without that sidecar.
 
         An application that is stopping often closes connections with requests that it has not processed.
         """
         if not (self.connect_failure or self.any_reset):
             return False
+        flags = reason_flags(head)
         if ResponseFlag.UPSTREAM_CONNECTION_FAILURE in flags:
             return True
         # A gateway on the way may have used all the attempts that its route allows.
-        if method not in IDEMPOTENT or ResponseFlag.RETRY_LIMIT_EXCEEDED in flags:
+        if ResponseFlag.RETRY_LIMIT_EXCEEDED in flags:
             return False
         return ResponseFlag.UPSTREAM_TERMINATION in flags or (
             self.any_reset and ResponseFlag.UPSTREAM_REMOTE_RESET in flags
@@ -173,16 +180,18 @@ class RetryPlan:
         """
         return grpc_status in self.grpc_statuses
 
-    def wants_failure(self, error: Exception, *, method: bytes, sent: bool) -> bool:
+    def wants_failure(self, error: Exception, *, method: bytes, unexecuted: bool) -> bool:
         """Whether a failure before a response head is retried.
 
         Args:
             error: The error of the attempt.
             method: The method of the request.
-            sent: Whether any byte of the request was sent in this attempt.
+            unexecuted: Whether the attempt provably was not executed.
         """
+        if not unexecuted and method not in IDEMPOTENT:
+            return False
         if isinstance(error, DeadlineExceeded):
-            return self.any_reset and (not sent or method in IDEMPOTENT)
+            return self.any_reset
         if not isinstance(error, UpstreamError) or error.flag in _FINAL_FLAGS:
             return False
         if self.read_timeout and error.flag is ResponseFlag.UPSTREAM_PROTOCOL_ERROR:
@@ -192,11 +201,10 @@ class RetryPlan:
             return self.refused_stream or self.before_request or self.any_reset
         if error.flag in _CONNECT_FLAGS:
             return self.connect_failure or self.before_request or self.any_reset
-        if not (sent or error.sent):
+        if unexecuted:
             return self.before_request or self.any_reset
         # For the caller, a connection that ended without a response means that the server was not reached.
-        unanswered = self.connect_failure and isinstance(error, NoResponseError)
-        return (self.any_reset or unanswered) and method in IDEMPOTENT
+        return self.any_reset or (self.connect_failure and isinstance(error, NoResponseError))
 
     def backoff(self, retry: int, uniform: float) -> float:
         """Seconds before a retry: a random time below a bound that doubles with each retry, up to a maximum.
@@ -213,4 +221,13 @@ class RetryPlan:
 
 
 _FINAL_FLAGS: Final = (ResponseFlag.UPSTREAM_OVERFLOW, ResponseFlag.NO_HEALTHY_UPSTREAM)
+_UNANSWERED_FLAGS: Final = frozenset(
+    (
+        ResponseFlag.UPSTREAM_TERMINATION,
+        ResponseFlag.UPSTREAM_REMOTE_RESET,
+        ResponseFlag.UPSTREAM_PROTOCOL_ERROR,
+        ResponseFlag.UPSTREAM_TIMEOUT,
+        ResponseFlag.STREAM_IDLE_TIMEOUT,
+    )
+)
 _CONNECT_FLAGS: Final = (ResponseFlag.UPSTREAM_CONNECTION_FAILURE, ResponseFlag.DNS_FAILURE)

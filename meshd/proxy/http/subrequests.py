@@ -24,7 +24,6 @@ from collections.abc import Awaitable
 from functools import lru_cache
 from typing import Final, cast
 
-import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
@@ -45,7 +44,6 @@ from meshd.proxy.http.headers import FORWARDED_FOR
 from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, MirroredBody
 from meshd.proxy.http.replies import add_host, from_error
 from meshd.proxy.http.request import ProxyExchange, arriving_body
-from meshd.proxy.http.retries import failed_on_closing_connection
 from meshd.proxy.http.router import UNPLANNED, RoutePlan
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.upstream.balancer import RequestSource
@@ -261,10 +259,6 @@ def _local_address(connection: ConnectionInfo) -> bytes:
 
 # Requests of filters to services of the mesh.
 
-_CONNECTION_LOST: Final = SubrequestResult(failure="the connection ended before the response")
-"""The result when the server was just closing a reused connection. ``_send`` repeats the request once."""
-
-
 _UNAVAILABLE: Final = frozenset({502, 503, 504})
 """The sidecar or load balancer of a service that does not work sends these statuses, or ``_GRPC_UNAVAILABLE``."""
 _GRPC_UNAVAILABLE: Final = b"14"
@@ -314,13 +308,7 @@ async def _send(config: CompiledSnapshot, connection: ConnectionInfo, subrequest
         )
     if subrequest.opaque:
         return await _send_tcp(connection, subrequest, upstream)
-    started = config.now()
-    result = await _send_once(config, connection, subrequest, upstream)
-    if result is _CONNECTION_LOST:
-        # This happens within the first second, so there is time for another attempt.
-        remaining = subrequest.timeout and max(0.001, subrequest.timeout - (config.now() - started))
-        result = await _send_once(config, connection, attrs.evolve(subrequest, timeout=remaining), upstream)
-    return result
+    return await _send_http(config, connection, subrequest, upstream)
 
 
 async def _send_tcp(connection: ConnectionInfo, subrequest: Subrequest, upstream: Upstream) -> SubrequestResult:
@@ -346,7 +334,7 @@ async def _send_tcp(connection: ConnectionInfo, subrequest: Subrequest, upstream
     return SubrequestResult(failure=f"the service did not accept the data within {subrequest.timeout:g} s")
 
 
-async def _send_once(
+async def _send_http(
     config: CompiledSnapshot, connection: ConnectionInfo, subrequest: Subrequest, upstream: Upstream
 ) -> SubrequestResult:
     # The protocol of the client is not needed, because this exchange has neither a route nor an idle timer.
@@ -356,6 +344,7 @@ async def _send_once(
     exchange.body = subrequest.body
     exchange.grpc = subrequest.grpc
     attempts = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=subrequest.timeout))
+    attempts.is_repeatable = subrequest.idempotent
     if subrequest.grpc:
         attempts.require_http2()
     try:
@@ -366,10 +355,7 @@ async def _send_once(
         assert exchange.lease is not None
         return await _read_response(head, exchange.lease.stream.body, subrequest)
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
-        reused = exchange.lease is not None and exchange.lease.pooled.client.requests > 1
-        # Such a request may be repeated, whatever the method of the client's request is.
-        lost = failed_on_closing_connection(error, method=b"GET", reused=reused, after=config.now() - exchange.started)
-        result = _CONNECTION_LOST if lost else _failure(error, exchange, subrequest)
+        result = _failure(error, exchange, subrequest)
         strip_traceback(error)
         return result
     finally:

@@ -204,7 +204,8 @@ class Sender:
             is_last_attempt = self._finishing
             exchange = self._latest
             assert exchange is not None
-            result = await exchange.send_subrequest(attrs.evolve(subrequest, optional=True))
+            # OTLP prefers a duplicate to a lost batch.
+            result = await exchange.send_subrequest(attrs.evolve(subrequest, optional=True, idempotent=True))
             pause = pause_before_retry(result, grpc=subrequest.grpc)
             if pause is None:
                 self._failing_since, self._failures = None, 0

@@ -75,6 +75,7 @@ clusters:
     tls_reason: 'automatic mTLS is disabled in the mesh''s configuration (enableAutoMtls: false)'
   outbound|90||web.default.svc.cluster.local:
     limits: {connect_timeout: 3.0, max_retries: 9}
+    opaque: true
     port: 90
     service: web.default.svc.cluster.local
     service_name: web

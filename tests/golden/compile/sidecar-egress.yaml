@@ -39,6 +39,7 @@ spec:
 clusters:
   outbound|5432||db.data.svc.cluster.local:
     addresses: [10.0.0.3]
+    opaque: true
     port: 5432
     service: db.data.svc.cluster.local
     service_name: db

@@ -25,6 +25,7 @@ spec:
 clusters:
   outbound|3306||db.default.svc.cluster.local:
     addresses: [10.9.0.1]
+    opaque: true
     port: 3306
     service: db.default.svc.cluster.local
     service_name: db

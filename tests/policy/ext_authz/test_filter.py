@@ -156,7 +156,7 @@ async def test_a_question_that_was_lost_with_its_connection_is_asked_again(nurse
     at = await with_service(nursery, ext_authz(), answer(200), reset(), answer(200), reset(), reset())
     assert [(await at.call("POST", body=b"x")).status for _ in range(3)] == [200, 200, 403]
     assert at.service.connections == 3
-    assert {each.headers.get(b"x-envoy-attempt-count") for each in at.service.requests} == {b"1"}
+    assert {each.headers.get(b"x-envoy-attempt-count") for each in at.service.requests} == {b"1", b"2"}
 
 
 async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock) -> None:

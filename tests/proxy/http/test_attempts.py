@@ -14,7 +14,7 @@ from meshd.net.http.h2.frames import goaway_frame
 from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, read_grpc_timeout, write_grpc_timeout
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import A, B, forward, gateway_to, outbound, route
+from tests.support.builders.snapshots import A, B, endpoint, forward, gateway_to, outbound, route
 from tests.support.fakes.backends import GRPC, RawUpstream, answer, echo, hang, pieces, read_answer
 from tests.support.fakes.http2 import Peer
 from tests.support.mesh.engine import RunningProxy, with_backend
@@ -312,7 +312,7 @@ async def test_a_budget_may_look_back(nursery, autojump_clock):
 async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreachable(
     nursery, autojump_clock, reason, statuses
 ):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, B, retry=RetryPolicy()))
+    proxy = await RunningProxy.start(nursery, gateway_to(endpoint(A, mtls=True), B, retry=RetryPolicy()))
     await proxy.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
     await proxy.upstream(B)
     assert {(await proxy.client.post(proxy.address(), "/", b"order")).status for _ in range(20)} == statuses

@@ -25,9 +25,9 @@ def plan(*on: str, **more: object) -> RetryPlan:
 def test_istio_s_default_is_two_retries_of_what_was_not_executed():
     default = RetryPlan.of(RetryPolicy())
     assert default.attempts == 2
-    assert default.wants_failure(REFUSED_CONNECTION, method=b"POST", sent=False)
-    assert default.wants_failure(REFUSED_STREAM, method=b"POST", sent=True)
-    assert not default.wants_failure(BROKEN, method=b"GET", sent=True)
+    assert default.wants_failure(REFUSED_CONNECTION, method=b"POST", unexecuted=True)
+    assert default.wants_failure(REFUSED_STREAM, method=b"POST", unexecuted=True)
+    assert not default.wants_failure(BROKEN, method=b"GET", unexecuted=False)
     assert not default.wants_status(503)
     assert default.wants_grpc(14)
     assert default.wants_grpc(1)
@@ -38,46 +38,46 @@ def test_istio_s_default_is_two_retries_of_what_was_not_executed():
 @pytest.mark.parametrize("on", ["5xx", "gateway-error", "reset"])
 def test_silence_after_sending_never_repeats_what_is_not_idempotent(on, method):
     for error in (BROKEN, TryTimeout()):
-        assert not plan(on).wants_failure(error, method=method, sent=True)
+        assert not plan(on).wants_failure(error, method=method, unexecuted=False)
 
 
 @pytest.mark.parametrize("method", sorted(IDEMPOTENT))
 @pytest.mark.parametrize("on", ["5xx", "gateway-error", "reset"])
 def test_silence_after_sending_may_repeat_what_is_idempotent(on, method):
     for error in (BROKEN, TryTimeout()):
-        assert plan(on).wants_failure(error, method=method, sent=True)
+        assert plan(on).wants_failure(error, method=method, unexecuted=False)
 
 
 def test_a_connection_that_ended_without_a_word_has_failed():
     ended = NoResponseError("connection termination", ResponseFlag.UPSTREAM_TERMINATION, cause="reset", sent=True)
-    assert plan("connect-failure").wants_failure(ended, method=b"GET", sent=True)
-    assert not plan("connect-failure").wants_failure(ended, method=b"POST", sent=True)
-    assert not plan("connect-failure").wants_failure(BROKEN, method=b"GET", sent=True), "half an answer has come"
-    assert not any(plan().wants_failure(each, method=b"GET", sent=True) for each in (ended, REFUSED_STREAM))
+    assert plan("connect-failure").wants_failure(ended, method=b"GET", unexecuted=False)
+    assert not plan("connect-failure").wants_failure(ended, method=b"POST", unexecuted=False)
+    assert not plan("connect-failure").wants_failure(BROKEN, method=b"GET", unexecuted=False), "half an answer has come"
+    assert not any(plan().wants_failure(each, method=b"GET", unexecuted=False) for each in (ended, REFUSED_STREAM))
 
 
 @pytest.mark.parametrize("on", ["5xx", "gateway-error", "reset", "reset-before-request"])
 def test_what_was_never_sent_may_be_sent_again(on):
-    assert plan(on).wants_failure(BROKEN_BEFORE, method=b"POST", sent=False)
-    assert plan(on).wants_failure(REFUSED_CONNECTION, method=b"POST", sent=False)
-    assert plan(on).wants_failure(REFUSED_STREAM, method=b"POST", sent=True)
-    assert plan(on).wants_failure(TryTimeout(), method=b"POST", sent=False) == (on != "reset-before-request")
-    assert not plan(on).wants_failure(BROKEN, method=b"POST", sent=False)
+    assert plan(on).wants_failure(BROKEN_BEFORE, method=b"POST", unexecuted=True)
+    assert plan(on).wants_failure(REFUSED_CONNECTION, method=b"POST", unexecuted=True)
+    assert plan(on).wants_failure(REFUSED_STREAM, method=b"POST", unexecuted=True)
+    assert plan(on).wants_failure(TryTimeout(), method=b"POST", unexecuted=True) == (on != "reset-before-request")
+    assert not plan(on).wants_failure(REFUSED_CONNECTION, method=b"POST", unexecuted=False)
 
 
 def test_reset_before_request_does_not_cover_what_was_sent():
-    assert not plan("reset-before-request").wants_failure(BROKEN, method=b"GET", sent=True)
-    assert not plan("reset-before-request").wants_failure(BROKEN_BEFORE, method=b"GET", sent=True)
+    assert not plan("reset-before-request").wants_failure(BROKEN, method=b"GET", unexecuted=False)
+    assert not plan("reset-before-request").wants_failure(BROKEN_BEFORE, method=b"GET", unexecuted=False)
 
 
 def test_a_connection_failure_needs_its_condition():
-    assert not plan("refused-stream", "retriable-4xx").wants_failure(REFUSED_CONNECTION, method=b"GET", sent=False)
+    assert not plan("refused-stream", "retriable-4xx").wants_failure(REFUSED_CONNECTION, method=b"GET", unexecuted=True)
 
 
 @pytest.mark.parametrize("error", [OVERFLOW, NOBODY, ConnectionLost("client"), ValueError()])
 def test_some_failures_are_never_tried_again(error):
     everything = plan("5xx", "gateway-error", "reset", "connect-failure", "reset-before-request")
-    assert not everything.wants_failure(error, method=b"GET", sent=False)
+    assert not everything.wants_failure(error, method=b"GET", unexecuted=True)
 
 
 @pytest.mark.parametrize(
@@ -119,4 +119,12 @@ def test_back_off_is_uniform_up_to_a_growing_and_capped_bound():
     ],
 )
 def test_responses(on, status, header, grpc, wanted):
-    assert plan(on).wants(ResponseHead(status, headers=Headers.of([header])), grpc=grpc, method=b"GET") == wanted
+    head = ResponseHead(status, headers=Headers.of([header]))
+    assert plan(on).wants(head, grpc=grpc, method=b"GET", unexecuted=False) == wanted
+
+
+@pytest.mark.parametrize(("reason", "wanted"), [(b"-", True), (b"UF", True), (b"UC", False), (b"URX,UR; x", False)])
+def test_only_the_user_s_policy_repeats_a_call_that_an_application_has_not_answered(reason, wanted):
+    head = ResponseHead(200, Headers.of([(b"grpc-status", b"14"), (b"x-meshd-reason", reason)]))
+    assert RetryPlan.of(RetryPolicy()).wants(head, grpc=True, method=b"POST", unexecuted=False) == wanted
+    assert plan("unavailable").wants(head, grpc=True, method=b"POST", unexecuted=False)
