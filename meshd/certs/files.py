@@ -210,6 +210,11 @@ def remove(path: Path) -> bool:
     return True
 
 
+def temporary_path(path: Path) -> Path:
+    """Return a new hidden name beside a file, which ``delete_unfinished_files`` recognizes."""
+    return path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
+
+
 def write_temporary(path: Path, data: bytes, *, flush: bool = True, mode: int = 0o600) -> Path:
     """Write the new content into a hidden file beside the old one. ``rename`` then replaces the old one.
 
@@ -222,7 +227,7 @@ def write_temporary(path: Path, data: bytes, *, flush: bool = True, mode: int = 
     Raises:
         OSError: the disk rejected the write. The hidden file is removed.
     """
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
+    temporary = temporary_path(path)
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         with os.fdopen(descriptor, "wb") as file:

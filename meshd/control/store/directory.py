@@ -4,7 +4,8 @@ A change of several files takes effect completely or not at all, also after a cr
 
 Applied resources have their own files in ``applied``. Every new file is first written and flushed beside the old one,
 so that a full disk changes nothing. Then a journal lists the files to move, and they are moved. If the process ends
-in between, the next start reads the journal and continues.
+in between, the next start reads the journal and continues. The old files keep a hidden name until the end, and return
+if a move fails.
 
 During this time the control plane does not read the directory (``WritableDirectory.reading``).
 """
@@ -14,10 +15,11 @@ from __future__ import annotations
 import contextlib
 import errno
 import json
+import logging
 import os
 import stat
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -32,10 +34,14 @@ from meshd.errors import describe_os_error
 from meshd.net.abc import Work
 from meshd.protocol.snapshot.codec import read_json
 
+log = logging.getLogger(__name__)
+
 JOURNAL: Final = "change.json"
 PRIVATE_MODE, DEFAULT_MODE = 0o600, 0o666
 MAX_FILE_SIZE: Final = 64 * 1024 * 1024
 """The largest file that is read. The limit of the store itself is much lower."""
+MAX_JOURNAL_SIZE: Final = 4 * MAX_FILE_SIZE
+"""One change can have 100,000 files, each with three paths."""
 
 
 @attrs.frozen
@@ -46,6 +52,10 @@ class Move:
     staged: str
     before: str
     """The digest of the previous content."""
+    saved: str = ""
+    """The hidden name of the previous file or link; "" if there is none, and in journals of older releases."""
+    after: str = ""
+    """The digest of the new content."""
 
 
 @attrs.define(eq=False)
@@ -77,7 +87,7 @@ class WritableDirectory:
         """Prevent changes during a block. A change that an earlier process began is completed first.
 
         Raises:
-            OSError: it cannot be completed.
+            OSError: it can be neither completed nor undone.
         """
         with self._lock:
             self._finish_journal()
@@ -105,54 +115,79 @@ class WritableDirectory:
                         raise ConcurrentChange(
                             f"{name} was changed at the same time: check the latest version, then try again"
                         )
-                moves = self._stage(texts, expected)
-                files.write(self.state / JOURNAL, json.dumps([attrs.asdict(move) for move in moves]).encode())
-                self._finish_journal()
+                self._commit(texts, expected)
             except OSError as error:
                 raise NotWritable(_write_error_message(self.root, error)) from error
 
-    def _stage(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> list[Move]:
-        """Write all new files beside the files that they replace.
-
-        Raises:
-            OSError: the disk rejected one of them. All of them are removed.
-        """
+    def _commit(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
         moves: list[Move] = []
         try:
-            for name, text in texts.items():
-                # A symbolic link stays, and its target is replaced.
-                file = Path(os.path.realpath(self.root / name))
-                staged = ""
-                if text is None:
-                    if not os.access(file.parent, os.W_OK):
-                        raise PermissionError(errno.EACCES, "permission denied", str(file))
-                else:
-                    file.parent.mkdir(parents=True, exist_ok=True)
-                    staged = str(_write(file, text))
-                moves.append(Move(str(file), staged, expected.get(name, "")))
-        except OSError:
+            for file, (name, text) in {self._file_of(*each): each for each in texts.items()}.items():
+                moves.append(_stage(file, text, expected.get(name, "")))
+            # The content of a link must be compared before its target changes.
+            moves.sort(key=lambda move: not Path(move.file).is_symlink())
+            files.write(self.state / JOURNAL, json.dumps([attrs.asdict(move) for move in moves]).encode())
             for move in moves:
-                _remove_staged(move.staged)
+                _apply_move(move)
+            for name, digest in {**expected, **{name: digest_of(text) for name, text in texts.items()}}.items():
+                self._read_back(name, digest)
+            self._end(moves)
+        except (OSError, NotWritable, ConcurrentChange):
+            self._undo(moves)
             raise
-        return moves
+
+    def _read_back(self, name: str, digest: str) -> None:
+        if digest_of(self.read_text(name)) != digest:
+            raise ConcurrentChange(
+                f"{name} was changed at the same time, or is linked to another file of this change: check it, then try again"
+            )
+
+    def _file_of(self, name: str, text: bytes | None) -> Path:
+        """Return the file to replace or delete. A new text goes to the target of a link, but only the link is deleted."""
+        path = self.root / name
+        if text is not None:
+            return Path(os.path.realpath(path))
+        file = Path(os.path.realpath(path.parent), path.name)
+        if not any(file.is_relative_to(os.path.realpath(each)) for each in (self.root, self.root / APPLIED_PREFIX)):
+            raise NotWritable(
+                f"nothing was changed, because {name} is {file}, and meshd deletes no file outside the store: remove "
+                "this file or the link to its directory, then try again"
+            )
+        return file
 
     def _finish_journal(self) -> None:
-        """Complete the change in the journal, if there is one.
+        """Complete the change in the journal, if there is one, or else undo it.
 
         Raises:
-            OSError: a file cannot be moved. The journal stays for the next attempt.
+            OSError: both fail. The journal stays for the next attempt.
         """
-        # One change can have tens of thousands of files.
-        journal = files.read(self.state / JOURNAL, limit=MAX_FILE_SIZE)
+        journal = files.read(self.state / JOURNAL, limit=MAX_JOURNAL_SIZE)
         if journal is None:
             return
         moves = read_json(journal, tuple[Move, ...])
-        for move in moves:
-            _apply_move(move)
+        try:
+            for move in moves:
+                _apply_move(move)
+        except OSError as error:
+            log.warning("an interrupted change of the store is given up", extra={"error": str(error)})
+            self._undo(moves)
+        else:
+            self._end(moves)
+
+    def _undo(self, moves: Sequence[Move]) -> None:
+        for move in reversed(moves):
+            _undo_move(move)
+        self._end(moves)
+
+    def _end(self, moves: Sequence[Move]) -> None:
         # A directory that was created for a file must also be flushed.
         for directory in {parent for move in moves for parent in Path(move.file).parents[:3]}:
             files.flush_directory(directory)
         files.remove(self.state / JOURNAL)
+        files.flush_directory(self.state)
+        for move in moves:
+            _remove_hidden(move.staged)
+            _remove_hidden(move.saved)
         _remove_empty_directories(self.root / APPLIED_PREFIX)
 
 
@@ -170,6 +205,34 @@ class _DirectoryReader:
             return self.store.read()
 
 
+def _stage(file: Path, text: bytes | None, before: str) -> Move:
+    """Put the new text and the old file under hidden names beside the file."""
+    staged = ""
+    if text is not None:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        staged = str(_write(file, text))
+    elif not os.access(file.parent, os.W_OK):
+        raise PermissionError(errno.EACCES, "permission denied", str(file))
+    try:
+        return Move(str(file), staged, before, str(_save(file)) if os.path.lexists(file) else "", digest_of(text))
+    except OSError:
+        _remove_hidden(staged)
+        raise
+
+
+def _save(file: Path) -> Path:
+    saved = files.temporary_path(file)
+    if file.is_symlink():
+        saved.symlink_to(file.readlink())
+        return saved
+    try:
+        saved.hardlink_to(file)
+    except OSError:
+        # Some file systems have no hard links, and Linux allows none to the files of other users.
+        return _write(file, file.read_bytes())
+    return saved
+
+
 def _write(file: Path, text: bytes) -> Path:
     """Write a file with the permissions of the old one.
 
@@ -183,7 +246,7 @@ def _write(file: Path, text: bytes) -> Path:
     try:
         staged.chmod(mode)
     except OSError:
-        _remove_staged(str(staged))
+        _remove_hidden(str(staged))
         raise
     return staged
 
@@ -192,24 +255,40 @@ def _apply_move(move: Move) -> None:
     """Move a file, unless this is already done or the file was changed in the meantime."""
     file = Path(move.file)
     if digest_of(files.read(file, limit=MAX_FILE_SIZE)) != move.before:
-        _remove_staged(move.staged)
-    elif move.staged:
-        with contextlib.suppress(FileNotFoundError):
-            Path(move.staged).replace(file)
+        return
+    if move.saved and not os.path.lexists(move.saved):
+        raise FileNotFoundError(errno.ENOENT, "the change is partly undone", move.file)
+    if move.staged:
+        Path(move.staged).replace(file)
     else:
+        file.unlink(missing_ok=True)
+
+
+def _undo_move(move: Move) -> None:
+    """Put the old file back, unless it was not moved, or was changed in the meantime."""
+    file = Path(move.file)
+    if os.path.lexists(move.staged or file) or digest_of(files.read(file, limit=MAX_FILE_SIZE)) != move.after:
+        return
+    if os.path.lexists(move.saved):
+        Path(move.saved).replace(file)
+    elif not move.before:
         file.unlink(missing_ok=True)
 
 
 def _write_error_message(root: Path, error: OSError) -> str:
     message = f"the directory {root} cannot be written: {describe_os_error(error)}"
+    if error.errno == errno.EBUSY:
+        return f"{message}. {error.filename2 or error.filename} is a mount point: change it at its source, or mount its directory"
     if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
         return f"{message}. Change its files at their source, or give the control plane's user write access to the directory"
     return message
 
 
-def _remove_staged(staged: str) -> None:
-    if staged:
-        Path(staged).unlink(missing_ok=True)
+def _remove_hidden(path: str) -> None:
+    if path:
+        # The next start removes a file that stays.
+        with contextlib.suppress(OSError):
+            Path(path).unlink()
 
 
 def _remove_empty_directories(directory: Path) -> None:

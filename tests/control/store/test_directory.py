@@ -199,3 +199,44 @@ async def test_a_missing_right_changes_nothing(folder, monkeypatch, name, failur
     with pytest.raises(NotWritable):
         await folder.replace({"a.yaml": b"A", "b.yaml": None}, dict.fromkeys(before, digest_of(b"a")))
     assert files(folder) == before
+
+
+async def test_no_file_outside_the_store_is_deleted(folder, tmp_path):
+    (outside := tmp_path / "available").mkdir()
+    (outside / "a.yaml").write_bytes(b"a")
+    (folder.root / "a.yaml").symlink_to(outside / "a.yaml")
+    (folder.root / "team").symlink_to(outside)
+    await folder.replace({"a.yaml": None}, {"a.yaml": digest_of(b"a")})
+    with pytest.raises(NotWritable, match="no file outside the store"):
+        await folder.replace({"b.yaml": b"B", "team/a.yaml": None}, {"team/a.yaml": digest_of(b"a")})
+    assert [each.name for each in folder.root.iterdir()] == ["team"]
+    assert (outside / "a.yaml").read_bytes() == b"a"
+
+
+async def test_two_names_of_a_file_cannot_get_different_texts(folder):
+    (folder.root / "a.yaml").write_bytes(b"a")
+    (folder.root / "b.yaml").symlink_to("a.yaml")
+    before = files(folder)
+    for texts in ({"a.yaml": b"A", "b.yaml": b"B"}, {"a.yaml": None}):
+        with pytest.raises(ConcurrentChange, match="linked to another file"):
+            await folder.replace(texts, dict.fromkeys(before, digest_of(b"a")))
+        assert files(folder) == before
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+async def test_a_mounted_file_undoes_the_change(folder, monkeypatch, crashes):
+    before = dict.fromkeys(("a.yaml", "b.yaml", "mounted.yaml"), b"a")
+    await folder.replace(before, {})
+    replace, errors = Path.replace, [OSError(errno.EBUSY, "busy"), *[KeyboardInterrupt] * crashes]
+
+    def refuse(path, target):
+        if target.name == "mounted.yaml":
+            raise errors.pop()
+        return replace(path, target)
+
+    monkeypatch.setattr(Path, "replace", refuse)
+    texts = {"a.yaml": b"A", "b.yaml": None, "c.yaml": b"C", "mounted.yaml": b"M"}
+    with pytest.raises(KeyboardInterrupt if crashes else NotWritable):
+        await folder.replace(texts, dict.fromkeys(before, digest_of(b"a")))
+    with folder.unchanging():
+        assert files(folder) == before
