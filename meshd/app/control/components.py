@@ -33,7 +33,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.secrets import find_secret
+from meshd.config.model.secrets import acme_grants, find_secret, may_have_key
 from meshd.control import discovery
 from meshd.control.api.context import ApiContext, HealthChecks
 from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, OperatorAuthenticator, OperatorStore
@@ -332,7 +332,7 @@ def _api_context(
         publisher=publisher,
         wall_clock=clock,
         epoch=token_hex(8),
-        secrets=partial(_find_secret, publisher),
+        secrets=_SecretFinder(publisher),
         explain=callbacks.explain,
         findings=callbacks.findings,
         current_findings=callbacks.current_findings,
@@ -357,15 +357,26 @@ def _api_context(
     )
 
 
-def _find_secret(
-    publisher: Publisher[Any, ProxyAttributes], scope: ProxyAttributes, name: str
-) -> SecretResponse | None:
-    mesh: Mesh | None = publisher.mesh
-    if mesh is None:
-        return None
-    if mesh.ordered_certificates is not None and (secret := mesh.ordered_certificates.secrets.get(name)):
+@attrs.define(eq=False)
+class _SecretFinder:
+    """A ``SecretLookup`` in the published mesh. A proxy may still run a configuration from before it lost a right."""
+
+    publisher: Publisher[Any, ProxyAttributes]
+    _generation: int = attrs.field(default=0, init=False)
+    _acme_grants: frozenset[tuple[str, str]] = attrs.field(default=frozenset(), init=False)
+
+    def __call__(self, scope: ProxyAttributes, name: str) -> SecretResponse | None:
+        mesh: Mesh | None = self.publisher.mesh
+        if mesh is None:
+            return None
+        if mesh.ordered_certificates is None or not (secret := mesh.ordered_certificates.secrets.get(name)):
+            return find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
+        if self._generation != self.publisher.generation:
+            self._generation = self.publisher.generation
+            self._acme_grants = acme_grants(mesh.gateways, mesh.root_namespace)
+        if not may_have_key(scope.namespace, scope.service_account, name, self._acme_grants):
+            return None
         return SecretResponse(name, secret.version, secret.certificate_pem, secret.key_pem)
-    return find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
 
 
 def _open_quotas(state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:

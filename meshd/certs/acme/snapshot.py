@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import attrs
@@ -66,6 +66,10 @@ class OrderedCertificates:
     secrets: Mapping[str, SecretMaterial] = attrs.field(factory=dict, repr=False)
     """The certificates of hosts and of TLS challenges, by their names in a snapshot."""
     http_challenges: tuple[tuple[str, str], ...] = ()
+
+    def only(self, is_allowed: Callable[[str], bool]) -> OrderedCertificates:
+        """The same with the secrets whose names are allowed. HTTP challenges are public."""
+        return attrs.evolve(self, secrets={name: each for name, each in self.secrets.items() if is_allowed(name)})
 
     @property
     def additions(self) -> SnapshotAdditions:

@@ -42,6 +42,7 @@ from meshd.config.model.patches.effects import Insertion
 from meshd.config.model.patches.filters.jwt import JWT_AUTHN
 from meshd.config.model.proxy import ProxyAttributes, peer_of, probe_of, with_workload_group_labels
 from meshd.config.model.routing.scope import policy_of
+from meshd.config.model.secrets import acme_grants, may_have_key
 from meshd.config.model.unsupported.parts import UNKNOWN_HOSTS, TrafficRefusal
 from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.encoder import OwnPlace, SnapshotHalf, join, merge_halves
@@ -149,7 +150,11 @@ def _with_ordered_certificates(mesh: Mesh, scope: ProxyAttributes, flow: MeshDat
     half: SnapshotHalf = flow.call(_compile_own_part, flow.mesh, scope, flow).half
     if mesh.ordered_certificates is None:
         return half
-    snapshot = with_additions(half.snapshot, mesh.ordered_certificates.additions)
+    granted = acme_grants(mesh.gateways, mesh.root_namespace)
+    allowed = mesh.ordered_certificates.only(
+        lambda name: may_have_key(scope.namespace, scope.service_account, name, granted)
+    )
+    snapshot = with_additions(half.snapshot, allowed.additions)
     return half if snapshot is half.snapshot else SnapshotHalf(snapshot, half.place)
 
 

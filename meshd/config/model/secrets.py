@@ -1,4 +1,4 @@
-"""Certificates for gateways from Kubernetes Secrets and ConfigMaps. Pure.
+"""Decides which proxy gets which private material, and reads it from Secrets and ConfigMaps. Pure.
 
 Source: Istio's ``pilot/pkg/credentials/kube``: ``tls.crt``, ``tls.key``, ``ca.crt`` and ``ca.crl``, or ``cert``,
 ``key``, ``cacert`` and ``crl``.
@@ -14,11 +14,17 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.kubernetes import Secret
+from meshd.config.kinds.networking.proxies import Gateway
+from meshd.config.model.discovery.kubernetes import GATEWAY_ACCOUNT, GATEWAY_NAMESPACE
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation.gateway import names_no_certificate
 from meshd.config.yaml.document import Document
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE, MAX_SECRET_SIZE, SecretResponse
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.text import NotText, read_text
 
 KUBERNETES_PREFIX: Final = "kubernetes://"
@@ -32,9 +38,45 @@ PASSWORD_MAP: Final = "htpasswd-map://"  # noqa: S105 - a scheme
 """The same for a Secret with one key for each user."""
 PASSWORD_PREFIXES: Final = (PASSWORD_FILE, PASSWORD_MAP)
 VERSION_LENGTH: Final = 16
+_GATEWAY_ACCOUNTS: Final = ("istio-ingressgateway", GATEWAY_ACCOUNT)
+_ALL_HOSTS: Final = "/"
+"""No Gateway can name this host."""
 _PEM_KEYS: Final = frozenset({"tls.crt", "cert", "tls.key", "key", "ca.crt", "cacert", "ca.crl", "crl"})
 _SIGNATURE_SIZE: Final = 16
 """The first bytes of a binary value, from which ``pem_problem`` recognizes its format."""
+
+
+def may_have_key(namespace: str, service_account: str, name: str, granted: Collection[tuple[str, str]]) -> bool:
+    """Whether an identity may have the private key or the password hashes of a secret.
+
+    This is the only such decision. It takes only what a certificate proves, because a proxy declares its own kind,
+    labels and name. ``granted`` is ``Mesh.gateway_secrets``, or ``acme_grants`` for an automatic certificate.
+    """
+    if name.startswith((ACME_CERTIFICATE, ACME_CHALLENGE)):
+        host = name.removeprefix(ACME_CHALLENGE).removeprefix(ACME_CERTIFICATE)
+        # Every Gateway and workload that names no namespace is in this one, so it does not show a common owner.
+        is_owner = (namespace, host) in granted and (
+            namespace != DEFAULT_NAMESPACE or service_account in _GATEWAY_ACCOUNTS
+        )
+        return is_owner or (namespace, _ALL_HOSTS) in granted
+    if name.startswith(KUBERNETES_PREFIX):
+        return split_secret_name(name, namespace) is not None
+    is_private = name.startswith(PASSWORD_PREFIXES) or (name.startswith(CREDENTIAL) and not name.endswith(CA_SUFFIX))
+    return is_private and (namespace, name) in granted
+
+
+def acme_grants(gateways: Iterable[NamedResource[Gateway]], root_namespace: str) -> frozenset[tuple[str, str]]:
+    """The namespaces, each with a host whose automatic certificate it may have.
+
+    A host that several namespaces name belongs to none of them. Otherwise a new Gateway could take another site's key.
+    """
+    owners: dict[str, set[str]] = {}
+    for gateway in gateways:
+        for server in gateway.resource.servers:
+            for host in server.hosts if names_no_certificate(server.tls) else ():
+                owners.setdefault(host.rpartition("/")[2].lower(), set()).add(gateway.namespace)
+    owned = ((namespaces.pop(), host) for host, namespaces in owners.items() if len(namespaces) == 1)
+    return frozenset({(GATEWAY_NAMESPACE, _ALL_HOSTS), (root_namespace, _ALL_HOSTS), *owned})
 
 
 def find_secret(
@@ -53,18 +95,17 @@ def find_secret(
             Names of files on the proxy's machine have no result here.
         granted: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
     """
+    has_key = may_have_key(scope.namespace, scope.service_account, name, granted)
     if name.startswith(PASSWORD_PREFIXES):
-        secret = secret_at(secrets, name, "") if (scope.namespace, name) in granted else None
+        secret = secret_at(secrets, name, "") if has_key else None
         return None if secret is None else SecretResponse(name, version(secret), key=_password_file(secret, name))
-    roots_only = name.startswith(CONFIG_MAP)
-    if name.startswith(CREDENTIAL) and (scope.namespace, name.removesuffix(CA_SUFFIX)) not in granted:
-        if (scope.namespace, name) not in granted:
-            return None
-        roots_only = True
+    names = (name, name.removesuffix(CA_SUFFIX))
+    if name.startswith(CREDENTIAL) and not any((scope.namespace, each) in granted for each in names):
+        return None
     secret = secret_at(secrets, name, scope.namespace)
     if secret is None:
         return None
-    key_pair = ("", "") if roots_only else (value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key"))
+    key_pair = (value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")) if has_key else ("", "")
     texts = (*key_pair, value_of(secret, "ca.crt", "cacert"), value_of(secret, "ca.crl", "crl"))
     # A proxy refuses only the connections that need an empty secret. An error would stop its whole configuration.
     return SecretResponse(name, version(secret), *(texts if max(map(len, texts)) <= MAX_SECRET_SIZE else ()))

@@ -204,7 +204,8 @@ ANY_CERTIFICATE = "acme"
 """Takes the place of the files of a certificate that will be ordered."""
 
 
-def _names_no_certificate(tls: ServerTLSSettings | None) -> bool:
+def names_no_certificate(tls: ServerTLSSettings | None) -> bool:
+    """Whether a server needs an automatic certificate."""
     named = tls is not None and (
         tls.credentialName or tls.credentialNames or tls.tlsCertificates or tls.serverCertificate or tls.privateKey
     )
@@ -214,7 +215,7 @@ def _names_no_certificate(tls: ServerTLSSettings | None) -> bool:
 def missing_certificate_warnings(gateway: Gateway) -> Iterator[Problem]:
     """A warning for each server that names no certificate."""
     for index, server in enumerate(gateway.servers):
-        if _names_no_certificate(server.tls):
+        if names_no_certificate(server.tls):
             message = (
                 "the server names no certificate: start the gateway with --acme, which orders it, or set credentialName"
             )
@@ -223,13 +224,13 @@ def missing_certificate_warnings(gateway: Gateway) -> Iterator[Problem]:
 
 def with_any_certificates(gateway: Gateway) -> Gateway:
     """The Gateway as if all of its servers named a certificate."""
-    if not any(_names_no_certificate(server.tls) for server in gateway.servers):
+    if not any(names_no_certificate(server.tls) for server in gateway.servers):
         return gateway
     return attrs.evolve(gateway, servers=tuple(map(_with_any_certificate, gateway.servers)))
 
 
 def _with_any_certificate(server: Server) -> Server:
-    if server.tls is None or not _names_no_certificate(server.tls):
+    if server.tls is None or not names_no_certificate(server.tls):
         return server
     tls = attrs.evolve(server.tls, serverCertificate=ANY_CERTIFICATE, privateKey=ANY_CERTIFICATE)
     return attrs.evolve(server, tls=tls)

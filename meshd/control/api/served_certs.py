@@ -67,6 +67,8 @@ class ServingProxy:
     """It decides the results of ``secret`` and ``place``."""
     delivered: frozenset[str] = frozenset()
     """The secrets that its configuration lets it fetch."""
+    denied: frozenset[str] = frozenset()
+    """The automatic certificates that its identity may not have."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -235,7 +237,14 @@ def automatic_statuses(
     for name in (name for each in proxy.servers for name in each.names if name.startswith(ACME_CERTIFICATE)):
         host = name.removeprefix(ACME_CERTIFICATE)
         status = status_of_order(by_host.get(host, {"host": host}), proxies, now, problems.get(name, ""))
-        if status.state != ERROR and status.expiry and name not in proxy.delivered:
+        if name in proxy.denied:
+            problem = f"the identity of {first_names(proxies, 1)} may not have its key, so TLS handshakes fail there"
+            fix = (
+                "if this gateway is yours, run it in istio-system, or move it and all Gateways with this host into one "
+                "namespace other than default"
+            )
+            status = attrs.evolve(status, state=ERROR, problem=problem, fix=fix)
+        elif status.state != ERROR and status.expiry and name not in proxy.delivered:
             problem = "the control plane has it, but the configuration of the gateway does not, so TLS handshakes fail"
             fix = "change any resource, so that the control plane publishes again, and send `meshd bug-report`"
             status = attrs.evolve(status, state=ERROR, problem=problem, fix=fix)

@@ -12,22 +12,28 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY
-from meshd.config.model.secrets import split_secret_name
+from meshd.config.model.secrets import acme_grants, may_have_key, split_secret_name
 from meshd.control.api.context import ApiContext
 from meshd.control.api.served_certs import ServingProxy
 from meshd.control.registry.status import Node, absence_reason
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.text import first_names
 
 
 def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[ServingProxy]:
     """Yield those of the proxies that are connected, and have certificates for clients outside the mesh."""
     now, ttl = trio.current_time(), context.nodes.limits.ttl
+    mesh = context.publisher.mesh
+    granted = (
+        acme_grants(mesh.gateways, mesh.root_namespace) if isinstance(mesh, Mesh) and mesh.ordered_certificates else ()
+    )
     for node in nodes:
         # A proxy without a configuration serves nothing, and has a line of its own.
         is_serving = node.status is not None and node.status.applied and not absence_reason(node, now, ttl)
         published = context.publisher.usable(node.scope) if is_serving else None
         if published is not None and published.servers:
-            namespace = node.workload.namespace
+            namespace, account = node.workload.namespace, node.workload.service_account
+            automatic = (name for each in published.servers for name in each.names if name.startswith(ACME_CERTIFICATE))
             yield ServingProxy(
                 node.full_name,
                 published.servers,
@@ -36,6 +42,7 @@ def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[Serv
                 node.certificates.rows,
                 namespace=namespace,
                 delivered=frozenset(published.secrets),
+                denied=frozenset(name for name in automatic if not may_have_key(namespace, account, name, granted)),
             )
 
 
