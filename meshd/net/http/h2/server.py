@@ -568,10 +568,14 @@ class H2ServerConnection(Side):
             self.go_away()
 
     def _end_after_grace(self) -> None:
-        """Go away. Some clients do not read an idle connection, so their acknowledgement has a time limit."""
+        """Go away. A client may never acknowledge this, so the wait has a time limit."""
         self.go_away()
-        if self._service.idle_grace:
-            self._service.timers.after(self._service.idle_grace, self.end_idle)
+        self._service.timers.after(self._service.idle_grace or GOAWAY_TIMEOUT, self._stop_accepting)
+
+    def _stop_accepting(self) -> None:
+        if self._running_streams and self._goaway_stage != _FINAL and not self.engine.closed:
+            self._final_go_away()
+        self.end_idle()
 
     def blocked(self) -> list[BlockedExchange]:
         exchanges = []
