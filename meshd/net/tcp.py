@@ -234,9 +234,8 @@ class SocketConnection:
     def splice_into(self, pipe: int, max_size: int) -> int | None:
         """The same as ``receive_nowait``, but into an empty pipe.
 
-        Returns the number of bytes, None when there are none, 0 at the end.
-
-        A short read proves nothing here, because a pipe may be full before it has its nominal size. Linux only.
+        Returns the number of bytes, or None when ``receive`` must continue. Only ``receive`` can tell that the socket
+        is empty or has ended, because splice(2) reports the same at an urgent byte. Linux only.
         """
         assert not self._put_back, "data that was put back must be received first"
         if not self._readable:
@@ -244,15 +243,10 @@ class SocketConnection:
         try:
             size: int = os.splice(self._sock.fileno(), pipe, max_size, flags=os.SPLICE_F_NONBLOCK)  # type: ignore[attr-defined, unused-ignore]
         except BlockingIOError:
-            self._readable = False
-            if self._rearm is not None:
-                self._rearm(self._sock, READABLE)
             return None
         except OSError as error:
             raise self.explain(error) from error
-        if not size and self._lost is not None:
-            raise self._lost
-        return size
+        return size or None
 
     def splice_from(self, pipe: int, max_size: int) -> Coroutine[Any, Any, int]:
         return self._outgoing.splice_from(pipe, max_size)
@@ -685,29 +679,18 @@ async def relay_until_end(
     while data := await source.receive():
         count_bytes(len(data))
         await sink.send(data)
-        if (
-            len(data) >= CHUNK
-            and isinstance(source, SocketConnection)
-            and isinstance(sink, SocketConnection)
-            and await transfer_available_data(source, sink, pipes, count_bytes) == 0
-        ):
-            return
+        if len(data) >= CHUNK and isinstance(source, SocketConnection) and isinstance(sink, SocketConnection):
+            await transfer_available_data(source, sink, pipes, count_bytes)
         if sink.holds(len(data)):
             # After a small piece, more small ones are likely.
             await receive_while(source, forward, wakes_tasks=socket_of(sink) is None)
 
 
-async def transfer_available_data(
-    source: Source, sink: Sink, pipes: Pipes, count_bytes: Callable[[int], None]
-) -> int | None:
-    """Transfer the available data, as long as there is more.
-
-    Returns:
-        The last result of ``source``: None when it has no more data now, 0 at its end. None when there is no pipe.
-    """
+async def transfer_available_data(source: Source, sink: Sink, pipes: Pipes, count_bytes: Callable[[int], None]) -> None:
+    """Transfer the available data, as long as there is more. Does nothing when there is no pipe."""
     pipe = pipes.take()
     if pipe is None:
-        return None
+        return
     left_in_turn = BYTES_PER_TURN
     try:
         while size := source.splice_into(pipe.into, PIPE_SIZE):
@@ -722,4 +705,3 @@ async def transfer_available_data(
         pipes.drop(pipe)
         raise
     pipes.give(pipe)
-    return size
