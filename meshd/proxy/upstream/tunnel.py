@@ -35,7 +35,8 @@ class TunnelledConnection:
 
     @property
     def truncated(self) -> bool:
-        return self._client.connection.truncated
+        """Always False, because the stream reports a truncation as an error."""
+        return False
 
     async def receive(self) -> bytes:
         body = self._stream.body
