@@ -1,4 +1,7 @@
-"""Relays a TCP connection between a client and a cluster."""
+"""Relays a TCP connection between a client and a cluster.
+
+A side gets a clean end only from ``_Relay._pump``, after the other side has ended its stream. Every other exit is a reset.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ import trio
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
-from meshd.net.linger import wait_delivered
+from meshd.net.linger import undelivered, wait_delivered
 from meshd.net.sniffing import relay_first_line
 from meshd.net.tcp import CHUNK, relay_until_end, socket_of
 from meshd.net.timers import Timer
@@ -264,7 +267,9 @@ class _Relay:
         self._exchange = exchange
         self._series = series
         self._config = config
-        self._timeout = timeout
+        self._timeout = self._idle_timeout = timeout
+        self._last_data = config.now()
+        """Only updated while there is an idle timer."""
         self._idle_timer: Timer | None = None
         self._peer_check_timer: Timer | None = None
         self._keepalive_reads = MAX_KEEPALIVE_READS if exchange.connection.direction is Direction.OUTBOUND else 0
@@ -286,12 +291,10 @@ class _Relay:
                 nursery.start_soon(self._pump, self._server, self._client, self._count_sent)
                 await self._pump(self._client, self._server, self._count_received, checks_first_line=checks_first_line)
         finally:
+            self._end(ConnectionLost("the proxy ends this connection"))
             for timer in (self._idle_timer, self._peer_check_timer, duration_timer):
                 if timer is not None:
                     timer.cancel()
-            if len(self._finished_sinks) == 2:
-                # Without a reset, the kernel can still deliver the rest after the deadline of a drain.
-                self._client.close()
         if self._failure is not None and not isinstance(self._failure, DeadlineExceeded):
             raise self._failure
 
@@ -308,7 +311,8 @@ class _Relay:
 
     def _touch(self) -> None:
         if self._idle_timer is not None:
-            self._idle_timer.deadline = self._config.now() + self._timeout
+            self._last_data = self._config.now()
+            self._idle_timer.deadline = self._last_data + self._timeout
         if self._peer_check_timer is None:
             self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
 
@@ -331,16 +335,28 @@ class _Relay:
         self._fail(DeadlineExceeded("tcp connection duration"))
 
     def _idle_timeout_exceeded(self) -> None:
-        self._fail(DeadlineExceeded("tcp idle timeout"))
+        is_blocked = any(undelivered(each) for each in (self._client, self._server) if each not in self._finished_sinks)
+        if is_blocked and self._config.now() + self._timeout <= self._last_data + self._idle_timeout:
+            # The shorter limit after a half-close is for a silent sender, not for a receiver that pauses.
+            self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded)
+        else:
+            self._fail(DeadlineExceeded("tcp idle timeout"))
 
     def _fail(self, error: Exception) -> None:
         if self._failure is None:
             self._failure = error
             if isinstance(error, DeadlineExceeded):
-                self._client.close()
-                self._server.close()
-            self._client.abort(error)
-            self._server.abort(error)
+                self._end(error)
+            else:
+                self._client.abort(error)
+                self._server.abort(error)
+
+    def _end(self, error: Exception) -> None:
+        """Reset both sides, except one whose stream is complete: the kernel may still have to deliver its end."""
+        for sink in self._finished_sinks:
+            sink.close()
+        self._client.abort(error)
+        self._server.abort(error)
 
     async def _pump(
         self, source: Connection, sink: Connection, count: Callable[[int], None], *, checks_first_line: bool = False
@@ -360,7 +376,7 @@ class _Relay:
                 if self._idle_timer is not None:
                     self._idle_timer.cancel()
                 self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded)
-        except (ConnectionLost, DeadlineExceeded, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
+        except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
             if source in self._finished_sinks:
                 # The other side has sent everything and closed. The reset must not destroy the end of its data.
                 await wait_delivered(source)

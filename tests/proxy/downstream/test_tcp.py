@@ -234,7 +234,7 @@ async def test_a_sidecar_has_no_default_idle_timeout(nursery, autojump_clock, di
     listener = attrs.evolve(snapshot.listeners[0], direction=direction)
     proxy = await RunningProxy.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
     await proxy.raw_upstream(A, upper_case())
-    with trio.move_on_after(9000):
+    with trio.move_on_after(9000), pytest.raises(ConnectionLost):
         await receive_all(await proxy.connect())
     assert trio.current_time() == seconds
 
@@ -256,20 +256,26 @@ async def test_a_complete_response_is_delivered_before_a_timeout_or_a_reset(nurs
     assert [each.args[0].peer for each in wait.call_args_list] == [connection.local] * (1 + (size > CHUNK))
 
 
-@pytest.mark.parametrize("is_reset", [False, True])
-async def test_the_server_can_tell_a_broken_upload_from_an_idle_connection(nursery, autojump_clock, is_reset):
+@pytest.mark.parametrize("cause", ["reset", "idle", "duration", "stop", "removal"])
+async def test_an_unfinished_stream_ends_with_a_reset_on_both_sides(nursery, autojump_clock, cause):
     received = []
 
     async def read(connection, _):
         received.append(await outcome.acapture(receive_all, connection))
 
-    _, _, connection = await started(nursery, read)
+    duration = 30.0 if cause == "duration" else 0.0
+    proxy, _, connection = await started(nursery, read, more=[cluster("c", max_connection_duration=duration)])
     await connection.send(b"half")
     await trio.sleep(1)
-    if is_reset:
+    if cause == "reset":
         connection.abort(ConnectionLost("reset"))
-    await trio.sleep(1 if is_reset else 4000)
-    assert [isinstance(each, outcome.Error) for each in received] == [is_reset]
+    elif cause == "stop":
+        await proxy.engine.drain()
+    elif cause == "removal":
+        proxy.apply(attrs.evolve(proxy.engine.config.snapshot, listeners=()))
+    await trio.sleep(4000 if cause == "idle" else 40)
+    received.append(await outcome.acapture(receive_all, connection))
+    assert [type(each) for each in received] == [outcome.Error] * 2
 
 
 @pytest.mark.parametrize("seconds", [0.0, 10.0])
