@@ -69,6 +69,7 @@ _CAN_READ: Final = READABLE | URGENT | _ENDED
 _CAN_WRITE: Final = WRITABLE | HUNG_UP | FAILED
 _UNUSUAL: Final = ~(READABLE | WRITABLE)
 _LINGER_RESET: Final = struct.pack("ii", 1, 0)
+_LINGER_OFF: Final = struct.pack("ii", 0, 0)
 _MAX_KEEPALIVE_TIME: Final = 32767
 _MAX_KEEPALIVE_PROBES: Final = 127
 """The limits of Linux (``MAX_TCP_KEEPIDLE``, ``MAX_TCP_KEEPCNT``)."""
@@ -351,6 +352,14 @@ class SocketConnection:
         """Send a reset to the peer when this connection is closed."""
         self._set_option(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
 
+    def set_incomplete(self, *, incomplete: bool) -> None:
+        """See ``mark_incomplete``."""
+        if incomplete:
+            self._reset()
+        else:
+            self._outgoing.flush()
+            self._set_option(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_OFF)
+
     def close(self) -> None:
         """See ``Connection.close``. The kernel still delivers sent data, unless there is unread data."""
         if self._error is not None:
@@ -469,6 +478,23 @@ def socket_of(connection: Connection) -> SocketConnection | None:
     """The connection itself, or the one below its TLS; None if it is in memory."""
     found = connection if isinstance(connection, SocketConnection) else getattr(connection, "transport", None)
     return found if isinstance(found, SocketConnection) else None
+
+
+def mark_incomplete(connection: Connection) -> None:
+    """Make each close a reset until ``mark_complete``, also the close by the kernel when this process is killed.
+
+    This is for data without framing, whose receiver takes the end of the connection for the end of the data.
+    """
+    sock = socket_of(connection)
+    if sock is not None:
+        sock.set_incomplete(incomplete=True)
+
+
+def mark_complete(connection: Connection) -> None:
+    """All data was sent, so the connection may end cleanly."""
+    sock = socket_of(connection)
+    if sock is not None:
+        sock.set_incomplete(incomplete=False)
 
 
 async def receive_while(connection: Connection, consume: Callable[[bytes], bool], *, wakes_tasks: bool) -> None:

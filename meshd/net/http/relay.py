@@ -25,7 +25,15 @@ from meshd.net.http.h1.client import H1ClientStream, termination_error
 from meshd.net.http.h1.connection import H1Body, LengthBody, PieceForwarder
 from meshd.net.http.h1.server import H1ServerStream
 from meshd.net.send_buffer import MAX_HELD_SIZE
-from meshd.net.tcp import CHUNK, Pipes, SocketConnection, socket_of, transfer_available_data
+from meshd.net.tcp import (
+    CHUNK,
+    Pipes,
+    SocketConnection,
+    mark_complete,
+    mark_incomplete,
+    socket_of,
+    transfer_available_data,
+)
 
 
 class Source(Protocol):
@@ -101,6 +109,9 @@ async def _pump(
     body, on_activity = source.body, on_progress or (lambda: None)
     receive: Callable[[], Awaitable[bytes]] = body.receive
     is_sending = True
+    unframed = sink.connection if isinstance(sink, (H1ServerStream, H1ClientStream)) else None
+    if unframed is not None:
+        mark_incomplete(unframed)
     try:
         while not body.ended:
             is_sending = False
@@ -111,6 +122,8 @@ async def _pump(
                 on_activity()
             receive = next_receiver(body, sink, on_activity, len(data))
         await sink.send(b"", end=True)
+        if unframed is not None:
+            mark_complete(unframed)
     except ConnectionLost as error:
         if is_sending != is_upload:
             raise

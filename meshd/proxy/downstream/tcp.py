@@ -16,7 +16,7 @@ from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered, wait_delivered
 from meshd.net.sniffing import relay_first_line
-from meshd.net.tcp import CHUNK, relay_until_end, socket_of
+from meshd.net.tcp import CHUNK, mark_complete, mark_incomplete, relay_until_end, socket_of
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -114,6 +114,7 @@ class TcpConnection:
         """Forward bytes until both directions have ended; then report the record to the observers."""
         exchange = self._exchange
         connection = self._connection
+        mark_incomplete(connection)
         try:
             await self._relay()
             connection.close()
@@ -172,6 +173,7 @@ class TcpConnection:
             raise early
         server = early or await self._open()
         connection = server.connection
+        mark_incomplete(connection)
         exchange.upstream_local = str(connection.local)
         exchange.upstream_link = ("", connection.tls)
         exchange.upstream_mtls = connection.tls is not None and bool(connection.tls.peer_uri)
@@ -366,6 +368,7 @@ class _Relay:
                 await relay_first_line(source, sink, count)
             await relay_until_end(source, sink, self._config.pipes, count)
             await sink.send_eof()
+            mark_complete(sink)
             self._finished_sinks += (sink,)
             if self._exchange.bytes_sent + self._exchange.bytes_received > CHUNK:
                 # Neither the timeout below nor a proxy that stops may cut off a slow receiver.

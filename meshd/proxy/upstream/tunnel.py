@@ -15,6 +15,7 @@ from meshd.net.abc import TlsInfo
 from meshd.net.http.abc import ClientConnection, ClientStream
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered
+from meshd.net.tcp import mark_complete, mark_incomplete
 from meshd.protocol.snapshot.cluster import Tunnel
 
 
@@ -32,6 +33,7 @@ class TunnelledConnection:
         self.peer = client.connection.peer
         self.tls: TlsInfo | None = client.connection.tls
         self.on_hangup: Callable[[], None] | None = None
+        mark_incomplete(client.connection)
 
     @property
     def truncated(self) -> bool:
@@ -72,6 +74,7 @@ class TunnelledConnection:
     async def send_eof(self) -> None:
         try:
             await self._stream.send(b"", end=True)
+            mark_complete(self._client.connection)
         except MeshdError as error:
             raise _as_connection_lost(error) from error
 

@@ -39,6 +39,7 @@ from meshd.net.http.handler import BlockedExchange, Service
 from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import head_too_large, list_members, may_upgrade, read_authority, refuse_start
 from meshd.net.linger import call_when_delivered
+from meshd.net.tcp import mark_complete, mark_incomplete
 
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 _CHUNKED: Final = b"transfer-encoding: chunked\r\n"
@@ -200,6 +201,7 @@ class H1ServerStream:
             encoder, framing = LengthEncoder(length), b"content-length: %d\r\n" % length
         elif is_http10:
             encoder, keep_alive = PlainEncoder(), False
+            mark_incomplete(self.connection)
             transport.state = transport.state.closing
         else:
             encoder, framing = ChunkedEncoder(), _CHUNKED
@@ -563,6 +565,8 @@ class H1ServerConnection:
         transport = self._transport
         if not stream.ended:
             await self._service.fail(stream, None)
+        if isinstance(stream.encoder, PlainEncoder) and not stream.aborted:
+            mark_complete(stream.connection)
         if transport.state is RESPONDED:
             # The rest of the request may already have arrived.
             stream.body.receive_nowait()
