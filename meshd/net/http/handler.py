@@ -37,6 +37,10 @@ Takeover = Callable[[bytes, RequestHead | None], Awaitable[bool]]
 of the connection itself and returns True, or returns False and leaves the connection unchanged."""
 
 
+HeaderWatch = tuple[bytes, Callable[[bytes], None]]
+"""The name of a header that applies to the rest of its connection, and a function for its values."""
+
+
 @attrs.frozen
 class BlockedExchange:
     """An exchange that holds data because its receiver does not read. Values are equal while no data moves."""
@@ -168,6 +172,7 @@ class Service:
     window_budget: WindowBudget | None = None
     idle_grace: float = 0.0
     is_proxy: Callable[[], bool] | None = None
+    header_watch: HeaderWatch | None = None
 
     async def fail(self, stream: ServerStream, raised: Exception | None) -> None:
         """The handler raised an exception, or returned without ending its response (None)."""

@@ -10,7 +10,16 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.abc import Connection
 from meshd.net.http.h1.server import H1ServerConnection
-from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, Takeover, log_bug, reply_to_protocol_error
+from meshd.net.http.handler import (
+    Drain,
+    ErrorReply,
+    Handler,
+    HeaderWatch,
+    Service,
+    Takeover,
+    log_bug,
+    reply_to_protocol_error,
+)
 from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
@@ -35,6 +44,7 @@ async def serve_connection(
     drain: Drain | None = None,
     idle_grace: float = 0.0,
     is_proxy: Callable[[], bool] | None = None,
+    header_watch: HeaderWatch | None = None,
     on_protocol_error: ErrorReply = reply_to_protocol_error,
     on_bug: Callable[[BaseException], None] = log_bug,
 ) -> None:
@@ -55,6 +65,8 @@ async def serve_connection(
         drain: Ends the connection early, but after its current exchange.
         idle_grace: Seconds in which an idle client may still send a request when the drain begins.
         is_proxy: Tells whether the client is known to be a proxy by now: see ``h1/ending.py``.
+        header_watch: Gets a header of HTTP/2 requests in the order of their arrival. Handlers run in any order, and
+            not at all for a request that is refused, invalid or already reset.
         on_protocol_error: Creates (and may log) the response to an invalid request.
         on_bug: Called with an unexpected exception of a handler. The connection then sends a 500, if it still can, and
             closes.
@@ -75,6 +87,7 @@ async def serve_connection(
         window_budget,
         idle_grace,
         is_proxy,
+        header_watch,
     )
     if protocol == "auto" and connection.tls is not None and connection.tls.alpn:
         protocol = "h2" if connection.tls.alpn in H2_ALPN else "http/1.1"

@@ -774,6 +774,7 @@ async def serve_http(
             drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
             idle_grace=IDLE_GRACE,
             is_proxy=http.is_proxy,
+            header_watch=http.header_watch,
             on_protocol_error=protocol_error,
             on_bug=partial(context.bug, listener=info.listener),
         )

@@ -37,6 +37,7 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import EMPTY_BODY
+from meshd.net.http.handler import HeaderWatch
 from meshd.net.http.headers import (
     KEY_SIZE,
     WEBSOCKET,
@@ -138,6 +139,11 @@ class HttpConnection:
         listener = self._active_config.current.listeners.get(self.info.listener)
         chain = listener.chains.get(self.info.chain) if listener is not None else None
         return chain.manager.error_pages if chain is not None and chain.manager is not None else None
+
+    @property
+    def header_watch(self) -> HeaderWatch | None:
+        """Receives the metadata of an HTTP/2 peer before any of its requests runs."""
+        return (peers.HEADER, self._update_peer) if self._peer_trusted else None
 
     def is_proxy(self) -> bool:
         """Whether the client is another proxy of the mesh, as far as its certificate or its requests have shown it."""
@@ -253,7 +259,7 @@ class HttpConnection:
         received = _received_headers(head) if manager.http.records_headers else None
         head.raw = b""
         metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)
-        if metadata:
+        if metadata and head.version != "HTTP/2":
             self._update_peer(metadata)
         if received is not None:
             _record_removed_headers(exchange, received)

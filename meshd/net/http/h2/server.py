@@ -309,6 +309,7 @@ class H2ServerConnection(Side):
         )
         self.engine.on_deadline = self._close_idle
         self._service = service
+        self._header_watch = service.header_watch
         self._secure = connection.tls is not None
         self._discarded = DiscardedBodies(self.engine, service.timers)
         self._pool: TaskPool[H2ServerStream] | None = None
@@ -402,6 +403,12 @@ class H2ServerConnection(Side):
 
     def _head(self, event: HeadReceived) -> None:
         engine, limits = self.engine, self.engine.limits
+        watch, fields = self._header_watch, event.fields
+        if watch is not None and fields is not None:
+            name, receive = watch
+            for field in fields:
+                if field.name == name:
+                    receive(field.value)
         full = (
             self._running_streams + len(self._discarded) >= limits.h2_max_streams
             or self._head_bytes >= limits.h2_connection_window
