@@ -77,11 +77,12 @@ class Drain:
     One object serves any number of connections. The code that accepts connections creates it.
     """
 
-    __slots__ = ("_watchers", "active", "ending")
+    __slots__ = ("_watchers", "active", "ending", "expired")
 
     def __init__(self) -> None:
         self.active = False
         self.ending = False
+        self.expired = False
         self._watchers: dict[IdleConnection | Drain, Callable[[], None]] = {}
 
     def announce(self) -> None:
@@ -95,6 +96,13 @@ class Drain:
         if not self.ending:
             self.active = self.ending = True
             self._notify()
+
+    def expire(self) -> None:
+        """Serve no further request, however slowly its client sends or reads. Call it ``idle_grace`` after ``begin``."""
+        self.expired = True
+        for watcher in self._watchers:
+            if isinstance(watcher, Drain):
+                watcher.expire()
 
     def _notify(self) -> None:
         for callback in list(self._watchers.values()):

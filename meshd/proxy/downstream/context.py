@@ -118,6 +118,15 @@ _RECORDED_REASONS = frozenset(("denied", "no_filter_chain"))
 record only when the log reports them."""
 
 
+@attrs.define(eq=False)
+class AdmittedConnection:
+    """An open connection, and the specifications of the connection filters that have last accepted it."""
+
+    connection: Connection
+    info: ConnectionInfo
+    filters: tuple[object, ...]
+
+
 @attrs.frozen(eq=False)
 class DownstreamContext:
     """Created by the engine for its acceptors."""
@@ -126,6 +135,8 @@ class DownstreamContext:
     counters: ProxyCounters
     active_config: ActiveConfiguration
     admission: ConnectionLimits
+    admitted: dict[Connection, AdmittedConnection] = attrs.Factory(dict)
+    """The task of each connection adds and removes its entry. ``review.py`` reads them."""
 
     def refuse(
         self,
@@ -135,7 +146,7 @@ class DownstreamContext:
         detail: str | Denial,
         info: ConnectionInfo | None = None,
     ) -> None:
-        """Reset a connection before its first request.
+        """Reset a connection that must not be served.
 
         Args:
             connection: The connection.

@@ -15,14 +15,14 @@ end.
 
 When a removed chain drains, an HTTP connection may send one more request, as in Envoy; the response announces the end
 of the connection. So no connection closes while a request is on its way. At the end of the drain time, idle HTTP
-connections are closed and TCP connections are reset.
+connections are closed and TCP connections are reset. A request whose head is still incomplete is not served.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Final, cast
 
@@ -57,7 +57,7 @@ from meshd.protocol.snapshot.names import HTTP1_OFFER, UNREAD_HTTP_OFFER, VIRTUA
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
-from meshd.proxy.downstream.context import DownstreamContext
+from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.speakers import CallPath, Speaker, silence_limit
 from meshd.proxy.downstream.tcp import TcpConnection
@@ -284,7 +284,7 @@ async def _enter_chain(
         if await _sends_request(connection):
             chain = matched.listener.chains_by_id[id(filtered)]
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted.direct)
-    denial = await _find_denial(chain, info, config) if chain.filters else None
+    denial = await find_denial(chain, info, config) if chain.filters else None
     if denial is not None:
         context.refuse(connection, name, "denied", denial, info)
         return None
@@ -306,7 +306,7 @@ async def _choose_for_silent_client(
     if found is not None and found.tcp is not None and found.tls is None:
         chain = matched.listener.chains_by_id[id(found)]
         info = _connection_info(matched, chain, connection, "", accepted.direct)
-        denial = await _find_denial(chain, info, config)
+        denial = await find_denial(chain, info, config)
         if denial is None:
             return await _probe(context, accepted, matched, FilterChainConnection(connection, info, chain, config))
         if not await _sends_within(connection, matched.sniff_deadline - config.now()):
@@ -413,7 +413,8 @@ def _closed_without_data(connection: Connection) -> bool:
     return data == b""
 
 
-async def _find_denial(chain: CompiledFilterChain, info: ConnectionInfo, config: CompiledSnapshot) -> Denial | None:
+async def find_denial(chain: CompiledFilterChain, info: ConnectionInfo, config: CompiledSnapshot) -> Denial | None:
+    """Run the connection filters of a chain."""
     for item in chain.filters:
         if is_async_filter(item):
             denial = await cast("WaitingConnectionFilter", item)(info, partial(config.send_subrequest, config, info))
@@ -592,6 +593,10 @@ class FilterChainConnections:
         self.drain = Drain()
         """The drain of its HTTP connections."""
         self.tcp_scopes: set[trio.CancelScope] = set()
+        self.deadline = math.inf
+        """When its TCP connections end."""
+        self.config: CompiledSnapshot | None = None
+        """The last configuration that has this chain, if there was a change since the first connection."""
         self.on_change: set[Callable[[], None]] = set()
         """Called with each new configuration."""
         self._limits: tuple[HttpManager, HttpLimits] | None = None
@@ -601,6 +606,9 @@ class FilterChainConnections:
         if self._limits is None or self._limits[0] is not settings:
             self._limits = (settings, _combine_limits(settings, limits))
         return self._limits[1]
+
+    def last_config(self) -> CompiledSnapshot | None:
+        return self.config
 
     def is_configured(self, listener: CompiledListener | None) -> bool:
         """Whether a configuration still has this chain."""
@@ -612,6 +620,8 @@ class FilterChainConnections:
     def end_by(self, timers: Timers, deadline: float) -> None:
         """End the connections by ``deadline`` (trio's clock). Running HTTP exchanges may finish."""
         timers.at(deadline - IDLE_GRACE, self.drain.begin)
+        timers.at(deadline + IDLE_GRACE, self.drain.expire)
+        self.deadline = deadline
         for scope in self.tcp_scopes:
             scope.deadline = min(scope.deadline, deadline)
 
@@ -646,13 +656,11 @@ class ActiveFilterChains:
         used = (each for each in self._chains.values() if each.tcp_scopes or each.drain.connections)
         return [(each.listener, each.chain) for each in used if each.captured]
 
-    def adopt(
-        self, listeners: Mapping[str, CompiledListener], listener_name: str, timers: Timers, deadline: float
-    ) -> None:
+    def adopt(self, config: CompiledSnapshot, listener_name: str, timers: Timers, deadline: float) -> None:
         """Apply a new configuration: end the connections of chains that it no longer has.
 
         Args:
-            listeners: All listeners of the configuration.
+            config: The new configuration.
             listener_name: The name of the acceptor's listener.
             timers: Runs functions later.
             deadline: The end of the drain on trio's clock.
@@ -661,9 +669,10 @@ class ActiveFilterChains:
         for key, connections in list(self._chains.items()):
             for callback in connections.on_change:
                 callback()
-            if not connections.is_configured(
-                listeners.get(connections.listener if connections.captured else listener_name)
-            ):
+            listener = config.listeners.get(connections.listener if connections.captured else listener_name)
+            if connections.is_configured(listener):
+                connections.config = config
+            else:
                 del self._chains[key]
                 self._drain.forget(connections.drain)
                 connections.end_by(timers, deadline)
@@ -674,7 +683,7 @@ class ActiveFilterChains:
 
 async def serve_opaque(connection: TcpConnection, chain_connections: FilterChainConnections) -> None:
     """Forward bytes until the connection ends, or its filter chain no longer exists."""
-    with trio.CancelScope() as scope:
+    with trio.CancelScope(deadline=chain_connections.deadline) as scope:
         chain_connections.tcp_scopes.add(scope)
         try:
             await connection.run()
@@ -697,11 +706,11 @@ async def _continue_as_tcp(
     active, info = context.active_config, http.info
     config, authority = active.current, (request or read_request_line(data)).authority
     chain = find_tcp_chain(config, info, authority)
-    if chain is None or active.refusing or not context.deps.http_limits.underscores:
+    if chain is None or active.refusing or chain_connections.drain.expired or not context.deps.http_limits.underscores:
         return False
     info = attrs.evolve(info, chain=chain.chain.kind)
     # With HTTP, a client that is denied gets a response.
-    if await _find_denial(chain, info, config) is not None:
+    if await find_denial(chain, info, config) is not None:
         return False
     scope = trio.CancelScope()
 
@@ -715,10 +724,12 @@ async def _continue_as_tcp(
     tcp = TcpConnection(info, http.connection, config, chain)
     tcp.alpn = UNREAD_HTTP_OFFER
     chain_connections.on_change.add(check)
+    context.admitted[http.connection] = AdmittedConnection(http.connection, info, chain.chain.filters)
     try:
         with scope:
             await serve_opaque(tcp, chain_connections)
     finally:
+        context.admitted.pop(http.connection, None)
         chain_connections.on_change.discard(check)
     return True
 

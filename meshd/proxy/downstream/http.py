@@ -95,6 +95,7 @@ class HttpConnection:
         "_enter",
         "_forwarding",
         "_is_unread",
+        "_last_config",
         "_manager",
         "_peer",
         "_peer_metadata",
@@ -112,16 +113,19 @@ class HttpConnection:
         active_config: ActiveConfiguration,
         *,
         config: CompiledSnapshot,
+        last_config: Callable[[], CompiledSnapshot | None],
         enter: Callable[[Address, Address], Connection | None],
         on_bug: Callable[..., None],
     ) -> None:
         """Create the handler of a connection.
 
         ``config`` is the configuration that contains ``manager``. If another one is in force since then, the first request
-        already uses the new one. ``enter``: see ``Acceptor.enter``; ``on_bug``: ``DownstreamContext.bug``.
+        already uses the new one. ``enter``: see ``Acceptor.enter``; ``on_bug``: ``DownstreamContext.bug``;
+        ``last_config``: ``FilterChainConnections.config``.
         """
         self.info = info
         self._active_config = active_config
+        self._last_config = last_config
         self._enter = enter
         self.on_bug = on_bug
         self._config = config
@@ -179,9 +183,10 @@ class HttpConnection:
         listener = config.listeners.get(info.listener)
         chain = listener.chains.get(info.chain) if listener is not None else None
         if chain is None or chain.manager is None or chain.chain.tls != self._manager.chain.tls:
-            # The configuration no longer accepts such connections: serve this request as before, and then close.
+            # The configuration no longer accepts such connections: use the last one that did, and then close.
             stream.close_after()
-            return self._config
+            last = self._last_config()
+            return self._config if last is None or last is config else self._adopt(last, stream)
         if chain.manager.http != self._manager.http:
             self._forwarding = self._forwarding_headers(chain.manager, config)
         self._config = config

@@ -32,7 +32,7 @@ from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Binding
 from meshd.proxy.config import CompiledSnapshot
-from meshd.proxy.downstream.context import DownstreamContext
+from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
 from meshd.proxy.downstream.dispatch import (
     ActiveFilterChains,
     NewConnection,
@@ -42,6 +42,7 @@ from meshd.proxy.downstream.dispatch import (
     serve_opaque,
 )
 from meshd.proxy.downstream.http import HttpConnection
+from meshd.proxy.downstream.review import REMOVED_REASON, ConnectionReview, review_connection
 from meshd.proxy.downstream.tcp import TcpConnection
 
 _log = logging.getLogger(__name__)
@@ -139,11 +140,11 @@ class Acceptor:
         self._last_config = self._config()
         self.drain(deadline)
 
-    def adopt(self) -> None:
+    def adopt(self, deadline: float) -> None:
         """Apply a new configuration: connections whose filter chain no longer exists end, see ``FilterChainConnections``."""
-        deps = self._context.deps
-        deadline = _drain_deadline(self._context)
-        self._chains.adopt(self._context.active_config.current.listeners, self.name, deps.timers, deadline)
+        config = self._last_config or self._context.active_config.committed
+        assert config is not None
+        self._chains.adopt(config, self.name, self._context.deps.timers, deadline)
 
     def captured_chains(self) -> list[tuple[str, FilterChain]]:
         """See ``ActiveFilterChains.captured``."""
@@ -236,30 +237,51 @@ class Acceptor:
             if serve is not None:
                 await serve()
         finally:
+            context.admitted.pop(connection, None)
             if source:
                 context.admission.sources.leave(source)
 
     async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""
         context = self._context
-        chosen = await choose_chain(context, accepted, self._last_config or context.active_config.current)
+        config = self._config()
+        accepted_at = config.now()
+        chosen = await choose_chain(context, accepted, config)
         if chosen is None:
             return None
         info, manager, config = chosen.info, chosen.chain.manager, chosen.config
-        if manager is None and context.active_config.refusing:
-            if chosen.tcp is not None:
-                chosen.tcp.discard()
-            context.refuse(chosen.connection, accepted.listener, "overload", "the proxy has not enough memory")
-            return None
+        admitted = AdmittedConnection(chosen.connection, info, chosen.chain.chain.filters)
+        context.admitted[accepted.connection] = admitted
         chain_connections = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
-        if context.active_config.current is not config:
-            # The configuration may have changed during the TLS handshake.
-            self.adopt()
+        is_accepted = False
+        try:
+            if manager is None and context.active_config.refusing:
+                context.refuse(chosen.connection, accepted.listener, "overload", "the proxy has not enough memory")
+                return None
+            if self._config() is not config:
+                # The configuration has changed during the handshake. A slow client must not gain time by this.
+                self.adopt(accepted_at + _drain_timeout(context))
+                if not await review_connection(context, admitted, self._config()):
+                    return None
+                if chain_connections.deadline <= config.now():
+                    context.refuse(chosen.connection, accepted.listener, "no_filter_chain", REMOVED_REASON)
+                    return None
+            is_accepted = True
+        finally:
+            if not is_accepted and chosen.tcp is not None:
+                chosen.tcp.discard()
         if manager is None:
             tcp = chosen.tcp or TcpConnection(info, chosen.connection, config, chosen.chain)
             return partial(serve_opaque, tcp, chain_connections)
         http = HttpConnection(
-            info, chosen.connection, manager, context.active_config, config=config, enter=self.enter, on_bug=context.bug
+            info,
+            chosen.connection,
+            manager,
+            context.active_config,
+            config=config,
+            last_config=chain_connections.last_config,
+            enter=self.enter,
+            on_bug=context.bug,
         )
         return partial(serve_http, context, http, manager.http, accepted.listener, chain_connections)
 
@@ -283,6 +305,7 @@ class Acceptors:
         self._bound: Mapping[str, Binding] = {}
         self._draining: set[Acceptor] = set()
         self._nursery: trio.Nursery | None = None
+        self._review = ConnectionReview(context)
         self._ended = trio.Event()
 
     # Changing the configuration.
@@ -325,16 +348,18 @@ class Acceptors:
         self._context.admission.acceptors = tuple(after.values())
         removed = set(before.values()).difference(after.values())
         if removed:
-            deadline = _drain_deadline(self._context)
+            deadline = trio.current_time() + _drain_timeout(self._context)
             for acceptor in removed:
                 acceptor.remove(deadline)
                 if self._nursery is not None:
                     self._draining.add(acceptor)
 
     def settle(self) -> None:
-        """The configuration is in force: end connections whose filter chain it no longer has."""
+        """The configuration is in force: end connections whose filter chain it no longer has, or that it denies."""
+        deadline = trio.current_time() + _drain_timeout(self._context)
         for acceptor in self.present.values():
-            acceptor.adopt()
+            acceptor.adopt(deadline)
+        self._review.schedule(deadline)
 
     def _previous_name(self, name: str, binding: Binding, bindings: Mapping[str, Binding]) -> str | None:
         """The old listener with the same address, whose socket a renamed listener takes over."""
@@ -440,7 +465,7 @@ class Acceptors:
         return {name: acceptor.address for name, acceptor in self.present.items()}
 
 
-def _drain_deadline(context: DownstreamContext) -> float:
-    """When the connections of a removed listener or filter chain end."""
+def _drain_timeout(context: DownstreamContext) -> float:
+    """Seconds until the connections of a removed listener or filter chain end."""
     default, config = context.deps.limits.drain_timeout, context.active_config.committed
-    return trio.current_time() + (default if config is None else config.snapshot.drain_timeout(default, stopping=False))
+    return default if config is None else config.snapshot.drain_timeout(default, stopping=False)

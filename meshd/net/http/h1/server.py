@@ -32,7 +32,7 @@ from meshd.net.http.body import (
 )
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import SEND_SLICE_SIZE, ConnectionDeadlines, H1Body, H1Transport, LengthBody
-from meshd.net.http.h1.ending import receive_last
+from meshd.net.http.h1.ending import UNPROCESSED, receive_last
 from meshd.net.http.h1.half_close import HalfClosedProbe, PartiallySentConnection
 from meshd.net.http.h1.states import CLOSED, CUT, DONE, IDLE, RESPONDED, SWITCHED
 from meshd.net.http.handler import BlockedExchange, Service
@@ -384,7 +384,11 @@ class H1ServerConnection:
                     await self._refuse(invalid)
                     return False
                 if stream is None:
-                    return self._is_h2
+                    return self._is_h2 and not drain.expired
+                if drain.expired:
+                    if self._is_proxy():
+                        await transport.send(UNPROCESSED)
+                    return False
                 if isinstance(stream.body, LengthBody) and stream.body.follows_soon():
                     await stream.body.wait_briefly()
                 try:

@@ -1,0 +1,94 @@
+"""Applies new policies to open connections.
+
+Connection filters decide when a connection begins. When they change, they decide again after the drain time, so that a
+change in several steps can finish first. Only the connections that they deny end.
+
+A connection also ends if its filter chain still serves other ports, while its own port now requires mutual TLS.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection
+from meshd.net.timers import Timer
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
+from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
+from meshd.proxy.downstream.dispatch import find_denial
+from meshd.request.exchange import ConnectionInfo
+
+REMOVED_REASON: Final = "the new configuration no longer accepts this connection; it may require mutual TLS"
+MAX_PARALLEL_REVIEWS: Final = 64
+"""An external authorizer must not get a request for every open connection at once."""
+
+
+class ConnectionReview:
+    """The reviews of one engine. Created by its acceptors."""
+
+    def __init__(self, context: DownstreamContext) -> None:
+        self._context = context
+        self._timer: Timer | None = None
+
+    def schedule(self, deadline: float) -> None:
+        """Review all connections by ``deadline`` (trio's clock), with the configuration of that moment."""
+        if self._context.admitted and (self._timer is None or deadline < self._timer.deadline):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._context.deps.timers.at(deadline, self._begin)
+
+    def _begin(self) -> None:
+        self._timer = None
+        admitted = self._context.admitted
+        connections = iter(list(admitted))
+        for _ in range(min(len(admitted), MAX_PARALLEL_REVIEWS)):
+            self._context.active_config.current.start_task(partial(self._review, connections))
+
+    async def _review(self, connections: Iterator[Connection]) -> None:
+        context = self._context
+        for connection in connections:
+            if (admitted := context.admitted.get(connection)) is None:
+                continue
+            try:
+                await review_connection(context, admitted, context.active_config.current)
+            except Exception as error:  # noqa: BLE001 - a bug ends its connection and nothing else
+                context.bug(error, "a bug in meshd ended a connection", listener=admitted.info.listener)
+                admitted.connection.abort(ConnectionLost("a connection filter failed"))
+            await trio.lowlevel.checkpoint()
+
+
+async def review_connection(context: DownstreamContext, admitted: AdmittedConnection, config: CompiledSnapshot) -> bool:
+    """Reset a connection that the configuration refuses. Returns whether it stays open."""
+    info = admitted.info
+    listener = config.listeners.get(info.listener)
+    chain = None if listener is None else listener.chains.get(info.chain)
+    if listener is None or chain is None:
+        # The drain of its chain ends it.
+        return True
+    if info.direction is Direction.INBOUND and not info.tls and _requires_tls(listener.listener, info):
+        context.refuse(admitted.connection, info.listener, "no_filter_chain", REMOVED_REASON)
+        return False
+    before, admitted.filters = admitted.filters, chain.chain.filters
+    denial = None if before == admitted.filters else await find_denial(chain, info, config)
+    if denial is not None:
+        context.refuse(admitted.connection, info.listener, "denied", denial, info)
+    return denial is None
+
+
+def _requires_tls(listener: Listener, info: ConnectionInfo) -> bool:
+    """Whether the proxy terminates TLS on every new connection to the same destination."""
+    for transport, protocols in (("raw_buffer", ("http/1.1",)), ("raw_buffer", ()), ("tls", ())):
+        properties = ConnectionProperties(
+            info.destination_port, info.server_name, transport, protocols, info.local.host
+        )
+        chain = select_chain(listener, properties)
+        if chain is not None and chain.tls is None:
+            return False
+    return True
