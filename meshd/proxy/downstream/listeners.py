@@ -104,13 +104,13 @@ class Acceptor:
             self.connections = None
             self.stop_listening()
             for unserved in self._queue:
-                unserved.close()
+                unserved.abort(ConnectionLost("the proxy stops"))
             self.done.set()
 
     def _close_over_limit(self, connection: net.Connection, reason: str) -> None:
         # ``ConnectionLimits`` has already counted it.
         self._context.log_refusal(connection, self.name, reason, _LIMIT_REASONS[reason])
-        connection.close()
+        connection.abort(ConnectionLost(_LIMIT_REASONS[reason]))
 
     def stop_listening(self) -> None:
         """Close the listener. The connections in its queue are still served."""
