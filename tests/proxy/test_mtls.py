@@ -21,6 +21,7 @@ from meshd.protocol.snapshot.cluster import Discovery, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.names import H2_OFFER
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
 from tests.support.builders.compiled import compiled
@@ -40,6 +41,7 @@ from tests.support.builders.tls import (
 )
 from tests.support.fakes.backends import answer
 from tests.support.fakes.connections import cut_connections, receive_all
+from tests.support.fakes.http2 import REQUEST, Peer
 from tests.support.mesh.engine import EPOCH, RunningProxy
 from tests.support.mesh.sidecars import SIDECAR, WEB, WEB_TLS, SidecarPair
 
@@ -423,3 +425,22 @@ async def test_where_the_client_was_going_has_the_name_that_it_called(nursery, a
 async def test_configured_names_replace_the_identity_of_the_endpoint(nursery, autojump_clock, name, status):
     mesh = await SidecarPair().start(nursery, mode=TlsMode.ISTIO_MUTUAL, names=(name,))
     assert (await mesh.call()).status == status
+
+
+@pytest.mark.parametrize("first", ["served", "reset", "invalid"])
+async def test_every_stream_knows_the_caller_that_the_first_one_names(nursery, autojump_clock, first):
+    mesh = await SidecarPair().start(nursery, http2=True)
+    upstream = mesh.client_side.engine.upstreams["ratings"]
+    peer = Peer(await upstream.open_tcp(upstream.only, H2_OFFER), client=True, lenient=True)
+    await peer.start()
+    fields = REQUEST[1:] if first == "invalid" else REQUEST
+    peer.h2.send_headers(1, [*fields, (b"x-meshd-peer-metadata", b"w=shop")], end_stream=True)
+    if first == "reset":
+        peer.h2.reset_stream(1)
+    for stream_id in range(3, 13, 2):
+        peer.h2.send_headers(stream_id, REQUEST, end_stream=True)
+    await peer.flush()
+    await trio.sleep(1)
+    lines = mesh.server_side.metrics().splitlines()
+    (line,) = [each for each in lines if each.startswith("istio_requests_total{") and 'response_code="200"' in each]
+    assert 'source_workload="shop"' in line

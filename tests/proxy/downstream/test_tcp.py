@@ -28,6 +28,10 @@ from tests.support.fakes.telemetry import samples
 from tests.support.mesh.engine import RunningProxy
 
 
+async def never(connection, raw):
+    await trio.sleep_forever()
+
+
 async def started(nursery, behave=upper_case(), **more):
     proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
     raw = await proxy.raw_upstream(A, behave)
@@ -183,9 +187,6 @@ async def test_a_connection_may_only_live_so_long(nursery, autojump_clock):
 
 
 async def test_a_half_closed_connection_does_not_hang_for_ever(nursery, autojump_clock):
-    async def never(connection, raw):
-        await trio.sleep_forever()
-
     proxy, _, connection = await started(nursery, never)
     await connection.send_eof()
     start = trio.current_time()
@@ -301,3 +302,12 @@ async def test_a_connection_waits_for_the_addresses_of_its_cluster(nursery, auto
     proxy = await RunningProxy.start(nursery, snapshot, resolver=SimpleNamespace(resolve=resolve))
     await proxy.raw_upstream("10.0.0.1:80", upper_case())
     assert await (await proxy.connect(b"a")).receive() == b"A"
+
+
+async def test_a_receiver_that_pauses_after_its_half_close_has_the_idle_timeout(nursery, autojump_clock, monkeypatch):
+    monkeypatch.setattr("meshd.proxy.downstream.tcp.undelivered", lambda _connection: 1000)
+    _, _, connection = await started(nursery, never, idle_timeout=600.0)
+    await connection.send_eof()
+    with pytest.raises(ConnectionLost):
+        await connection.receive()
+    assert trio.current_time() == 600

@@ -1,0 +1,96 @@
+"""A stream without framing arrives whole, or ends with a reset. These cases need the kernel's sockets."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import closing
+
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.network import SocketNetwork
+from meshd.net.tcp import CHUNK, Pipes, relay_until_end, socket_of
+from tests.support.builders.snapshots import tcp
+from tests.support.fakes.connections import LOOPBACK, connected_pair, open_sockets, receive_exactly
+from tests.support.mesh.sidecars import LoopbackMesh
+from tests.support.system.programs import needs_linux
+
+UPGRADE = b"connection: upgrade\r\nupgrade: websocket\r\n\r\n"
+STREAMS = {
+    "tcp": (b"get", b""),
+    "websocket": (b"GET / HTTP/1.1\r\nhost: a\r\n" + UPGRADE, b"HTTP/1.1 101 Switching Protocols\r\n" + UPGRADE),
+    "http/1.0": (b"GET / HTTP/1.0\r\nhost: a\r\n\r\n", b"HTTP/1.0 200 OK\r\n\r\n"),
+}
+
+
+def client_side(proxy):
+    (connection,) = proxy.engine.acceptors[0]._context.admitted
+    return socket_of(connection)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("kind", STREAMS)
+async def test_the_kernel_resets_the_streams_of_a_killed_proxy(nursery, monkeypatch, kind, is_killed):
+    opened, connect = [], SocketNetwork.connect
+
+    async def record(*args, **more):
+        opened.append(await connect(*args, **more))
+        return opened[-1]
+
+    monkeypatch.setattr(SocketNetwork, "connect", record)
+    mesh, (request, response) = LoopbackMesh(nursery, await open_sockets(nursery)), STREAMS[kind]
+    with closing(mesh.network.listen(LOOPBACK)) as listener:
+        address = listener.address
+        proxy = await (
+            mesh.proxy(tcp(("c", 1), endpoints={"c": [str(address)]})) if kind == "tcp" else mesh.gateway(address.port)
+        )
+        with closing(await proxy.connect(request)) as client, closing(await listener.accept()) as server:
+            await server.receive()
+            await server.send(response + b"~")
+            while not (await client.receive()).endswith(b"~"):
+                pass
+            if not is_killed:
+                await server.send_eof()
+                assert await client.receive() == b""
+            # The kernel does the same with the descriptors of a process that has ended.
+            for each in (client_side(proxy), *(each for each in opened if each is not client)):
+                each.close()
+            for each in [client] * is_killed + [server] * (kind != "http/1.0"):
+                with pytest.raises(ConnectionLost):
+                    await each.receive()
+            assert client.peer_closed() == is_killed
+
+
+async def test_tls_without_close_notify_becomes_a_reset(nursery):
+    mesh = LoopbackMesh(nursery, await open_sockets(nursery))
+    with closing(mesh.network.listen(LOOPBACK)) as listener:
+        out, into = await mesh.opaque_pair(listener.address.port)
+        client = await mesh.network.connect(out.address("virtualOutbound"))
+        with closing(client), closing(await listener.accept()) as server:
+            await server.send(b"~")
+            assert await client.receive() == b"~"
+            await client_side(into).send_eof()
+            with pytest.raises(ConnectionLost):
+                await client.receive()
+
+
+@needs_linux
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_an_urgent_byte_neither_ends_nor_stalls_a_stream(nursery, has_ended):
+    network = await open_sockets(nursery)
+    (client, source), (sink, server) = await connected_pair(network), await connected_pair(network)
+    with closing(client), closing(source), closing(sink), closing(server), closing(Pipes(1)) as pipes:
+        await client.send(b"before!")
+        client._sock.send(b"!", socket.MSG_OOB)
+        await client.send(b"after")
+        if has_ended:
+            await client.send_eof()
+        assert await receive_exactly(source, 7) == b"before!"
+        # After a whole piece, the relay uses splice(2).
+        source.unread(bytes(CHUNK))
+        async with trio.open_nursery() as relaying:
+            relaying.start_soon(relay_until_end, source, sink, pipes, lambda _size: None)
+            with trio.fail_after(20):
+                assert await receive_exactly(server, CHUNK + 5) == bytes(CHUNK) + b"after"
+            relaying.cancel_scope.cancel()
