@@ -199,11 +199,11 @@ class Exchange:
     """
 
     __slots__ = (
+        "_body",
         "_states",
         "allowed_by",
         "answered_by",
         "attempts",
-        "body",
         "bytes_received",
         "bytes_sent",
         "cluster",
@@ -259,8 +259,7 @@ class Exchange:
         """When the server's response head arrived; None before."""
         self.ended = started
         """When the record was complete. It is set before the observers run."""
-        self.body = b""
-        """The part of the request body that has arrived and was not yet sent. Filters use ``hold_body``."""
+        self._body = b""
         self.request_id = b""
         self.route: Route | None = None
         self.virtual_host = ""
@@ -307,6 +306,18 @@ class Exchange:
         """Set by a filter that changed values on which the route depends. The route is then selected again."""
         self._states: dict[type, Any] | None = None
         """The state of filters by its class. Most requests have none."""
+
+    @property
+    def body(self) -> bytes:
+        """The part of the request body that has arrived and was not yet sent. Filters use ``hold_body``."""
+        return self._unsent_body()
+
+    @body.setter
+    def body(self, data: bytes) -> None:
+        self.replace_body(data)
+
+    def _unsent_body(self) -> bytes:
+        return self._body
 
     def get_state(self, kind: type[State]) -> State | None:
         """The object of this class that a filter has stored with ``set_state``; None if there is none."""
@@ -417,7 +428,7 @@ class Exchange:
 
     def replace_body(self, data: bytes) -> None:
         """Send this body instead of the one that ``hold_body`` returned."""
-        self.body = data
+        self._body = data
 
     def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
         """Call a function with each piece of the request body, first with the data that has already arrived.

@@ -169,10 +169,10 @@ class HttpConnection:
         body = stream.body
         if not body.ended:
             try:
-                exchange.body = body.receive_nowait()
+                exchange.request_body.unsent = data = body.receive_nowait()
             except MeshdError as error:
                 return self._exchange(exchange, error)
-            if not _is_complete(body) or len(exchange.body) > MAX_FIRST_PIECE_SIZE:
+            if not _is_complete(body) or len(data) > MAX_FIRST_PIECE_SIZE:
                 return self._exchange_with_upload(exchange)
             stream.check_client()
         return self._exchange(exchange)
@@ -203,10 +203,8 @@ class HttpConnection:
         # This nursery runs the upload. The upload reports failures through the exchange and raises nothing. When the
         # exchange is over, the upload is no longer needed.
         async with trio.open_nursery() as nursery:
-            exchange.nursery = nursery
+            exchange.request_body.open(exchange.stream.body, nursery)
             await self._exchange(exchange)
-            if nursery.child_tasks:
-                nursery.cancel_scope.cancel()
 
     async def _exchange(self, exchange: ProxyExchange, failure: MeshdError | None = None) -> None:
         """``failure``: why the request is invalid."""
@@ -244,7 +242,7 @@ class HttpConnection:
             # code.
             exchange.bytes_received = stream.bytes_received
             exchange.bytes_sent = stream.bytes_sent
-            exchange.body = b""
+            exchange.request_body.close()
             config = exchange.config
             config.observers.request(exchange, config.now())
 
@@ -368,7 +366,7 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
         return _relay_tunnel(exchange, response)
     body = response.body
     data = b"" if body.ended else body.receive_nowait()
-    if exchange.nursery is not None or not body.ended:
+    if exchange.request_body.sender is not None or not body.ended:
         sending = _send_pieces(exchange, response, data)
         return finish_upload(exchange, sending) if is_upload_wanted(exchange) else sending
     # The response is complete, so other requests can use the upstream connection while this one is written.

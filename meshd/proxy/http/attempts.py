@@ -39,10 +39,9 @@ from meshd.proxy.http.execution import AttemptFacts, is_unexecuted
 from meshd.proxy.http.headers import has_login
 from meshd.proxy.http.logins import LoginAttempts
 from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
-from meshd.proxy.http.request import ProxyExchange, arriving_body
+from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import IDEMPOTENT, MAX_REPEATS, RetryPlan, failed_on_closing_connection
 from meshd.proxy.http.router import RoutePlan, is_final
-from meshd.proxy.http.upload import RequestUpload
 from meshd.proxy.passthrough import application_host, passthrough_host, wait_for_dns_resolution
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
@@ -79,7 +78,6 @@ class UpstreamAttempts:
         "started",
         "timeout",
         "try_timer",
-        "upload",
         "upstream",
     )
 
@@ -134,14 +132,8 @@ class UpstreamAttempts:
         self.flags: tuple[ResponseFlag, ...] = ()
         """Flags for all attempts together: URX, or UO when there were too many retries."""
         self.try_timer: Timer | None = None
-        self.upload: RequestUpload | None = None
         if exchange.grpc:
             self._read_grpc_deadline()
-        if exchange.nursery is not None:
-            exchange.uploaded = None
-            # Also without retries, a request is sent again if its connection was closing.
-            keep = exchange.manager.http.buffer_limit or config.limits.replay_bytes
-            self.upload = RequestUpload(arriving_body(exchange), exchange.body, keep=keep, done=self._request_complete)
 
     def settle(self) -> None:
         """Remove the exchange from the cluster's concurrent retries, and close a connection that served one login."""
@@ -158,9 +150,12 @@ class UpstreamAttempts:
         self.attempt_started = now = exchange.config.now()
         if self.upstream.usage.recent is not None:
             self.upstream.usage.recent.add(now)
-        if self.upload is None:
+        is_uploaded = exchange.request_body.source.ended
+        if not is_uploaded:
+            exchange.uploaded = None
+        else:
             self._start_timeout(now)
-            if retry is not None and retry.read_timeout:
+            if retry is not None and retry.read_timeout and exchange.has_whole_body():
                 self._start_read_timeout(retry, now)
         per_try = 0.0 if retry is None else retry.per_try_timeout
         if not (self.timeout or per_try or self.grpc_deadline < math.inf):
@@ -171,7 +166,7 @@ class UpstreamAttempts:
         if exchange.grpc:
             write_grpc_timeout(headers, expected)
         if per_try:
-            deadline = now + per_try if self.upload is None or self.upload.read else math.inf
+            deadline = now + per_try if is_uploaded else math.inf
             self.try_timer = exchange.config.timers.at(deadline, self._try_timed_out)
 
     def end(self) -> None:
@@ -206,7 +201,7 @@ class UpstreamAttempts:
             unexecuted = self._is_unexecuted(alert or outcome)
             failure = classify_attempt_error(outcome, exchange, alert if unexecuted else None)
             if self._may_repeat(failure, unexecuted=unexecuted):
-                failed = await self._release_attempt()
+                failed = self._release_attempt()
                 if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(failure, "flag", None):
                     self._avoid(failed)
                 return
@@ -214,7 +209,7 @@ class UpstreamAttempts:
             self._record_failure(failure)
             if not self._should_retry_failure(failure, unexecuted=unexecuted):
                 if unexecuted and self._may_use_other_sidecar(failure):
-                    await self._release_attempt()
+                    self._release_attempt()
                     return
                 raise failure from (None if failure is outcome else outcome)
         ended = trio.current_time()
@@ -297,7 +292,7 @@ class UpstreamAttempts:
             left = min(left, per_try)
         return max(1, int(left * 1000))
 
-    # Decisions after an attempt.
+    # Decisions after an attempt. Each one that allows another attempt ends with ``RequestBody.rewind``.
 
     def _is_unexecuted(self, outcome: ResponseHead | Exception) -> bool:
         lease, host = self.exchange.lease, self.host
@@ -340,16 +335,15 @@ class UpstreamAttempts:
             failure, idempotent=idempotent, unexecuted=unexecuted, reused=reused, after=elapsed
         ):
             return False
-        if self.upload is not None and not self.upload.replayable:
-            return False
         retry, seen = self.retry, not unexecuted
         if seen and (self._caller_retries or (retry is not None and retry.is_exclusive)):
             return False
         # nginx does not count such an attempt.
-        if not seen or retry is None or not retry.attempts or retry.read_timeout:
-            self.repeated += 1
-        elif exchange.attempts - self.repeated > retry.attempts:
+        max_retries = retry.attempts if seen and retry is not None and not retry.read_timeout else 0
+        if 0 < max_retries < exchange.attempts - self.repeated or not exchange.request_body.rewind():
             return False
+        if not max_retries:
+            self.repeated += 1
         exchange.note_try(failure, elapsed)
         return True
 
@@ -364,11 +358,11 @@ class UpstreamAttempts:
             return False
         if not _has_sidecar(host) or isinstance(upstream, PassthroughUpstream):
             return False
-        if self.repeated >= MAX_REPEATS or (self.upload is not None and not self.upload.replayable):
-            return False
         avoid = [*self.avoid, host.base or host]
         others = (each for each in upstream.hosts.values() if each.base is None and each not in avoid)
         if upstream.cluster.headless or not any(each.healthy and not each.endpoint.unready for each in others):
+            return False
+        if self.repeated >= MAX_REPEATS or not exchange.request_body.rewind():
             return False
         self.avoid, self.flags = avoid, ()
         self.repeated += 1
@@ -394,22 +388,18 @@ class UpstreamAttempts:
         if self.exchange.attempts - self.repeated > self.retry.attempts:
             self.flags = (ResponseFlag.RETRY_LIMIT_EXCEEDED,)
             return False
-        if self.upload is not None and not self.upload.replayable:
-            return False
         if not self.upstream.usage.may_retry(counted=self.retrying):
             self.flags = (ResponseFlag.UPSTREAM_OVERFLOW,)
             return False
-        return True
+        return self.exchange.request_body.rewind()
 
-    async def _release_attempt(self) -> Host | None:
+    def _release_attempt(self) -> Host | None:
         """Release a failed attempt before the next one. Returns its host."""
         exchange = self.exchange
         lease, exchange.lease = exchange.lease, None
         if lease is not None:
             _read_rest(lease.stream)
             lease.release()
-        if self.upload is not None:
-            await self.upload.stop()
         failed, self.host = self.host, None
         return failed
 
@@ -422,7 +412,7 @@ class UpstreamAttempts:
         """Release the failed attempt and wait until the next one may begin."""
         exchange, retry = self.exchange, self.retry
         assert retry is not None
-        failed = await self._release_attempt()
+        failed = self._release_attempt()
         if failed is not None:
             self._avoid(failed)
         if retry.remote_localities and failed is not None:
@@ -441,8 +431,8 @@ class UpstreamAttempts:
 
     # Deadlines.
 
-    def _request_complete(self) -> None:
-        """The upload has ended: start the timeouts of the route and of the current attempt."""
+    def end_upload(self) -> None:
+        """The client has sent everything: start the timeouts of the route and of the current attempt."""
         self.exchange.uploaded = now = trio.current_time()
         if self.try_timer is not None and self.retry is not None:
             self.try_timer.cancel()

@@ -19,6 +19,7 @@ from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.http.attempts import UpstreamAttempts, apply_header_overrides
+from meshd.proxy.http.body import WHOLE
 from meshd.proxy.http.headers import ATTEMPT_COUNT
 from meshd.proxy.http.logins import target_with_login
 from meshd.proxy.http.replies import (
@@ -33,7 +34,7 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
-from meshd.proxy.http.upload import count_requests, count_responses
+from meshd.proxy.http.upload import count_requests, count_responses, start_upload
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import (
     UNKNOWN_SIZE,
@@ -170,11 +171,12 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             if exchange.failure is not None:
                 raise exchange.failure
             head, started = _begin_attempt(exchange, host, lease.pooled), exchange.config.now()
-            if attempts.upload is None:
+            body = exchange.request_body
+            if body.state is WHOLE:
                 # After a request for another protocol, the stream stays open for that protocol.
-                await stream.send_head(head, exchange.body, end=not head.upgrade and head.method != b"CONNECT")
+                await stream.send_head(head, body.unsent, end=not head.upgrade and head.method != b"CONNECT")
             else:
-                await attempts.upload.begin(stream, head, exchange)
+                await start_upload(exchange, stream, head, attempts.end_upload)
             outcome = await stream.receive_head(exchange)
             _end_attempt(attempts, host, outcome, started)
         except (MeshdError, OSError) as error:
@@ -279,8 +281,9 @@ def _body_size(attempts: UpstreamAttempts) -> int:
     request = attempts.exchange.request
     if request.upgrade or request.method == b"CONNECT":
         return UNKNOWN_SIZE
-    if attempts.upload is None:
-        return len(attempts.exchange.body)
+    body = attempts.exchange.request_body
+    if body.state is WHOLE:
+        return len(body.unsent)
     return UNKNOWN_SIZE if request.length is None else min(request.length, UNKNOWN_SIZE)
 
 

@@ -14,7 +14,7 @@ import trio
 
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
-from meshd.proxy.http.request import WrappedBody
+from meshd.proxy.http.body import RequestBody
 
 
 @attrs.define(eq=False)
@@ -116,23 +116,13 @@ class CopiedBody:
         return data
 
 
-class MirroredBody(WrappedBody):
-    """The body for the upload to the real server. It also passes the data to the copies."""
-
-    __slots__ = ("_copies",)
-
-    def __init__(self, body: Body, copies: Sequence[CopiedBody]) -> None:
-        # A method of this object would create a reference cycle.
-        super().__init__(body, partial(_add_to_copies, copies, body))
-        self._copies = copies
-
-    async def watch(self) -> None:
-        """Runs in the nursery of the request. When the request ends, the copies get no more data."""
-        try:
-            await trio.sleep_forever()
-        finally:
-            for copy in self._copies:
-                copy.lose()
+def copy_body(body: RequestBody, buffers: Sequence[MirrorBuffer], max_size: int) -> list[CopiedBody]:
+    """For each buffer, a copy of the data that follows ``body.unsent``. It is lost if the request ends before its body."""
+    copies = [CopiedBody(body.source, buffer, max_size) for buffer in buffers]
+    body.watch(partial(_add_to_copies, copies, body.source))
+    for copy in copies:
+        body.call_at_close(copy.lose)
+    return copies
 
 
 def _add_to_copies(copies: Sequence[CopiedBody], body: Body, data: bytes) -> bytes:

@@ -22,6 +22,7 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.relay import TunnelEndpoint
 from meshd.net.timers import Timer
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
+from meshd.proxy.http.body import WHOLE, RequestBody
 from meshd.proxy.http.replies import ClientGone, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
@@ -48,35 +49,6 @@ class Tunnel(TunnelEndpoint, Protocol):
         ...
 
 
-class WrappedBody:
-    """Reads another ``Body`` and calls ``pass_on`` for each piece."""
-
-    __slots__ = ("_body", "_pass_on")
-
-    def __init__(self, body: Body, pass_on: Callable[[bytes], bytes]) -> None:
-        self._body = body
-        self._pass_on = pass_on
-
-    @property
-    def ended(self) -> bool:
-        return self._body.ended
-
-    @property
-    def trailers(self) -> Headers | None:
-        return self._body.trailers
-
-    async def receive(self) -> bytes:
-        return self._pass_on(await self._body.receive())
-
-    def receive_nowait(self) -> bytes:
-        return self._pass_on(self._body.receive_nowait())
-
-
-def arriving_body(exchange: ProxyExchange) -> Body:
-    """The rest of the request body, as the filters pass it on."""
-    return exchange.stream.body if exchange.observed_body is None else exchange.observed_body
-
-
 class ProxyExchange(Exchange):
     """One request and its response in this proxy. Its own fields are the state of the forwarder, and not for filters."""
 
@@ -94,13 +66,11 @@ class ProxyExchange(Exchange):
         "lease",
         "manager",
         "no_route",
-        "nursery",
-        "observed_body",
         "overrides",
+        "request_body",
         "scope",
         "stream",
         "tunnel",
-        "upload_stopped",
     )
 
     def __init__(
@@ -126,12 +96,7 @@ class ProxyExchange(Exchange):
         value that another proxy has sent, or None if the client is unknown."""
         self.overrides = False
         """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
-        self.observed_body: Body | None = None
-        """Replaces the body of the stream, for an upload that a filter or a mirror reads."""
-        self.nursery: trio.Nursery | None = None
-        """Runs the upload of a body that is still arriving. None when ``body`` is complete."""
-        self.upload_stopped: trio.Event | None = None
-        """The end of the task that sends this body to the server of the current attempt."""
+        self.request_body = RequestBody()
         self.lease: StreamHandle | None = None
         """The upstream stream in use."""
         self.current: Abortable | None = None
@@ -178,10 +143,10 @@ class ProxyExchange(Exchange):
         return self.manager.enter_route(self)
 
     def discard_response(self) -> bool:
-        if self.nursery is not None and not arriving_body(self).ended:
+        if not self.request_body.clear():
             return False
         self.release()
-        self.nursery, self.body, self.attempts, self.request.length = None, b"", 0, 0
+        self.attempts = self.request.length = 0
         return True
 
     def has_policies(self) -> bool:
@@ -205,17 +170,21 @@ class ProxyExchange(Exchange):
     def start_task(self, work: Callable[[], Awaitable[None]]) -> None:
         self.config.start_task(work)
 
+    def _unsent_body(self) -> bytes:
+        return self.request_body.unsent
+
+    def replace_body(self, data: bytes) -> None:
+        self.request_body.replace(data)
+
     def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
-        pass_on(self.body)
-        if self.nursery is not None:
-            self.observed_body = WrappedBody(arriving_body(self), pass_on)
+        pass_on(self.request_body.unsent)
+        self.request_body.watch(pass_on)
 
     def wrap_body(self, wrap: Callable[[bytes, Body], Body]) -> None:
-        self.observed_body = wrap(self.body, arriving_body(self))
-        self.body = b""
+        self.request_body.wrap(wrap)
 
     def has_whole_body(self) -> bool:
-        return self.nursery is None
+        return self.request_body.state is WHOLE
 
     def limit_idle(self, seconds: float, what: str) -> None:
         if self.idle is not None:
@@ -274,6 +243,8 @@ class ProxyExchange(Exchange):
         if lease is not None:
             self.lease = None
             self.current = None
+            if self.request_body.sender is not None:
+                self.request_body.stop_sender()
             lease.release()
         if self.deadline is not None:
             self.deadline.cancel()

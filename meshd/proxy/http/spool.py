@@ -18,8 +18,9 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.abc import Body
+from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers
-from meshd.proxy.http.request import ProxyExchange, arriving_body
+from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import Exchange, SpoolSpace
 
 PIECE_SIZE: Final = 256 * 1024
@@ -29,8 +30,8 @@ PIECE_SIZE: Final = 256 * 1024
 class SpooledBody:
     """The content of a file, then ``tail``, and then the rest of another body (``Body``)."""
 
-    def __init__(self, rest: Body, space: SpoolSpace) -> None:
-        self._rest = rest
+    def __init__(self, space: SpoolSpace) -> None:
+        self._rest: Body = EMPTY_BODY
         self._space = space
         self._file: io.FileIO | None = None
         self._position = 0
@@ -64,7 +65,8 @@ class SpooledBody:
     def receive_nowait(self) -> bytes:
         if self._file is not None and self._position < self.size:
             data = b""
-            with contextlib.suppress(OSError):
+            # A closed file raises ValueError.
+            with contextlib.suppress(OSError, ValueError):
                 data = os.pread(self._file.fileno(), min(PIECE_SIZE, self.size - self._position), self._position)
             if not data:
                 raise ConnectionLost("the temporary file with the request body cannot be read")
@@ -79,15 +81,17 @@ class SpooledBody:
         await trio.lowlevel.checkpoint()
         return self.receive_nowait()
 
-    async def close_at_end(self) -> None:
-        """Wait until the exchange cancels its upload, and then delete the file."""
-        try:
-            await trio.sleep_forever()
-        finally:
-            self._space.free += self.size
-            if self._file is not None:
-                with contextlib.suppress(OSError):
-                    self._file.close()
+    def follow_with(self, tail: bytes, rest: Body) -> Body:
+        """The whole body, with the data that was not written."""
+        self.tail, self._rest = tail, rest
+        return self
+
+    def close(self) -> None:
+        """Delete the file."""
+        self._space.free += self.size
+        if self._file is not None:
+            with contextlib.suppress(OSError):
+                self._file.close()
 
 
 def _open_file() -> io.FileIO:
@@ -101,17 +105,19 @@ def _open_file() -> io.FileIO:
 async def measure_body(exchange: Exchange, space: SpoolSpace) -> None:
     """Read the body, as ``Exchange.measure_body`` describes."""
     assert isinstance(exchange, ProxyExchange)
-    nursery, source = exchange.nursery, exchange.stream.body
-    await exchange.hold_body(PIECE_SIZE, part=True)
-    if nursery is None or exchange.nursery is None:
-        exchange.request.length = len(exchange.body)
+    body = exchange.request_body
+    if await exchange.hold_body(PIECE_SIZE, part=True) is None:
         return
-    body = SpooledBody(arriving_body(exchange), space)
-    nursery.start_soon(body.close_at_end)
-    while not source.ended and body.write(exchange.body):
-        exchange.body = b""
-        await exchange.hold_body(PIECE_SIZE, part=True)
-    if source.ended:
-        exchange.request.length = body.size + len(exchange.body)
-    body.tail, exchange.body = exchange.body, b""
-    exchange.nursery, exchange.observed_body = nursery, body
+    if exchange.has_whole_body():
+        exchange.request.length = len(body.unsent)
+        return
+    spooled = SpooledBody(space)
+    body.call_at_close(spooled.close)
+    try:
+        while not body.source.ended and spooled.write(body.unsent):
+            body.replace(b"")
+            await exchange.hold_body(PIECE_SIZE, part=True)
+        if body.source.ended:
+            exchange.request.length = spooled.size + len(body.unsent)
+    finally:
+        body.wrap(spooled.follow_with)

@@ -41,9 +41,9 @@ from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.forwarder import make_attempts, run_upstream_attempts
 from meshd.proxy.http.headers import FORWARDED_FOR
-from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, MirroredBody
+from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, copy_body
 from meshd.proxy.http.replies import add_host, from_error
-from meshd.proxy.http.request import ProxyExchange, arriving_body
+from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import UNPLANNED, RoutePlan
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.upstream.balancer import RequestSource
@@ -116,17 +116,14 @@ def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContex
         assert isinstance(exchange, ProxyExchange)
         request = exchange.request
         chosen = [mirror for mirror in mirrors if mirror.sample()]
-        if not chosen or request.upgrade or request.method == b"CONNECT":
+        if not chosen or request.upgrade or request.method == b"CONNECT" or not exchange.request_body.is_untouched():
             return last(exchange)
-        if exchange.nursery is None:
+        if exchange.has_whole_body():
             pending = last(exchange)
             for mirror in chosen:
                 mirror.copy(exchange, None)
             return pending
-        source = arriving_body(exchange)
-        bodies = [CopiedBody(source, mirror.buffer, MAX_COPY_BACKLOG) for mirror in chosen]
-        exchange.observed_body = observed_body = MirroredBody(source, bodies)
-        exchange.nursery.start_soon(observed_body.watch)
+        bodies = copy_body(exchange.request_body, [mirror.buffer for mirror in chosen], MAX_COPY_BACKLOG)
         pending = last(exchange)
         for mirror, body in zip(chosen, bodies, strict=True):
             mirror.copy(exchange, body)
@@ -202,9 +199,11 @@ class _Mirror:
                 else:
                     # This nursery runs the upload, which raises nothing, as for any request.
                     async with trio.open_nursery() as nursery:
-                        copy.nursery = nursery
+                        copy.request_body.open(body, nursery)
                         outcome = await self._send(copy, upstream)
-                        nursery.cancel_scope.cancel()
+        except Exception as error:  # noqa: BLE001 - a bug ends its copy and nothing else
+            self._bugs.inc()
+            upstream.connector.log_limit.log(_log, logging.ERROR, "a bug in meshd", error=error)
         finally:
             self._running -= 1
             self.buffer.held -= size
@@ -223,12 +222,9 @@ class _Mirror:
                 await response.body.receive()
         except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError):
             return self._failed
-        except Exception as error:  # noqa: BLE001 - a bug ends its copy and nothing else
-            self._bugs.inc()
-            upstream.connector.log_limit.log(_log, logging.ERROR, "a bug in meshd", error=error)
-            return self._failed
         finally:
             copy.release()
+            copy.request_body.close()
         return self._answered
 
 

@@ -4,13 +4,11 @@
 must not cause the status 408. Bodies that may pause for long (gRPC, HTTP/2 without a length, tunnels) have only the
 stream idle timeout.
 
-*Filters that need the whole body* (``hold_body``). The exchange keeps the data that was read. When the body is
-complete, the request continues with all of it, so it can be retried. When the body is too long, the proxy first sends
-the data that was read, and then the rest as it arrives.
+*Filters that need the whole body* (``hold_body``). The data stays with its owner (``body.py``). When the body is too
+long, the proxy first sends the data that was read, and then the rest as it arrives.
 
-*Upload* (``RequestUpload``). One task reads from the client and writes to the server of the current attempt. It keeps
-the data up to a limit, so that another attempt can send it again. When the body is longer than the limit, no further
-attempt is possible. The upload ends with the response, unless the server has accepted the request (``is_upload_wanted``).
+*Upload* (``start_upload``). One task for each attempt reads from the client and writes to the server. The upload ends
+with the response, unless the server has accepted the request (``is_upload_wanted``).
 
 *gRPC messages* (``count_requests``). The messages are counted between the filters of a route and its server, where
 gRPC-Web is already converted to gRPC. The metrics grow during a call, because a stream may last for days. Their
@@ -26,13 +24,14 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.errors import DeadlineExceeded, MeshdError, ProtocolError, UpstreamError
-from meshd.net.http.abc import Body, ClientStream
+from meshd.errors import DeadlineExceeded, Denied, MeshdError, ProtocolError
+from meshd.net.http.abc import ClientStream
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE, splice_body
 from meshd.net.timers import Timer
+from meshd.proxy.http.body import FAILED, WHOLE, Sender, WrappedBody
 from meshd.proxy.http.replies import BODY_TIMEOUT, REQUEST_TIMEOUT, ClientGone, StreamIdle
-from meshd.proxy.http.request import ProxyExchange, WrappedBody, arriving_body
+from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import Exchange, Response
 from meshd.telemetry.metrics.istio import MessageCounter
 from meshd.units import KIB, SECONDS
@@ -119,208 +118,149 @@ def _has_foreseeable_end(exchange: ProxyExchange) -> bool:
     return request.length is not None or request.version != "HTTP/2"
 
 
+_CLOSED_ERRORS: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
+"""The exceptions of a connection that the peer or this process has ended."""
+
+
+async def _receive_piece(exchange: ProxyExchange, wait: ClientWaitTime) -> bytes:
+    """The next piece from the client. If there is none because of an error, the body becomes ``FAILED``."""
+    body, now = exchange.request_body, exchange.config.now
+    wait.waiting_since = now()
+    try:
+        data = await body.source.receive()
+    except DeadlineExceeded:
+        body.fail(StreamIdle())
+    except ProtocolError as error:
+        body.fail(error)
+    except _CLOSED_ERRORS as error:
+        body.fail(ClientGone(str(error)))
+    else:
+        wait.waited += now() - wait.waiting_since
+        wait.waiting_since = math.inf
+        exchange.touch()
+        return data
+    return b""
+
+
 # Holds a request until its body is complete, for filters that need the whole body.
 
 
 async def hold_body(exchange: Exchange, max_size: int, part: bool = False) -> bytes | None:  # noqa: FBT001, FBT002 - only ``ProxyExchange`` calls it
     """Read the body for a filter, as ``Exchange.hold_body`` describes."""
     assert isinstance(exchange, ProxyExchange)
-    if exchange.nursery is not None:
-        if exchange.attempts:
-            return None  # The client has disconnected, or the exchange is ending.
+    body = exchange.request_body
+    if body.is_untouched() and body.state is not WHOLE:
         await _read_body(exchange, max_size - 1 if part else max_size)
-    whole = exchange.nursery is None or exchange.stream.body.ended
-    return exchange.body if part or (whole and len(exchange.body) <= max_size) else None
+    if body.error is not None:
+        raise body.error
+    fits = body.source.ended and len(body.unsent) <= max_size
+    return body.unsent if body.is_untouched() and (part or fits) else None
 
 
 async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
-    """Read until the end of the body, or until the limit.
-
-    Raises:
-        MeshdError: the client disconnected, sent an invalid body, or sent nothing for too long.
-    """
-    body = arriving_body(exchange)
-    now, wait = exchange.config.now, ClientWaitTime()
-    data = bytearray(exchange.body)
+    """Read until the end of the body, until the limit, or until an error."""
+    body, wait, data = exchange.request_body, ClientWaitTime(), bytearray()
     monitor = UploadMonitor.watch(wait, exchange)
     try:
-        while not body.ended and len(data) <= max_size:
-            wait.waiting_since = now()
-            data += await body.receive()
-            wait.waited += now() - wait.waiting_since
-            wait.waiting_since = math.inf
-            exchange.touch()
-    except DeadlineExceeded:
-        raise StreamIdle from None
-    except ProtocolError:
-        raise
-    except _CLOSED_ERRORS as error:
-        raise ClientGone(str(error)) from error
+        while body.state is not FAILED and not body.source.ended and len(body.unsent) + len(data) <= max_size:
+            data += await _receive_piece(exchange, wait)
     finally:
+        # The request can continue after the timeout of a filter has cancelled this wait.
+        body.add(bytes(data))
         if monitor is not None:
             monitor.end()
-    exchange.body = bytes(data)
-    exchange.stream.check_client()
-    # Only an upload can send trailers.
-    if body.ended and body.trailers is None:
-        exchange.nursery = None
-        exchange.uploaded = now()
+    if body.error is None:
+        exchange.stream.check_client()
+        body.settle()
+        if body.source.ended:
+            exchange.uploaded = exchange.config.now()
 
 
-_CLOSED_ERRORS: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
-"""The exceptions of a connection that the peer or this process has ended."""
-
+# Sends a body that is not whole.
 
 MAX_FIRST_PIECE_SIZE: Final = 60 * KIB
 """Bytes of a body that are sent before the proxy reads the response. They fit into the first window of TCP and of HTTP/2.
 More could wait for a server that responds without reading."""
 
 
-class RequestUpload:
-    """The upload of one exchange for all its attempts."""
+async def start_upload(
+    exchange: ProxyExchange, stream: ClientStream, head: RequestHead, on_end: Callable[[], None]
+) -> None:
+    """Send the head of an attempt with the beginning of the body, and start the task that sends the rest.
 
-    def __init__(self, body: Body, first: bytes, *, keep: int, done: Callable[[], None]) -> None:
-        """``first`` was already read; ``done`` is called once when the client has sent everything."""
-        self._body = body
-        self._max_kept_size = keep
-        self._on_complete = done
-        # The kept beginning is None when it became too long.
-        self._kept: bytearray | None = bytearray(first)
-        self._unsent = first
-        self._nothing_sent = True
-        self._complete = False
-        self._scope: trio.CancelScope | None = None
-        self._stopped: trio.Event | None = None
-        self._wait = ClientWaitTime()
-        if not body.ended:
-            self._forget_if_long()
+    ``on_end`` is called if this task reads the end of the body.
+    """
+    body = exchange.request_body
+    if not body.rewind():
+        # A filter has ignored the error of ``hold_body``, or forwards the request a second time.
+        error = body.error or Denied("request_body_already_sent", status=500)
+        exchange.abort(error)
+        raise error
+    # Also without retries, a request is sent again if its connection was closing.
+    sender = body.start_sender(exchange.manager.http.buffer_limit or exchange.config.limits.replay_bytes)
+    data = body.take(sender, MAX_FIRST_PIECE_SIZE)
+    is_last = body.is_last()
+    await stream.send_head(head, data, end=is_last)
+    if is_last:
+        sender.ended.set()
+    else:
+        assert body.nursery is not None
+        body.nursery.start_soon(_upload, exchange, stream, sender, on_end)
 
-    @property
-    def replayable(self) -> bool:
-        """Whether another attempt can send the body from the beginning."""
-        return self._kept is not None or self._nothing_sent
 
-    @property
-    def read(self) -> bool:
-        """Whether the client has sent everything."""
-        return self._complete
+async def _upload(exchange: ProxyExchange, stream: ClientStream, sender: Sender, on_end: Callable[[], None]) -> None:
+    body, wait = exchange.request_body, ClientWaitTime()
+    monitor = UploadMonitor.watch(wait, exchange)
+    try:
+        with sender.scope:
+            while body.sender is sender and body.state is not FAILED:
+                if body.unsent or body.source.ended:
+                    if not await _send_next(exchange, stream, sender):
+                        break
+                elif body.reader is not None:
+                    await body.reader.ended.wait()
+                else:
+                    await _read_next(exchange, sender, wait, on_end)
+        # The check reads from the connection, which only one task may do.
+        if body.reader is None:
+            exchange.stream.check_client()
+    finally:
+        if monitor is not None:
+            monitor.end()
+        sender.ended.set()
 
-    async def begin(self, stream: ClientStream, head: RequestHead, exchange: ProxyExchange) -> None:
-        """Send the head with the available data, and send the rest in ``exchange.nursery``."""
-        prefix, rest = bytes(self._kept) if self._kept is not None else self._unsent, b""
-        if len(prefix) > MAX_FIRST_PIECE_SIZE:
-            prefix, rest = prefix[:MAX_FIRST_PIECE_SIZE], prefix[MAX_FIRST_PIECE_SIZE:]
-        self._nothing_sent = False
-        is_last = self._ends_with_data()
-        whole = is_last and not rest
-        try:
-            await stream.send_head(head, prefix, end=whole)
-        except UpstreamError as error:
-            self._nothing_sent = not error.sent
-            raise
-        self._unsent = b""
-        if is_last:
-            self._mark_complete()
-        if whole:
-            return
-        assert exchange.nursery is not None
-        self._scope = trio.CancelScope()
-        self._stopped = exchange.upload_stopped = trio.Event()
-        exchange.nursery.start_soon(self._run, stream, exchange, rest)
 
-    async def stop(self) -> None:
-        """End the current task, so that another attempt can read from the client."""
-        if self._scope is not None and self._stopped is not None:
-            self._scope.cancel()
-            await self._stopped.wait()
-        self._scope = None
+async def _read_next(exchange: ProxyExchange, sender: Sender, wait: ClientWaitTime, on_end: Callable[[], None]) -> None:
+    body = exchange.request_body
+    body.reader = sender
+    data = await _receive_piece(exchange, wait)
+    body.reader = None
+    body.add(data)
+    if body.error is not None:
+        # The server never sees the end of an invalid body. A response that has begun may still finish.
+        if not (isinstance(body.error, ProtocolError) and exchange.stream.response_started):
+            exchange.abort(body.error)
+    elif body.source.ended and body.is_wanted():
+        on_end()
 
-    async def _run(self, stream: ClientStream, exchange: ProxyExchange, rest: bytes) -> None:
-        scope, stopped = self._scope, self._stopped
-        assert scope is not None
-        assert stopped is not None
-        monitor = UploadMonitor.watch(self._wait, exchange)
-        try:
-            with scope:
-                if not rest or await self._send_rest(stream, rest):
-                    await self._pump(stream, exchange)
-                exchange.stream.check_client()
-        finally:
-            if monitor is not None:
-                monitor.end()
-            stopped.set()
 
-    async def _send_rest(self, stream: ClientStream, rest: bytes) -> bool:
-        """Send the kept data that did not fit with the head. Returns False when the server accepts no more."""
-        try:
-            await stream.send(rest, end=self._ends_with_data())
-        except _CLOSED_ERRORS:
+async def _send_next(exchange: ProxyExchange, stream: ClientStream, sender: Sender) -> bool:
+    """Send the data that has arrived, or the end. Returns whether the server is to get more."""
+    body = exchange.request_body
+    data = body.take(sender)
+    is_last, trailers = body.is_last(), body.source.trailers
+    try:
+        if not data and trailers is not None:
+            await stream.send_trailers(trailers)
             return False
-        return True
-
-    async def _pump(self, stream: ClientStream, exchange: ProxyExchange) -> None:
-        body, now, wait = self._body, exchange.config.now, self._wait
-        while not body.ended:
-            try:
-                wait.waiting_since = now()
-                data = await body.receive()
-                wait.waited += now() - wait.waiting_since
-                wait.waiting_since = math.inf
-            except DeadlineExceeded:
-                exchange.abort(StreamIdle())
-                return
-            except ProtocolError as error:
-                # The client sent an invalid body. The server never sees its end; a response that has begun may still
-                # finish.
-                if not exchange.stream.response_started:
-                    exchange.abort(error)
-                return
-            except _CLOSED_ERRORS as error:
-                # The client disconnected, so the exchange is over.
-                exchange.abort(ClientGone(str(error)))
-                return
-            exchange.touch()
-            if data:
-                self._remember(data)
-            # mypy and mypyc assume that ``body.ended`` is still false.
-            ended = self._body.ended
-            if ended:
-                self._mark_complete()
-            try:
-                await stream.send(data, end=self._ends_with_data())
-                if len(data) >= MIN_SPLICE_SIZE and self._kept is None and not ended:
-                    await splice_body(body, stream, exchange.config.pipes, exchange.touch)
-            except _CLOSED_ERRORS:
-                # The server accepts no more data, or has responded and closed the connection. The code that reads the
-                # response decides which.
-                return
-        if body.trailers is not None:
-            self._mark_complete()
-            try:
-                await stream.send_trailers(body.trailers)
-            except _CLOSED_ERRORS:
-                return
-
-    def _ends_with_data(self) -> bool:
-        """Whether the body has ended, and no trailers follow."""
-        return self._body.ended and self._body.trailers is None
-
-    def _remember(self, data: bytes) -> None:
-        if self._kept is not None:
-            self._kept += data
-            self._forget_if_long()
-
-    def _forget_if_long(self) -> None:
-        if self._scope is not None and self._scope.cancel_called:
-            # Another attempt is decided, and needs the beginning.
-            return
-        if self._kept is not None and len(self._kept) > self._max_kept_size:
-            self._kept = None
-
-    def _mark_complete(self) -> None:
-        if not self._complete:
-            self._complete = True
-            self._on_complete()
+        await stream.send(data, end=is_last)
+        if len(data) >= MIN_SPLICE_SIZE and body.may_splice(sender):
+            await splice_body(body.source, stream, exchange.config.pipes, exchange.touch)
+    except _CLOSED_ERRORS:
+        # The server accepts no more data, or has responded and closed the connection. The code that reads the response
+        # decides which.
+        return False
+    return not is_last
 
 
 LATE_UPLOAD_TIMEOUT: Final = 5 * SECONDS
@@ -332,8 +272,8 @@ def is_upload_wanted(exchange: ProxyExchange) -> bool:
 
     A server may accept a request first and read its body afterwards. With gRPC, the response ends the call.
     """
-    stopped = exchange.upload_stopped
-    if stopped is None or stopped.is_set():
+    sender = exchange.request_body.sender
+    if sender is None or sender.ended.is_set():
         return False
     return 200 <= exchange.status < 300 and exchange.lease is not None and not exchange.grpc
 
@@ -341,20 +281,17 @@ def is_upload_wanted(exchange: ProxyExchange) -> bool:
 async def finish_upload(exchange: ProxyExchange, sending: Awaitable[None]) -> None:
     """Send the response, and wait while the upload makes progress."""
     await sending
-    stopped, received = exchange.upload_stopped, -1
-    assert stopped is not None
-    while not stopped.is_set() and received < exchange.stream.bytes_received:
-        received = exchange.stream.bytes_received
+    sender, progress = exchange.request_body.sender, -1
+    while sender is not None and not sender.ended.is_set() and progress < exchange.stream.bytes_received + sender.size:
+        progress = exchange.stream.bytes_received + sender.size
         with trio.move_on_after(LATE_UPLOAD_TIMEOUT):
-            await stopped.wait()
+            await sender.ended.wait()
 
 
 def count_requests(exchange: ProxyExchange) -> MessageCounter:
     """Count the messages of the client, beginning before the first attempt. Messages that are sent again count once."""
     messages = MessageCounter()
-    messages.pass_on(exchange.body)
-    if exchange.nursery is not None:
-        exchange.observed_body = WrappedBody(arriving_body(exchange), messages.pass_on)
+    exchange.watch_body(messages.pass_on)
     return messages
 
 

@@ -8,7 +8,6 @@ import tempfile
 from unittest.mock import Mock, create_autospec
 
 import pytest
-import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.body import whole_body
@@ -42,9 +41,7 @@ async def upload(nursery):
 async def test_the_backend_gets_the_length(upload, autojump_clock, monkeypatch, size):
     monkeypatch.setattr(os, "pread", read := Mock(wraps=os.pread))
     monkeypatch.setattr(
-        SpooledBody,
-        "close_at_end",
-        close := create_autospec(SpooledBody.close_at_end, side_effect=SpooledBody.close_at_end),
+        SpooledBody, "close", close := create_autospec(SpooledBody.close, side_effect=SpooledBody.close)
     )
     assert await upload(size) == await upload(size, trailers=[(b"a", b"b")]) == size
     assert close.called or not read.called
@@ -71,12 +68,11 @@ async def test_a_full_disk_loses_only_the_length(upload, autojump_clock, monkeyp
 
 async def test_all_bodies_share_a_limit_and_a_lost_file_is_no_end(monkeypatch):
     space = SpoolSpace(10)
-    first, second = SpooledBody(whole_body(b""), space), SpooledBody(whole_body(b"rest"), space)
+    first, second = SpooledBody(space), SpooledBody(space).follow_with(b"", whole_body(b"rest"))
     assert (first.write(b"x" * 6), second.write(b"x" * 6), first.ended) == (True, False, False)
     monkeypatch.setattr(os, "pread", lambda *_: fail())
     with pytest.raises(ConnectionLost):
         await first.receive()
     for body in (first, second):
-        with trio.move_on_after(0):
-            await body.close_at_end()
+        body.close()
     assert (space.free, first._file.closed, second.receive_nowait()) == (10, True, b"rest")

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, UpstreamError, upstream_protocol_error
+from meshd.errors import DeadlineExceeded, Denied, ProtocolError
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE
@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, RequestUpload, UploadMonitor, hold_body
+from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, UploadMonitor, hold_body, start_upload
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
 from tests.support.builders import exchanges
@@ -183,14 +183,12 @@ class SlowBody:
 
 
 class FakeServer:
-    """Keeps each step of an upload with its end flag. The steps raise the given errors, one each."""
+    """Keeps each step of an upload with its end flag."""
 
-    def __init__(self, *errors):
-        self.steps, self._errors = [], iter(errors)
+    def __init__(self):
+        self.steps = []
 
     async def send(self, data, *, end=True):
-        if error := next(self._errors, None):
-            raise error
         self.steps.append((data, end))
 
     async def send_head(self, head, data, *, end):
@@ -212,7 +210,7 @@ async def exchange(nursery):
     stream = SimpleNamespace(request=RequestHead(b"POST", b"/"), bytes_received=0, response_started=True)
     stream.check_client = lambda: None
     exchange = ProxyExchange(exchanges.connection(), stream, config, filter_chain.manager)
-    exchange.nursery, exchange.uploaded = nursery, 0.0
+    exchange.uploaded = 0.0
     exchange.limit_idle(IDLE_TIMEOUT, "idle")
     return exchange
 
@@ -227,58 +225,87 @@ def assert_waited(exchange, wait, seconds):
     assert exchange.config.timers.pending() == 1, "the monitor has ended, so only the idle timer is left"
 
 
+def give_body(exchange, nursery, source, first=b"", keep=0):
+    exchange.config = attrs.evolve(exchange.config, limits=attrs.evolve(exchange.config.limits, replay_bytes=keep))
+    exchange.replace_body(first)
+    exchange.request_body.open(source, nursery)
+    return exchange.request_body
+
+
 @pytest.mark.parametrize("keep", [0, 10 * MIN_SPLICE_SIZE])
 @pytest.mark.parametrize("trailers", [None, Headers()])
-@pytest.mark.parametrize("pieces", [(), (LONG, b"f", LONG)])
-async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, monkeypatch, keep, trailers, pieces):
+@pytest.mark.parametrize("pieces", [(), (LONG, b"f", LONG)], ids=["arrived", "arriving"])
+async def test_only_the_last_step_ends_an_upload(
+    exchange, nursery, autojump_clock, monkeypatch, keep, trailers, pieces
+):
     monkeypatch.setattr("meshd.proxy.http.upload.splice_body", splice := AsyncMock())
     ends, server = [], FakeServer()
-    upload = RequestUpload(
-        SlowBody(*pieces, trailers=trailers), FIRST + b"c", keep=keep, done=lambda: ends.append(trio.current_time())
-    )
-    await upload.begin(server, exchange.request, exchange)
+    give_body(exchange, nursery, SlowBody(*pieces, trailers=trailers), FIRST + b"c", keep)
+    await start_upload(exchange, server, exchange.request, lambda: ends.append(trio.current_time()))
     await trio.sleep(5)
     *steps, last = [FIRST, b"c", *pieces, *([] if trailers is None else [trailers])]
     assert server.steps == [*((each, False) for each in steps), (last, True)]
-    assert (ends, splice.call_count) == ([len(pieces)], bool(pieces and not keep))
-    assert_waited(exchange, upload._wait, len(pieces))
+    assert (ends, splice.call_count) == ([3] * bool(pieces), bool(pieces and not keep))
+    assert exchange.config.timers.pending() == 1
 
 
-@pytest.mark.parametrize("sent", [False, True])
-async def test_a_long_body_is_sent_again_only_if_the_server_got_nothing(exchange, autojump_clock, sent):
-    upload = RequestUpload(SlowBody(b"d"), LONG + b"c", keep=0, done=pytest.fail)
-    server = FakeServer(upstream_protocol_error("", sent=sent), None, ConnectionLost(""))
-    with pytest.raises(UpstreamError):
-        await upload.begin(server, exchange.request, exchange)
-    assert upload.replayable != sent
-    await upload.begin(server, exchange.request, exchange)
-    if sent:
-        await trio.sleep(2)
-    await upload.stop()
-    assert_waited(exchange, upload._wait, 0)
+@pytest.mark.parametrize("pause", [0, 0.5, 1])
+@pytest.mark.parametrize("failure_time", [0, 0.5, 1, 2, 2.5, 3, 4])
+@pytest.mark.parametrize("keep", [0, 2, 4])
+async def test_the_last_attempt_gets_the_whole_body(exchange, nursery, autojump_clock, keep, failure_time, pause):
+    body = give_body(exchange, nursery, SlowBody(b"b", b"c", b"d"), b"a", keep)
+    ends, first = [], FakeServer()
+    await start_upload(exchange, server := first, exchange.request, lambda: ends.append(1))
+    await trio.sleep(failure_time)
+    steps = len(first.steps)
+    if body.rewind():
+        await trio.sleep(pause)
+        await start_upload(exchange, server := FakeServer(), exchange.request, lambda: ends.append(1))
+    await trio.sleep(5)
+    assert (b"".join(data for data, _ in server.steps), server.steps[-1][1], ends) == (b"abcd", True, [1])
+    assert (server is first) == (steps > max(keep, 1))
+    assert server is first or len(first.steps) == steps
+
+
+async def test_a_filter_cannot_send_the_rest_of_a_body_as_another_request(exchange, nursery, autojump_clock):
+    give_body(exchange, nursery, SlowBody(b"b", b"c"), b"a")
+    await start_upload(exchange, FakeServer(), exchange.request, list)
+    await trio.sleep(1.5)
+    assert await hold_body(exchange, 99, part=True) is None
+    with pytest.raises(Denied):
+        await start_upload(exchange, FakeServer(), exchange.request, list)
 
 
 @pytest.mark.parametrize(("error", "aborts"), [(DeadlineExceeded(""), True), (ProtocolError(""), False)])
-async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, autojump_clock, error, aborts):
-    server = FakeServer()
-    await RequestUpload(SlowBody(error), b"", keep=0, done=pytest.fail).begin(server, exchange.request, exchange)
+async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, nursery, autojump_clock, error, aborts):
+    server, body = FakeServer(), give_body(exchange, nursery, SlowBody(error))
+    await start_upload(exchange, server, exchange.request, pytest.fail)
     await trio.sleep(2)
-    assert (server.steps, exchange.failure is not None) == ([(b"", False)], aborts)
+    assert (server.steps, exchange.failure is not None, body.rewind()) == ([(b"", False)], aborts, False)
+
+
+async def test_a_filter_that_ignores_an_error_sends_nothing(exchange, nursery, autojump_clock):
+    give_body(exchange, nursery, SlowBody(b"a", ProtocolError("")))
+    for step in (hold_body(exchange, 99), start_upload(exchange, FakeServer(), exchange.request, pytest.fail)):
+        with pytest.raises(ProtocolError):
+            await step
+
+
+async def test_the_timeout_of_a_filter_loses_no_data(exchange, nursery, autojump_clock):
+    give_body(exchange, nursery, SlowBody(b"b", b"c"), b"a")
+    with trio.move_on_after(1.5):
+        await hold_body(exchange, 99)
+    assert await hold_body(exchange, 99) == b"abc"
 
 
 @pytest.mark.parametrize(
     ("size", "part", "held", "reads"), [(1, False, None, 2), (1, True, b"a", 1), (3, False, b"abc", 3)]
 )
-async def test_a_filter_gets_a_part_only_on_request(exchange, autojump_clock, size, part, held, reads):
-    exchange.stream.body = SlowBody(b"a", b"b", b"c")
+async def test_a_filter_gets_a_part_only_on_request(exchange, nursery, autojump_clock, size, part, held, reads):
+    give_body(exchange, nursery, SlowBody(b"a", b"b", b"c"))
     arguments = (size, part) if part else (size,)
     body, monitor = await both(lambda: hold_body(exchange, *arguments), lambda: running_monitor(exchange))
     assert body == held
-    assert (exchange.nursery is None) == (exchange.uploaded == reads) == (reads == 3)
+    assert exchange.has_whole_body() == (exchange.uploaded == reads) == (reads == 3)
     assert_waited(exchange, monitor.wait, reads)
-    exchange.attempts, exchange.stream.body = 1, SlowBody(b"unread")
-    exchange.replace_body(b"new")
-    assert await hold_body(exchange, 99) == (b"new" if reads == 3 else None)
-    assert exchange.discard_response() == (exchange.idle is None) == (reads == 3)
-    exchange.stream.body = SlowBody()
-    assert exchange.discard_response()
+    assert exchange.discard_response() == (exchange.idle is None) == (exchange.body == b"") == (reads == 3)
