@@ -45,7 +45,8 @@ def extra_clusters(
         ConfigError: The keys of an issuer are not reachable.
     """
     rules = (rule for each in filters if isinstance(each, TokenRules) for rule in each.rules if not rule.keys)
-    yield from {cluster.name: (cluster, group) for cluster, group in map(keys_cluster, rules)}.values()
+    direct = (keys_cluster(rule) for rule in rules if not rule.keys_cluster)
+    yield from {cluster.name: (cluster, group) for cluster, group in direct}.values()
     collectors = (each.collector.cluster for each in log_targets if each.collector is not None)
     for name in dict.fromkeys((*map(_grpc_cluster_name, filters), *collectors)):
         if name in clusters:

@@ -103,5 +103,5 @@ def check_token_rule(rule: TokenRule) -> None:
     Raises:
         ConfigError: The rule has one of them.
     """
-    if rule.keys_cluster or rule.refresh:
+    if rule.refresh:
         raise foreign_setting_error("this source of keys", f"the issuer {rule.issuer}")

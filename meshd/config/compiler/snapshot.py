@@ -24,6 +24,7 @@ from meshd.config.compiler.policies.authn import MeshIssuer, compile_tokens, rul
 from meshd.config.compiler.policies.callers import CallerCheck, caller_checks, with_checks
 from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compile_external_authorization
 from meshd.config.compiler.policies.extensions import compile_extensions
+from meshd.config.compiler.policies.issuers import with_issuer_clusters
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
 from meshd.config.compiler.policies.selection import mention_labels
 from meshd.config.compiler.policies.waypoints import WaypointPolicies, authorizations, policies_by_port, telemetries_of
@@ -318,6 +319,7 @@ def _compile_policies(
         tuple(dict.fromkeys((*rules, *(rule for each in attached for rule in each.token_rules)))) if attached else rules
     )
     tokens = compile_tokens(rules, MeshIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
+    tokens, issuers = with_issuer_clusters(view, tokens)
     verifies = bool(rules) or (bool(mesh.envoy_filters) and _patch_verifies_tokens(view))
     domains = view.trust_domains
     http_authz, tcp_authz = (
@@ -349,8 +351,8 @@ def _compile_policies(
     )
     return inbound_policies, attrs.evolve(
         authorizers,
-        clusters=(*authorizers.clusters, *extensions.clusters),
-        endpoints=(*authorizers.endpoints, *extensions.endpoints),
+        clusters=(*authorizers.clusters, *extensions.clusters, *(one for each in issuers for one in each.clusters)),
+        endpoints=(*authorizers.endpoints, *extensions.endpoints, *(one for each in issuers for one in each.endpoints)),
     )
 
 

@@ -120,7 +120,7 @@ def _inline_jwks(text: str) -> str:
 
 def _remote_jwks(rule: TokenRule) -> Json:
     _, group = keys_cluster(rule)
-    http_uri = {"uri": rule.keys_url, "cluster": group.cluster, "timeout": duration(rule.timeout)}
+    http_uri = {"uri": rule.keys_url, "cluster": rule.keys_cluster or group.cluster, "timeout": duration(rule.timeout)}
     # Envoy loads the keys in the background, so no listener waits for an issuer.
     background = {"fast_listener": True}
     return {

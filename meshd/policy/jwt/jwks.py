@@ -13,17 +13,19 @@ import json
 import logging
 import math
 from contextlib import suppress
+from string import punctuation
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import trio
 
 from meshd.certs.jwt.keys import Key, read_keys
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
-from meshd.net.clients.http import ServiceClient
-from meshd.net.clients.service import Limits, Service
+from meshd.net.clients.http import MAX_REDIRECTS, ServiceClient
+from meshd.net.clients.service import REDIRECTS, Limits, Service, next_url
 from meshd.net.clock_jumps import MIN_CLOCK_JUMP
+from meshd.net.http.client import ClientResponse
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.copies import SavedCopy
 from meshd.request.exchange import Exchange, Subrequest
@@ -154,8 +156,8 @@ class KeySource:
         """Return why the keys cannot be loaded, "" after a success."""
         try:
             with trio.move_on_after(time_limit) as scope:
-                url = self._url or await self._discover(time_limit)
-                jwks = await (self._fetch_from_cluster(exchange) if self._cluster else self._get_json(url, time_limit))
+                url = self._url or await self._discover(exchange, time_limit)
+                jwks = await self._get_json(exchange, url, time_limit)
                 keys = read_keys(jwks)
                 if not keys:
                     raise ConfigError("the response contains no usable public key", origin=url)
@@ -186,13 +188,13 @@ class KeySource:
                 self.keys = read_keys(_parse_json(data, self._url))
                 self._confirmed_at = trio.current_time() - abs(self._deps.wall_clock() - written)
 
-    async def _discover(self, time_limit: float) -> str:
+    async def _discover(self, exchange: Exchange, time_limit: float) -> str:
         """Return the URL of the keys from the issuer's document.
 
         The document must name the same issuer (OpenID Connect Discovery 1.0, section 4.3). Otherwise another issuer
         could sign tokens for this one. Documents without an issuer are accepted, although the name is required.
         """
-        document = await self._get_json(self._issuer.rstrip("/") + DISCOVERY_PATH, time_limit)
+        document = await self._get_json(exchange, self._issuer.rstrip("/") + DISCOVERY_PATH, time_limit)
         url, issuer = (document.get("jwks_uri"), document.get("issuer")) if isinstance(document, dict) else (None, None)
         if issuer is not None and issuer != self._issuer:
             raise ConfigError(
@@ -203,7 +205,10 @@ class KeySource:
             raise ConfigError("the issuer does not publish the URL of its keys; set jwksUri", origin=self._issuer)
         return url
 
-    async def _get_json(self, url: str, time_limit: float) -> Any:
+    async def _get_json(self, exchange: Exchange, url: str, time_limit: float) -> Any:
+        # The document of an issuer may name another server for the keys.
+        if self._cluster and (self._url or url.split("/")[:3] == self._issuer.split("/")[:3]):
+            return await self._fetch_from_cluster(exchange, url)
         limits = Limits(answer=time_limit, total=time_limit, body=MAX_JWKS_SIZE, connections=1)
         client = ServiceClient(
             Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._deps)
@@ -219,16 +224,21 @@ class KeySource:
             client.close()
         return _parse_json(response.body, url)
 
-    async def _fetch_from_cluster(self, exchange: Exchange) -> Any:
-        parts = urlsplit(self._url)
-        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        head = RequestHead(b"GET", target.encode(), parts.netloc.encode(), Headers())
-        result = await exchange.send_subrequest(Subrequest(self._cluster, head, most=MAX_JWKS_SIZE, optional=True))
-        if result.head is None or result.head.status != 200:
-            raise ConfigError(
-                f"the status is {result.head.status}" if result.head else result.failure, origin=self._url
+    async def _fetch_from_cluster(self, exchange: Exchange, url: str) -> Any:
+        for _ in range(MAX_REDIRECTS + 1):
+            parts = urlsplit(url)
+            target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+            head = RequestHead(
+                b"GET", quote(target, punctuation, errors="replace").encode(), parts.netloc.encode(), Headers()
             )
-        return _parse_json(result.body, self._url)
+            result = await exchange.send_subrequest(Subrequest(self._cluster, head, most=MAX_JWKS_SIZE, optional=True))
+            if result.head is None or result.head.status not in REDIRECTS:
+                break
+            response = ClientResponse(result.head.status, result.head.headers, result.body)
+            url = next_url(Service("the issuer's server", url), "GET", url, response)
+        if result.head is None or result.head.status != 200:
+            raise ConfigError(f"the status is {result.head.status}" if result.head else result.failure, origin=url)
+        return _parse_json(result.body, url)
 
 
 def _parse_json(body: bytes, url: str) -> Any:
