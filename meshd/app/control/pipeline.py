@@ -271,6 +271,7 @@ class ConfigPipeline:
             documents=lambda: self.documents,
             analyze=self._findings_of_change,
             refresh=self.store.read_written or self.refresh,
+            rescan=self.refresh,
             settled=lambda: self.settled,
             record=self._audit,
             work=work,

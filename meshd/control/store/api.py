@@ -211,16 +211,14 @@ class ChangeApi:
 
     async def _rollback(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(RollbackRequest, body)
+        options = _change_options(operator, "rollback", request)
+        await self.changer.read_edits()
         history = self.changer.history.recorded
         index = _find_version(history, request.version) if request.version else 1
         if index >= len(history.changes):
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
-        version = history.changes[index].version
-        options = _change_options(operator, f"rollback to {version}", request)
-        texts = await self.changer.deps.work(lambda: self.changer.texts_after(index))
-        if not texts and index:
-            raise _no_version(f"no change since {version} can be reverted: name an earlier version")
-        return await self._change_response(await self.changer.restore(texts, options), options)
+        options = attrs.evolve(options, how=f"rollback to {history.changes[index].version}")
+        return await self._change_response(await self.changer.rollback(index, options), options)
 
     async def _wait(self, body: bytes, _: Operator) -> object:
         request = read(WaitRequest, body)

@@ -12,8 +12,10 @@ import trio
 
 from meshd.config.documents.source import downgrade_foreign_file_findings
 from meshd.config.documents.text import WrittenResource, read_written, stamp_of
+from meshd.config.documents.version import pause_after_move
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import DEFINED_TWICE, Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
@@ -22,6 +24,7 @@ from meshd.control.sources.files import wait_until
 from meshd.control.sources.sidecars.workloads import restore_generated_services
 from meshd.control.store.changes import AnnouncedChange, Change
 from meshd.control.store.history import VersionHistory
+from meshd.control.store.outcome import deviations, outcome_of, version_after
 from meshd.control.store.plan import (
     Action,
     ChangeNotPossible,
@@ -38,7 +41,8 @@ from meshd.control.store.plan import (
     plan_delete,
     plan_texts,
 )
-from meshd.errors import MeshdError
+from meshd.errors import DirectoryError, MeshdError, describe_os_error
+from meshd.incremental.persistent import changed_keys
 from meshd.net.abc import Work
 from meshd.protocol.messages.operator import SentText
 from meshd.units import SECONDS
@@ -136,6 +140,8 @@ class ChangeDependencies:
     """Reads what the store holds now. ``settled`` then tells when this is in force."""
     errors: Callable[[], Sequence[str]] = tuple
     """Returns the errors for which a part of the store is not in force."""
+    rescan: Callable[[], None] = lambda: None
+    """Starts reading the whole store, and not only the written texts."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -154,6 +160,8 @@ class ChangeOptions:
     since: str = ""
     whole: bool = False
     """Restore the complete resources, as in ``ApplyOptions``."""
+    version: str = ""
+    """The version that must be in force afterwards; "" if it is unknown."""
 
 
 @attrs.frozen
@@ -211,6 +219,18 @@ class ConfigurationChanger:
         with trio.move_on_at(deadline):
             await wait_until(lambda: self.deps.settled() and self.history.settled)
 
+    async def read_edits(self) -> None:
+        """Put the latest edits by hand into force, so that a plan takes them into account."""
+        if self.deps.writable is not None and not self.deps.source_problem():
+            self.deps.rescan()
+            await self._wait_settled()
+
+    async def _wait_settled(self) -> bool:
+        with trio.move_on_after(APPLY_TIMEOUT):
+            await wait_until(lambda: self.deps.settled() and self.history.settled, CHECK_INTERVAL)
+            return True
+        return False
+
     async def apply(self, texts: Sequence[SentText], namespace: str, options: ChangeOptions) -> ChangeResult:
         """Create or update the resources in these texts.
 
@@ -230,6 +250,19 @@ class ConfigurationChanger:
         others = {each.key: each.origin for each in self.deps.documents() if each.key in wanted}
         make = partial(plan_delete, wanted, missing=missing, others=others)
         return await self._change(options, wanted, make)
+
+    async def rollback(self, index: int, options: ChangeOptions) -> ChangeResult:
+        """Return to the version of a change in the history. Raises as ``apply``."""
+        history = self.history.recorded
+        version = history.changes[index].version
+        texts = await self.deps.work(partial(self.texts_after, index))
+        if not texts and index:
+            reason = f"no change since {version} can be reverted: name an earlier version; `meshd history` lists the versions"
+            raise ChangeNotPossible("no_version", [reason])
+        # Clusters, registries, --mesh-config and new releases also create versions, which no rollback reverts.
+        if self.deps.writable is not None and all(each.by or each.files for each in history.changes[:index]):
+            options = attrs.evolve(options, since=history.version, version=version)
+        return await self.restore(texts, options)
 
     async def restore(self, texts: Mapping[str, bytes | None], options: ChangeOptions) -> ChangeResult:
         """Restore texts of an older version. Raises as ``apply``."""
@@ -266,7 +299,13 @@ class ConfigurationChanger:
         """
         if self.deps.writable is None and self.deps.validating is None:
             raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
-        then = self.history.recorded.texts_after(index)
+        history = self.history.recorded
+        then = history.texts_after(index)
+        if then and self.deps.writable is not None:
+            # A renamed or copied file has created no version.
+            now = self.deps.content().digests
+            edited = (name for name in changed_keys(history.digests, now) if history.digests.get(name) != now.get(name))
+            then = {name: history.digests.get(name, "") for name in edited} | then
         return {name: self._stored_text(name, digest) for name, digest in then.items()}
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
@@ -289,8 +328,8 @@ class ConfigurationChanger:
             raise ChangeNotPossible("not_kept", [f"the earlier content of {name} is not stored any more"])
         return text
 
-    async def _present(self, keys: Iterable[Key]) -> StoreView:
-        """Return the present content of these resources.
+    async def _present(self, keys: Iterable[Key], *, whole: bool) -> StoreView:
+        """Return the present content of these resources, or the whole content.
 
         Raises:
             ChangeNotPossible: meshd cannot write to the store.
@@ -301,9 +340,17 @@ class ConfigurationChanger:
         if store is None:
             raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
         names = {key.name for key in keys}
-        registered = {each.key: each for each in self.deps.documents() if each.name in names and each.marks is None}
+        documents = [each for each in self.deps.documents() if whole or each.name in names]
+        registered = {each.key: each for each in documents if each.marks is None}
         content = self.deps.content()
-        entries = [each for each in content.entries if each.key is not None and each.key.name in names]
+        entries = [each for each in content.entries if each.key is not None and (whole or each.key.name in names)]
+        # A file that cannot be read has no digest.
+        in_force = grouped(
+            (name, each)
+            for each in documents
+            if not each.derived
+            and ((name := self.deps.name_of(each.origin.file)) in content.digests or name != each.origin.file)
+        )
         changes = self.history.recorded.changes
         deleted = {name for change in changes for action, name in change.objects if action == Action.DELETED}
         # A change lists only its first resources, but all its texts.
@@ -313,6 +360,8 @@ class ConfigurationChanger:
             place_of,
             self.deps.name_of,
             store.read_text,
+            loader=Loader(without_certificate=self.deps.without_certificate),
+            in_force=in_force,
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
             was_deleted=lambda key: str(key) in deleted or place_of(key) in removed,
         )
@@ -326,11 +375,18 @@ class ConfigurationChanger:
     ) -> ChangeResult:
         async with self._lock:
             await self.wait_ready()
+            # A large store relies on its notifications.
+            if not (options.whole or options.dry_run or pause_after_move(len(self.deps.content().entries))):
+                await self.read_edits()
             if options.since and not self.history.version.startswith(options.since):
                 now = f"the version in force is not {options.since} any more, but {self.history.version}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
-            present = await self._present(keys)
-            plan = await self.deps.work(lambda: make(present))
+            present = await self._present(keys, whole=options.whole)
+            try:
+                plan = await self.deps.work(lambda: make(present))
+            except OSError as error:
+                problem = f"{error.filename or 'the store'} cannot be read: {describe_os_error(error)}"
+                raise NotWritable(f"nothing was changed, because {problem}") from error
             resource_findings = (
                 *findings,
                 *(each for step in plan.steps if step.after for each in step.after.entry.findings),
@@ -339,7 +395,9 @@ class ConfigurationChanger:
             result = await self._dry_run(plan, options)
             plan, resource_findings = result.plan, (*resource_findings, *result.refused)
             _raise_on_errors(resource_findings)
-            reported = (*resource_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
+            unintended = await self.deps.work(partial(self._verify, plan, present, options))
+            cross_findings = (*result.found, *unintended, *await self._analyze(plan))
+            reported = (*resource_findings, *cross_findings)
             if options.dry_run:
                 return ChangeResult(plan, reported)
             if _has_errors(cross_findings) and not options.force:
@@ -349,6 +407,33 @@ class ConfigurationChanger:
             if plan.texts:
                 await self._write(result, options)
             return ChangeResult(plan, reported)
+
+    def _verify(self, plan: Plan, present: StoreView, options: ChangeOptions) -> tuple[Finding, ...]:
+        """Return an error for each resource that would not be as the plan reports it.
+
+        Raises:
+            ChangeNotPossible: the result would be another version than the requested one.
+        """
+        if self.deps.writable is None:
+            # The dry run of a cluster returns the resulting objects.
+            return ()
+        outcome = outcome_of(plan, present)
+        if options.version and not options.force:
+            changed = {each.key for name in plan.texts for each in present.in_force.get(name, ())}
+            changed.update(step.key for step in plan.steps if step.name in plan.texts)
+            changes = {key: each for key, each in outcome.items() if key in changed}
+            if version_after(self.history.recorded.marks, present, changes) != options.version:
+                reason = (
+                    f"nothing was changed, because the files of {options.version} do not result in this version: one of "
+                    "them had a mistake, or something outside the store has changed. Name another version, or restore "
+                    "the files nevertheless with --force"
+                )
+                raise ChangeNotPossible("not_kept", [reason])
+        message = "this definition stays in force instead of your change: correct its file, or remove it there"
+        return tuple(
+            Finding(DEFINED_TWICE, Level.ERROR, message, str(each.key), each.origin)
+            for each in deviations(plan, outcome)
+        )
 
     async def _dry_run(self, plan: Plan, options: ChangeOptions) -> DryRunResult:
         """Let the store validate the plan, if it can."""
@@ -389,22 +474,22 @@ class ConfigurationChanger:
         objects = [f"{step.action} {step.key}" for step in plan.steps if step.action is not Action.UNCHANGED]
         # A change without an audit record must not happen.
         self.deps.record("configuration_changed", by=options.operator.name, how=options.how, objects=", ".join(objects))
-        before = {name: digest for name, digest in plan.expected.items() if name in digests}
+        before = {name: digest for name, digest in plan.expected.items() if name in digests or options.whole}
         announced = AnnouncedChange(options.operator.name, options.how, digests, before)
         try:
             await self.deps.work(lambda: self.history.storage.announce(announced))
         except OSError as error:
             raise NotWritable(f"the state directory cannot be written: {error.strerror}") from error
+        except DirectoryError as error:
+            raise NotWritable(str(error)) from error
         try:
             await result.write()
         except (ConcurrentChange, NotWritable) as error:
             self.deps.record("configuration_not_changed", by=options.operator.name, how=options.how, reason=str(error))
             raise
         self.deps.refresh()
-        with trio.move_on_after(APPLY_TIMEOUT):
-            await wait_until(lambda: self.deps.settled() and self.history.settled, CHECK_INTERVAL)
-            return
-        log.warning("a change is written, but the store has not been read since")
+        if not await self._wait_settled():
+            log.warning("a change is written, but the store has not been read since")
 
 
 def _raise_on_errors(findings: tuple[Finding, ...]) -> None:

@@ -132,11 +132,26 @@ def extend_history(
         if history.digests.get(name) != digests.get(name)
     }
     announced_names = {
-        name for name, (_, after) in texts.items() if name in announced.texts and announced.texts[name] == after
+        name
+        for name, after in announced.texts.items()
+        if after == digests.get(name, "") != announced.before.get(name, history.digests.get(name, ""))
     }
-    texts |= {name: (announced.before.get(name, texts[name][0]), texts[name][1]) for name in announced_names}
+    # A new comment or file name has created no version. The previous version gets it, and older ones keep their texts.
+    edited = {
+        name: history.digests.get(name, "")
+        for name, before in (announced.before.items() if announced_names else ())
+        if before != history.digests.get(name, "")
+    }
+    texts |= {name: (announced.before[name], digests.get(name, "")) for name in edited}
+    previous, *older = history.changes[: MAX_CHANGES - 1]
+    if pinned := {name: (digest, digest) for name, digest in edited.items() if digest != UNKNOWN}:
+        previous = attrs.evolve(previous, texts={**pinned, **previous.texts})
     # Objects of a cluster are not files that a user has edited. Their author is unknown here.
-    files = tuple(name for name in texts if name not in announced_names and not name.startswith(CLUSTER_PREFIX))
+    files = tuple(
+        name
+        for name, (before, after) in texts.items()
+        if before != after and name not in announced_names and not name.startswith(CLUSTER_PREFIX)
+    )
     fallback = default_author if texts or release == history.release else f"meshd {release}"
     objects = tuple(_changed_resources(history.marks, marks))
     change = Change(
@@ -149,7 +164,7 @@ def extend_history(
         len(objects),
         texts,
     )
-    return ConfigurationHistory(marks, digests, (change, *history.changes[: MAX_CHANGES - 1]), release)
+    return ConfigurationHistory(marks, digests, (change, previous, *older), release)
 
 
 def _changed_resources(before: Marks, after: Marks) -> Iterator[tuple[str, str]]:

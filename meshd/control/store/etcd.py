@@ -251,9 +251,10 @@ class EtcdStore:
         digests = {name: digest for name, digest in self.shared.digests.items() if name not in texts}
         digests |= {name: digest_of(text) for name, text in texts.items() if text is not None}
         marks = dict(self.recorded.marks)
-        for name, text in texts.items():
+        for name in texts:
             for document in self._documents(name, self.read_text(name)):
                 marks.pop(object_id(document), None)
+        for name, text in texts.items():
             marks |= object_digests(self._documents(name, text))
         known = attrs.evolve(self.recorded, digests=self.shared.digests)
         history = extend_history(known, marks, digests, self._announced, now=self.wall_clock(), release=__version__)

@@ -95,13 +95,19 @@ class History:
 
     def announce(self, announced: AnnouncedChange) -> None:
         files.ensure_directory(self._directory)
+        with self._lock:
+            # The change may replace the only other copy of these texts.
+            if self._fresh:
+                self._add(self._fresh)
+                self._fresh = {}
         files.write(self._directory / ANNOUNCED, json.dumps(attrs.asdict(announced)).encode())
 
     def record(self, marks: Marks, digests: Digests, now: float) -> ConfigurationHistory:
         with self._lock:
             if self._fresh:
                 self._try_write(lambda: self._add(self._fresh))
-                self._fresh = {}
+                unwritten = () if self._is_writable else self._present.values()
+                self._fresh = {digest: self._fresh[digest] for digest in unwritten if digest in self._fresh}
             if marks is self.recorded.marks and digests is self.recorded.digests:
                 return self.recorded
             announced = load_json(self._directory / ANNOUNCED, AnnouncedChange, MAX_INDEX_SIZE) or AnnouncedChange()

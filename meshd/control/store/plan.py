@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from functools import cached_property
 from typing import Final, NamedTuple, Protocol
@@ -22,12 +22,13 @@ from typing import Final, NamedTuple, Protocol
 import attrs
 
 from meshd.config.documents.directory import LastGoodStore, Texts
-from meshd.config.documents.source import Entry, SourceSet
-from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
+from meshd.config.documents.merge import entry_precedence
+from meshd.config.documents.source import Entry, SourceSet, uncertain_files
+from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written, to_yaml
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, grouped
 from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
-from meshd.config.yaml.document import Key, Origin
+from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError
 from meshd.incremental.persistent import SortedMap, changed_keys
@@ -193,6 +194,9 @@ class _Problem(NamedTuple):
     message: str = ""
 
 
+_Parsed = tuple[tuple[WrittenResource, ...], tuple[Entry, ...]]
+
+
 @attrs.define(eq=False)
 class StoreView:
     """The present content of the store."""
@@ -209,16 +213,35 @@ class StoreView:
     """Returns the stamp of a resource that exists only because a proxy has registered; "" if there is none."""
     was_deleted: Callable[[Key], bool] = lambda _key: True
     """Whether a resource that does not exist may have been deleted here, and did not only exist in another mesh."""
+    in_force: Mapping[str, Sequence[Document]] = attrs.field(factory=dict)
+    """The resources in force by the name of their text, which may have a mistake now."""
     expected: dict[str, str] = attrs.field(factory=dict, init=False)
-    _texts: dict[str, tuple[WrittenResource, ...]] = attrs.field(factory=dict, init=False)
+    _texts: dict[str, bytes | None] = attrs.field(factory=dict, init=False)
+    _parsed: dict[tuple[str, bytes], _Parsed] = attrs.field(factory=dict, init=False)
+
+    def parse(self, name: str, text: bytes | None) -> _Parsed:
+        """Read a present or planned text as the store does. Return its resources and its other parts."""
+        if text is None:
+            return (), ()
+        if (name, text) not in self._parsed:
+            self._parsed[name, text] = read_written(self.loader, text, name)
+        return self._parsed[name, text]
+
+    def entries_of(self, name: str, text: bytes | None) -> tuple[Entry, ...]:
+        """Return all parts of such a text."""
+        resources, others = self.parse(name, text)
+        return (*(each.entry for each in resources), *others)
+
+    def text(self, name: str) -> bytes | None:
+        """Return a present text. The plan depends on it from now on."""
+        if name not in self._texts:
+            self._texts[name] = self.read(name)
+            self.expected[name] = digest_of(self._texts[name])
+        return self._texts[name]
 
     def objects(self, name: str) -> tuple[WrittenResource, ...]:
         """Return the resources in a text."""
-        if name not in self._texts:
-            text = self.read(name)
-            self.expected[name] = digest_of(text)
-            self._texts[name] = () if text is None else read_written(self.loader, text, name)[0]
-        return self._texts[name]
+        return self.parse(name, self.text(name))[0]
 
     def resource_in(self, name: str, key: Key) -> WrittenResource | None:
         """Return a resource, if this text contains it."""
@@ -379,34 +402,88 @@ def plan_delete(
 
 def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
     """Plan to restore whole texts. Texts with equal resources stay as they are, with their comments."""
+    # An empty file counts as one that a program has just begun to write.
+    changed = {
+        name: b"\n" if text == b"" else text for name, text in texts.items() if _must_restore(name, text, present)
+    }
+    in_force = {each.key: name for name in changed for each in present.in_force.get(name, ())}
+    keys = {
+        each.key for name, text in texts.items() for each in (*present.objects(name), *present.parse(name, text)[0])
+    }
+    keys.update(in_force)
+    # A resource may move to another text, or be defined there, too.
+    names = sorted({*texts, *(present.name_of(entry.file) for key in keys for entry in present.content.places(key))})
+    before = _by_key(each for name in names for each in present.objects(name))
+    after = _by_key(
+        each
+        for name in names
+        for each in present.parse(name, changed.get(name, present.text(name)))[0]
+        if name in changed or each.entry.document is not None
+    )
     steps: list[Step] = []
-    changed: dict[str, bytes | None] = {}
-    for name, text in texts.items():
-        before = {each.key: each for each in present.objects(name)}
-        after = {} if text is None else {each.key: each for each in read_written(present.loader, text, name)[0]}
-        planned = [
-            Step(key, action_of(before.get(key), after.get(key)), name, before.get(key), after.get(key))
-            for key in sorted({*before, *after}, key=str)
-        ]
-        steps += planned
-        if any(step.action is not Action.UNCHANGED for step in planned):
-            changed[name] = text
+    for key in sorted(keys, key=str):
+        old, new = before.get(key), after.get(key)
+        if new is not None:
+            action = Action.CONFIGURED if old is None and key in in_force else action_of(old, new)
+            steps.append(Step(key, action, new.origin.file, old, new))
+        else:
+            name = in_force.get(key, old.origin.file if old else "")
+            steps.append(Step(key, Action.DELETED if name in changed else Action.UNCHANGED, name, old))
     return Plan(tuple(steps), changed, dict(present.expected))
 
 
+def _must_restore(name: str, text: bytes | None, present: StoreView) -> bool:
+    before, after = (
+        {each.key: each.stamp for each in present.parse(name, one)[0]} for one in (present.text(name), text)
+    )
+    keeps_last_valid = any(each.key not in after for each in present.in_force.get(name, ()))
+    return before != after or (keeps_last_valid and (text is None or text != present.text(name)))
+
+
+def _by_key(resources: Iterable[WrittenResource]) -> dict[Key, WrittenResource]:
+    """Return the definition that counts for each resource."""
+    ordered = sorted(resources, key=lambda each: entry_precedence(each.entry) if each.entry.document else ())
+    return {each.key: each for each in ordered}
+
+
 def _build_plan(steps: Iterable[Step], present: StoreView) -> Plan:
-    done = tuple(steps)
-    texts = {
-        step.name: _text_of(step.after) if step.after else None for step in done if step.action is not Action.UNCHANGED
-    }
+    done, texts = tuple(steps), dict[str, bytes | None]()
+    for step in done:
+        if step.action is Action.UNCHANGED:
+            continue
+        if not step.problem and uncertain_files(present.entries_of(step.name, present.text(step.name))):
+            reason = f"{step.name} has a part that is no resource, and that would be lost: correct or remove it first"
+            raise ChangeNotPossible("by_hand", [reason])
+        texts[step.name] = _verified_text(step.after, step.name, present) if step.after else None
     return Plan(done, texts, dict(present.expected))
+
+
+def _verified_text(written: WrittenResource, name: str, present: StoreView) -> bytes:
+    """Return a text from which the store reads exactly this resource."""
+    if written.entry.document is None:
+        # Its findings prevent the change.
+        return _text_of(written)
+    for text in _possible_texts(written):
+        if [(each.key, each.stamp) for each in present.parse(name, text)[0]] == [(written.key, written.stamp)]:
+            return text
+    reason = (
+        f"{written.key} at {written.origin} would be read differently from the store: write it as a plain YAML document"
+    )
+    raise ChangeNotPossible("unusable", [reason])
+
+
+def _possible_texts(written: WrittenResource) -> Iterator[bytes]:
+    """Yield those with the user's comments first. The line ends after a final block scalar belong to its value."""
+    yield (text := _text_of(written))
+    yield from (text.removesuffix(b"\n"), text + b"\n")
+    yield to_yaml(written.content).encode("utf-8", "replace")
 
 
 def _text_of(written: WrittenResource) -> bytes:
     """Return the text of a resource, so that it is the same resource wherever it is read."""
     if written.seen:
         written = _reparse(written, written.with_metadata(STAMP, ""))
-    if written.key.namespace not in ("", DEFAULT_NAMESPACE) and "namespace" not in written.value["metadata"]:
+    if written.key.namespace not in ("", DEFAULT_NAMESPACE) and not written.value["metadata"].get("namespace"):
         return written.with_metadata("namespace", written.key.namespace).encode("utf-8", "replace")
     return written.text.encode("utf-8", "replace")
 

@@ -12,6 +12,7 @@ import attrs
 from meshd import __version__
 from meshd.app.control.backup import rollback
 from meshd.app.control.backup.archive import Backup, Files, root_ids
+from meshd.app.control.backup.cluster import ClusterConfiguration
 from meshd.app.control.backup.configuration import Changes, Configuration, open_configuration
 from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.settings import (
@@ -26,7 +27,7 @@ from meshd.app.control.backup.state import DirectoryState, RemoteState, open_sta
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.stores import is_etcd
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, MeshdError
 from meshd.text import first_names, format_count
 
 STATE, CONFIGURATION, SETTINGS = REPLACEABLE_PARTS = ("state", "configuration", "settings")
@@ -93,8 +94,14 @@ class Restore:
             with installation.as_service():
                 # A control plane with the CA but without the policies would allow everything.
                 await self._write_configuration(store, changes)
-                if writes_state:
-                    await self._write_state(state)
+                try:
+                    if writes_state:
+                        await self._write_state(state)
+                except (MeshdError, OSError):
+                    # A remote state may be written despite the error, and then needs its policies.
+                    if isinstance(state, DirectoryState):
+                        await self._undo_configuration(store, changes)
+                    raise
         return postponed
 
     def _plan_settings(self) -> Files:
@@ -178,6 +185,14 @@ class Restore:
             if not self.options.dry_run:
                 await store.write(changes, self._present.store)
             self._report(f"the configuration in {store.place}: {format_count(len(changes), 'changed file')}")
+
+    async def _undo_configuration(self, store: Configuration, changes: Changes) -> None:
+        if changes and not isinstance(store, ClusterConfiguration):
+            written = {name: text for name, text in changes.items() if text is not None}
+            await store.write({name: self._present.store.get(name) for name in changes}, written)
+            self.options.report(
+                f"put the previous configuration back into {store.place}, because the state cannot be written"
+            )
 
     async def _write_state(self, state: DirectoryState | RemoteState) -> None:
         now, keep_tokens = self.deps.wall_clock(), self.options.keep_tokens

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from collections.abc import AsyncIterator
@@ -20,6 +21,7 @@ from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.control.replication import open_shared_state
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
+from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas import receipts, sync
@@ -29,6 +31,7 @@ from meshd.control.replicas.state import REPORTS_PREFIX, is_shared_name
 from meshd.control.store.directory import JOURNAL
 from meshd.errors import ConfigError
 
+IN_USE: Final = "a control plane uses this directory: stop it first"
 PROCESS_FILES: Final = frozenset(
     {LOCK_FILE, sync.LOCK, sync.FILE, LOCATION_FILE, JOURNAL, receipts.DIRECTORY, REPORTS_PREFIX.rstrip("/")}
 )
@@ -85,8 +88,23 @@ class DirectoryState:
     async def check_writable(self) -> None:
         """Raises ConfigError if a control plane uses the directory, or if it cannot be replaced."""
         check_unused(self.directory, self.directory / LOCK_FILE)
+        if self._is_used_without_lock():
+            raise ConfigError(IN_USE, origin=self.place)
         if await trio.Path(self.directory).is_mount():
             raise ConfigError("is a mount point: restore into a directory below it, with --state", origin=self.place)
+
+    def _is_used_without_lock(self) -> bool:
+        """Whether a control plane runs whose lock file was deleted with the directory."""
+        running = discovery.find_running(os.environ)
+        if running is not None and running.state:
+            return Path(running.state).resolve() == self.directory.resolve()
+        store = self.location.store
+        return (
+            self.location.is_directory
+            and not (self.directory / LOCK_FILE).exists()
+            and store.exists()
+            and is_locked(store)
+        )
 
     async def write(self, backup: Backup, suffix: str) -> str:
         """Replace the directory in one step. Return the new name of the old one; "" if there was none."""
@@ -102,6 +120,10 @@ class DirectoryState:
             if directory.exists() and any(directory.iterdir()):
                 old = str(directory.rename(directory.with_name(f"{directory.name}.{suffix}")))
             staged.rename(directory)
+        except OSError:
+            if old:
+                Path(old).rename(directory)
+            raise
         finally:
             shutil.rmtree(staged, ignore_errors=True)
         files.flush_directory(directory.parent)
@@ -111,7 +133,7 @@ class DirectoryState:
 def check_unused(directory: Path, lock: Path) -> None:
     """Raises ConfigError if a control plane has the lock of a directory."""
     if lock.exists() and is_locked(lock):
-        raise ConfigError("a control plane uses this directory: stop it first", origin=str(directory))
+        raise ConfigError(IN_USE, origin=str(directory))
 
 
 @attrs.frozen

@@ -4,13 +4,13 @@ Source: Kubernetes' "API Concepts" (dry run, preconditions, field validation) an
 
 An API server writes one object at a time. Therefore the control plane first tries all of them with a dry run, and
 writes nothing unless the server accepts every object. Operators see the resulting objects, including defaults,
-changes by webhooks and fields of other owners.
+changes by webhooks and fields of other owners. If a write fails nevertheless, the written objects are put back.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlencode
@@ -75,6 +75,8 @@ MAX_WRITE_ATTEMPTS: Final = 5
 
 WATCH_TIMEOUT: Final = 5 * SECONDS
 """How long to wait for the written objects to return through the watch. A webhook may have changed them."""
+UNDO_TIMEOUT: Final = 20 * SECONDS
+"""The time for putting objects back. It is shorter than a pod's time to stop."""
 CHECK_INTERVAL: Final = 0.02 * SECONDS
 LIST_BREAK_EVEN: Final = 10
 """A page of this many objects costs about as much as one object."""
@@ -179,6 +181,29 @@ class ObjectClient:
                 break
         raise ConcurrentChange(f"{self.key} was changed at the same time: check the latest version, then try again")
 
+    async def undo(self, before: Value | None, written: str) -> str:
+        """Put the previous object back, if the present one has the digest ``written``. Return the resulting digest.
+
+        Raises:
+            ServiceError: the server rejected the request.
+        """
+        existing = next(iter(await self.fetch()), None)
+        if (digest := digest_of(text_of(existing) if existing else None)) != written:
+            return digest
+        if before is None:
+            return await self.execute(PlannedObjectWrite(None, existing))
+        metadata = {name: each for name, each in before["metadata"].items() if name not in ("uid", "resourceVersion")}
+        if existing is not None:
+            metadata["resourceVersion"] = existing["metadata"]["resourceVersion"]
+        method, path = ("PUT", self._object) if existing else ("POST", self.collection)
+        restored = await self.server.exchange(
+            method, f"{path}?fieldManager={MANAGER}", {**before, "metadata": metadata}
+        )
+        if owners := metadata.get("managedFields"):
+            # The server has made meshd the owner of the restored fields, with which the next apply would conflict.
+            await self.server.exchange("PATCH", self._path(), [_set_metadata("managedFields", owners)], PATCH)
+        return digest_of(text_of(restored))
+
     async def _write_once(self, write: PlannedObjectWrite, existing: Value | None) -> str:
         if write.value is None:
             if existing is not None:
@@ -196,10 +221,7 @@ class ObjectClient:
         """Make meshd the owner of the fields of these owners. The object's values stay the same."""
         metadata = existing["metadata"]
         owners = take_ownership(metadata, self.resource.api_version, write.adopt, whole=write.whole)
-        patch = [
-            {"op": "replace", "path": "/metadata/managedFields", "value": owners},
-            {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata["resourceVersion"]},
-        ]
+        patch = [_set_metadata("managedFields", owners), _set_metadata("resourceVersion", metadata["resourceVersion"])]
         return await self.server.exchange("PATCH", self._path(), patch, PATCH)
 
     @property
@@ -286,7 +308,7 @@ class ClusterStore:
         ]
         return DryRunResult(
             attrs.evolve(plan, steps=steps, texts=changed),
-            partial(self._write, writes),
+            partial(self._write, writes, changed),
             tuple(finding for each in tried for finding in each.refused),
             tuple(finding for each in tried for finding in each.found),
         )
@@ -367,21 +389,55 @@ class ClusterStore:
             found=(*findings, *warning_findings(written, warnings)),
         )
 
-    async def _write(self, writes: list[tuple[Key, PlannedObjectWrite]]) -> None:
-        """Write the objects. Proxies receive all changes together."""
+    async def _write(self, writes: list[tuple[Key, PlannedObjectWrite]], texts: Mapping[str, bytes | None]) -> None:
+        """Write all objects, or none. Proxies receive all changes together. ``texts``: the results of the dry run."""
         digests: dict[str, str] = {}
+        attempted: dict[Key, Value | None] = {}
         with closing(self.connect()) as server, self.source.gathering():
 
             async def execute(key: Key, write: PlannedObjectWrite) -> None:
-                digests[address_of(key)] = await self._client(server, key).execute(write)
+                # A write may take effect although its response is lost.
+                address = address_of(key)
+                attempted[key], digests[address] = write.existing, digest_of(texts[address])
+                try:
+                    digests[address] = await self._client(server, key).execute(write)
+                except ConcurrentChange:
+                    del attempted[key], digests[address]
+                    raise
 
             try:
                 await _gather_responses([partial(execute, key, write) for key, write in writes])
             except (ServiceError, ConcurrentChange) as error:
                 problem = _write_error(error) if isinstance(error, ServiceError) else error
-                raise (_partial_write_error(problem, digests) if digests else problem) from error
-            with trio.move_on_after(WATCH_TIMEOUT):
-                await wait_until(lambda: self.source.objects.has_digests(digests), CHECK_INTERVAL)
+                left = await self._undo(server, attempted, digests)
+                raise (_partial_write_error(problem, left) if left else problem) from error
+            except trio.Cancelled:
+                await self._undo(server, attempted, digests)
+                raise
+            await self._wait_watch(digests)
+
+    async def _undo(
+        self, server: ApiServer, before: Mapping[Key, Value | None], written: Mapping[str, str]
+    ) -> list[Key]:
+        """Put objects back. Return those for which this has failed."""
+        digests: dict[str, str] = {}
+
+        async def undo(key: Key) -> None:
+            with suppress(MeshdError):
+                digests[address_of(key)] = await self._client(server, key).undo(before[key], written[address_of(key)])
+
+        with trio.move_on_after(UNDO_TIMEOUT, shield=True):
+            await _gather_responses([partial(undo, key) for key in before])
+            await self._wait_watch(digests)
+        return [key for key in before if address_of(key) not in digests]
+
+    async def _wait_watch(self, digests: Mapping[str, str]) -> None:
+        with trio.move_on_after(WATCH_TIMEOUT):
+            await wait_until(lambda: self.source.objects.has_digests(digests), CHECK_INTERVAL)
+
+
+def _set_metadata(name: str, value: object) -> Value:
+    return {"op": "replace", "path": f"/metadata/{name}", "value": value}
 
 
 def _desired_value(written: WrittenResource, client: ObjectClient) -> Value:
@@ -435,9 +491,11 @@ def _write_error(error: ServiceError, written: WrittenResource | None = None) ->
     return NotWritable(f"{where}meshd has no right to {right}: {GRANT_HINT}; {KUBECTL_HINT}")
 
 
-def _partial_write_error(error: MeshdError, digests: Mapping[str, str]) -> NotWritable:
-    named = first_names((str(key_at(address)) for address in digests), MAX_LISTED_REASONS)
-    return NotWritable(f"{error}; the control plane had already written {named}, and `meshd rollback` reverts that")
+def _partial_write_error(error: MeshdError, keys: Iterable[Key]) -> NotWritable:
+    named = first_names(map(str, keys), MAX_LISTED_REASONS)
+    return NotWritable(
+        f"{error}; {named} may be written, and could not be put back: see `meshd history`, then `meshd rollback`"
+    )
 
 
 async def _gather_responses(requests: list[Callable[[], Awaitable[T]]]) -> list[T]:

@@ -226,13 +226,14 @@ async def _mistakes(cluster: Cluster, store: ClusterStore) -> None:
     cluster.do("PATCH", f"{GROUP}/shop", {"spec": {"hosts": ["other.example.com"]}})
     with pytest.raises(ConcurrentChange, match="changed at the same time"):
         await late.write()
-    # One by one is how a cluster writes.
+    # A cluster writes one object at a time, so the first one is put back.
     late = await apply(store, f"{ROUTE.replace('name: shop', 'name: other')}---\n{ROUTE}", force=True)
     cluster.do("PATCH", f"{GROUP}/shop", {"spec": {"hosts": ["another.example.com"]}})
-    with pytest.raises(
-        NotWritable, match=r"same time.*; the control plane had already written VirtualService default/other, and"
-    ):
+    with pytest.raises(ConcurrentChange, match="changed at the same time"):
         await late.write()
+    assert [status for method, path, status, *_ in cluster.said if (method, path) == ("DELETE", f"{GROUP}/other")] == [
+        200
+    ]
 
 
 async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
