@@ -25,8 +25,9 @@ from meshd.errors import ConfigError, MeshdError
 
 MAX_FIELD_LENGTH = 512
 """Characters of one value. The limit prevents a peer from filling the disk with long values."""
-OPERATOR_EVENTS = frozenset(
+SHARED_EVENTS = frozenset(
     {
+        "certificate_used",
         "configuration_changed",
         "configuration_not_changed",
         "quota_reset",
@@ -35,7 +36,7 @@ OPERATOR_EVENTS = frozenset(
         "requests_watched",
     }
 )
-"""The actions of operators that do not change the shared state."""
+"""The events that all control planes need, and that do not change the shared state."""
 
 
 class AuditWriteError(MeshdError):
@@ -65,7 +66,7 @@ class AuditLog:
         self._held: list[bytes] | None = None
         self._failed = False
         self.share: Callable[[bytes], object] | None = None
-        """Takes the lines of ``OPERATOR_EVENTS`` instead of the file, if that is lost with its pod. May raise OSError."""
+        """Takes the lines of ``SHARED_EVENTS`` instead of the file, if that is lost with its pod. May raise OSError."""
 
     @contextlib.contextmanager
     def holding(self) -> Iterator[list[bytes]]:
@@ -90,7 +91,7 @@ class AuditLog:
         for name, value in fields.items():
             record[name] = value[:MAX_FIELD_LENGTH] if isinstance(value, str) else value
         line = json.dumps(record, separators=(",", ":")).encode("ascii") + b"\n"
-        if self.share is None or self._held is not None or event not in OPERATOR_EVENTS:
+        if self.share is None or self._held is not None or event not in SHARED_EVENTS:
             self.append(line)
             return
         try:
@@ -194,7 +195,7 @@ class IssuedCertificate:
 
 
 def unexpired_certificates(log: Path, now: float) -> Iterator[IssuedCertificate]:
-    """Yield the certificates of the log that have not expired, in no particular order.
+    """Yield the certificates of the log that have not expired, once for each node that has got or used them.
 
     Raises:
         OSError: a file of the log cannot be read.
@@ -210,7 +211,7 @@ def unexpired_lines(log: Path, now: float) -> Iterator[tuple[bytes, float]]:
 def _read_unexpired(log: Path, now: float) -> Iterator[tuple[bytes, IssuedCertificate]]:
     for path in sorted(log.parent.glob(f"{log.name}*")):
         for line in _read_lines(path):
-            if b'"certificate_issued"' not in line:
+            if b'"certificate_issued"' not in line and b'"certificate_used"' not in line:
                 continue
             try:
                 row = json.loads(line)

@@ -52,6 +52,8 @@ class TlsInfo:
     """All URIs in the certificate, also those of a web certificate, which identify nobody in the mesh."""
     peer_intermediates: int = 0
     """The number of certificates between a client's web certificate and its root."""
+    peer_authorities: tuple[bytes, ...] = attrs.field(default=(), repr=False)
+    """The verified certificates above the peer's, the root last. Only the control plane's API sets them."""
 
     def peer_pem(self) -> str:
         """The certificate of the peer in PEM form."""

@@ -147,7 +147,7 @@ class Components:
         serials = dict.fromkeys(self.nodes.silent.endpoints, "") | {node.key: node.serial for node in self.nodes}
         for key, serial in serials.items():
             try:
-                self.authority.bans.check(key.spiffe_id, node=key.name, serial=serial, refresh=False)
+                self.authority.bans.check(key.spiffe_id, node=key.name, serial=serial)
             except IdentityError as error:
                 self.nodes.remove(key)
                 logger.warning("a node is banned", extra={"node": key.name, "why": str(error)})

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import attrs
 import trio
 
 from meshd.certs.tls.contexts import TlsContexts
-from meshd.certs.tls.peers import verify_spiffe
+from meshd.certs.tls.peers import verified_chain, verify_spiffe
 from meshd.errors import ConnectionLost, DeadlineExceeded, IdentityError, MeshdError, ProtocolError
 from meshd.net.abc import Connection, Listener
 from meshd.net.http.handler import Drain, Handler
@@ -66,7 +67,12 @@ def make_tls_handshaker(contexts: TlsContexts, trust_domain: str) -> TlsHandshak
 
     async def secure(connection: Connection) -> Connection:
         context = contexts.mesh_server(alpn=ALPN, require_client_certificate=False)
-        return await wrap_server(connection, context, verify=verify)
+        secured = await wrap_server(connection, context, verify=verify)
+        if secured.tls is not None and secured.tls.peer_uri:
+            # If Python reports no chain, only ``end_connections`` removes the clients of a removed root.
+            with suppress(IdentityError):
+                secured.tls = attrs.evolve(secured.tls, peer_authorities=tuple(verified_chain(secured.ssl_object)[1:]))
+        return secured
 
     return secure
 

@@ -63,6 +63,8 @@ class Caller:
     """The service account that a cluster has confirmed for the bearer token."""
     serial: str = attrs.field(default="", kw_only=True)
     """The serial number of the client certificate, in hexadecimal."""
+    chain: tuple[bytes, ...] = attrs.field(default=(), kw_only=True, repr=False)
+    """The client certificate and its authorities in DER, the root last."""
     registered: bool = attrs.field(default=False, kw_only=True)
     """Whether ``node`` is a registered proxy of this identity."""
 

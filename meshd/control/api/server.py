@@ -38,6 +38,7 @@ from meshd.control.api.requests import (
     uncached_response,
 )
 from meshd.control.audit import AuditWriteError
+from meshd.control.ca.acceptance import certificate_refusal
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.peers.messages import EXCHANGE_PATH
 from meshd.control.quotas.api import QuotaLeaseApi
@@ -55,6 +56,7 @@ from meshd.protocol.messages.proxy import (
     NODE_HEADER,
     BundleResponse,
     CertificateRequest,
+    CertificateResponse,
     ErrorBody,
     NodesResponse,
     read,
@@ -109,7 +111,7 @@ class ControlApi:
         self._by_path: dict[tuple[bytes, str], Handler] = {
             (b"GET", "/v1/bundle"): self._bundle,
             (b"POST", "/v1/certificates"): self._certificates,
-            (b"PUT", "/v1/registration"): polling.register,
+            (b"PUT", "/v1/registration"): self._register,
             (b"DELETE", "/v1/registration"): polling.unregister,
             (b"GET", "/v1/config"): polling.config,
             (b"POST", "/v1/parts"): polling.parts,
@@ -185,10 +187,15 @@ class ControlApi:
             if handler is None:
                 return refusal_response(self._no_route_error(stream.request.method, path))
             body = await read_body(stream, self._limits_for(path, caller))
+            if body:
+                # A client can delay its body.
+                self._check_certificate(caller)
             query = stream.request.query.decode("ascii", "replace")
             request = Request(stream.request.method, path, stream.request.headers, body, caller, query)
             return await self.for_mesh(request, handler)
         except Refusal as refusal:
+            if refusal.code == "certificate_expired":
+                stream.close_after()
             return refusal_response(refusal)
         except ConfigError as error:
             return refusal_response(Refusal(400, "bad_request", str(error)))
@@ -232,6 +239,7 @@ class ControlApi:
 
     def _admit(self, stream: ServerStream) -> Caller:
         caller = self._caller(stream)
+        self._check_certificate(caller)
         if caller.is_control_plane:
             # It has already limited the requests that it passes on.
             return caller
@@ -246,14 +254,6 @@ class ControlApi:
         spiffe, expiry, serial = None, 0.0, ""
         if tls is not None and tls.peer_uri:
             spiffe, expiry, serial = _read_identity(tls.peer_uri, tls.peer_certificate)
-            if spiffe.trust_domain != self._context.authority.trust_domain:
-                raise Refusal(403, "other_mesh", f"{spiffe} belongs to another mesh")
-            # The handshake may have been long ago. A connection must not be used after its certificate has expired.
-            if expiry <= self._context.wall_clock():
-                raise Refusal(
-                    401, "certificate_expired", "the client certificate has expired since the connection was opened"
-                )
-            self._refuse_banned(spiffe, headers, serial)
         connection, node = stream.connection, _decode_header(headers.get(NODE_HEADER))
         return Caller(
             connection.peer,
@@ -263,15 +263,25 @@ class ControlApi:
             node,
             connection.local.host,
             serial=serial,
+            chain=(tls.peer_certificate, *tls.peer_authorities) if tls and spiffe else (),
             registered=spiffe is not None and self._context.nodes.get(NodeKey(str(spiffe), node)) is not None,
         )
 
-    def _refuse_banned(self, spiffe: SpiffeId, headers: Headers, serial: str) -> None:
-        node = _decode_header(headers.get(NODE_HEADER))
-        try:
-            self._context.authority.bans.check(str(spiffe), node=node, serial=serial, refresh=False)
-        except IdentityError as error:
-            raise Refusal(403, "banned", str(error)) from error
+    def _check_certificate(self, caller: Caller) -> None:
+        if (refusal := certificate_refusal(self._context.authority, caller)) is None:
+            return
+        node = self._context.nodes.get(NodeKey(str(caller.spiffe), caller.node))
+        if refusal.code == "banned" and node is not None and node.serial == caller.serial:
+            # Callers would reject this endpoint.
+            self._context.nodes.remove(node.key)
+        raise refusal
+
+    async def _register(self, request: Request) -> Response:
+        response = await self.polling.register(request)
+        # The proxy of a pod requests its certificates itself, and thousands of them may move to this control plane.
+        if self.polling.node_of(request).pod is None:
+            self._context.issuer.record_use(request.caller)
+        return response
 
     async def _bundle(self, request: Request) -> Response:
         bundle = self._context.authority.bundle
@@ -289,10 +299,13 @@ class ControlApi:
         caller, issuer = request.caller, self._context.issuer
         if self._context.review is not None and caller.may_be_of_cluster:
             caller = await issuer.confirm_account(caller, self._context.review, trio.current_time())
-        response = await self._context.authority.agreement.settle(
-            lambda: issuer.issue(caller, message, trio.current_time())
-        )
-        return uncached_response(write(response))
+
+        def issue() -> CertificateResponse:
+            # The agreement may bring a ban from another control plane.
+            self._check_certificate(caller)
+            return issuer.issue(caller, message, trio.current_time())
+
+        return uncached_response(write(await self._context.authority.agreement.settle(issue)))
 
 
 def _cost_of(caller: Caller, path: str) -> float:

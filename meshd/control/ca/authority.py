@@ -26,7 +26,7 @@ from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crl import list_blocks, read_lists
 from meshd.certs.x509.crypto import describe, make_key_and_request
-from meshd.certs.x509.roots import TrustBundle
+from meshd.certs.x509.roots import TrustBundle, der
 from meshd.control.audit import latest_expiry
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.new_root import ExistingMesh, check_new_ca
@@ -172,7 +172,9 @@ class Authority:
             lists.open(self.signer)
         self.trust_domain = self.signer.bundle.trust_domain
         self._store_root(self.signer)
-        self.bundle: TrustBundle
+        self.removed_roots: dict[bytes, float] = {}
+        """When this process has stopped trusting a root (DER). Connections from before may still be open."""
+        self.bundle: TrustBundle = self.signer.bundle
         """Every trusted root, the signing root first, and the revocation lists."""
         self._renew_trust()
 
@@ -327,7 +329,9 @@ class Authority:
         files.write(self.state / SIGNING_ROOT, ca.bundle.roots[0].encode("ascii"))
 
     def _renew_trust(self) -> None:
+        known = self.removed_roots | dict.fromkeys(map(der, self.bundle.roots), self.wall_clock())
         self.bundle, self._cross_signed = self._collect_roots()
+        self.removed_roots = {root: known[root] for root in known.keys() - map(der, self.bundle.roots)}
         # The versions of the roots alone, and of the whole bundle, are kept, because every waiting poll compares them.
         self._versions = self.bundle.roots_only.version, self.bundle.version
 

@@ -76,13 +76,12 @@ def check_name(kind: str, name: str, trust_domain: str) -> str:
             raise ConfigError(f"{name!r} is not a valid node name; `meshd proxy-status` lists the nodes")
         return name
     if kind == SERIAL:
-        plain = name.lower().replace(":", "").lstrip("0")
-        if not _SERIAL.fullmatch(plain):
+        if not is_serial(name):
             raise ConfigError(
                 f"{name!r} is not a serial number: expected 8 to 40 hexadecimal digits, as `meshd cert show` "
                 "prints them. For the name of a proxy or node, use --node"
             )
-        return plain
+        return _plain_serial(name)
     try:
         identity = SpiffeId.parse(name)
     except IdentityError as error:
@@ -94,6 +93,21 @@ def check_name(kind: str, name: str, trust_domain: str) -> str:
     if (identity.trust_domain, identity.path) == (trust_domain, CONTROL_PATH):
         raise ConfigError("the identity of the control plane cannot be banned")
     return str(identity)
+
+
+def is_serial(name: str) -> bool:
+    """Whether a name is a serial number, in one of the forms that programs print."""
+    return _SERIAL.fullmatch(_plain_serial(name)) is not None
+
+
+def _plain_serial(name: str) -> str:
+    return name.lower().replace(":", "").lstrip("0")
+
+
+def node_names(node: str, identity: str) -> tuple[str, ...]:
+    """Return the names under which a node can be banned: in all namespaces, and in that of its identity."""
+    namespace = identity.partition("/ns/")[2].partition("/")[0]
+    return (node, f"{node}.{namespace}") if namespace else (node,)
 
 
 class Bans:
@@ -137,7 +151,7 @@ class Bans:
     def all(self) -> tuple[Ban, ...]:
         """Every ban in force, the oldest first.
 
-        This is read for every signature, so it first checks whether the directory has changed.
+        This is read for every request, so it first checks whether the directory has changed.
         """
         try:
             directory = self._stat_directory()
@@ -188,21 +202,21 @@ class Bans:
             )
         return found
 
-    def check(self, identity: str, *, node: str = "", serial: str = "", refresh: bool = True) -> None:
+    def check(self, identity: str, *, node: str = "", serial: str = "") -> None:
         """Check whether the sender of a request is banned.
 
         Args:
             identity: The SPIFFE ID.
             node: The name of the node, "" if it is unknown.
             serial: The serial number of its certificate in hexadecimal, or only its ``machine_prefix``; or "".
-            refresh: Whether to read new bans first.
 
         Raises:
             IdentityError: it is banned. The message contains the reason if one was given.
         """
-        if not (self.all if refresh else self._known):
+        if not self.all:
             return
-        for key in ((IDENTITY, identity), (NODE, node), (SERIAL, serial), (_PREFIX, prefix_of(serial))):
+        nodes = ((NODE, each) for each in node_names(node, identity))
+        for key in ((IDENTITY, identity), *nodes, (SERIAL, serial), (_PREFIX, prefix_of(serial))):
             if (ban := self._by_key.get(key)) is not None:
                 subject = "this certificate" if ban.kind == SERIAL else f"{ban.kind} {ban.name}"
                 reason = f": {ban.reason}" if ban.reason else ""

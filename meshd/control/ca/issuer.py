@@ -12,11 +12,13 @@ from __future__ import annotations
 import hmac
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
 import attrs
 
+from meshd.caches import put_or_reset
 from meshd.certs.authority import IssuedChain, Subject
 from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
@@ -24,7 +26,7 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import check_request, request_pin
 from meshd.control.api.handshakes import RepeatedFailures
 from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback_ip
-from meshd.control.audit import AuditLog
+from meshd.control.audit import AuditLog, AuditWriteError
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.bans import NODE
 from meshd.control.ca.serials import machine_prefix, prefix_of
@@ -39,6 +41,8 @@ log = logging.getLogger(__name__)
 
 DEFAULT_NAMESPACE = "default"
 DEFAULT_ACCOUNT = "default"
+MAX_RECORDED_USES = 50_000
+"""Above this number, the audit log gets some lines twice."""
 
 
 AccountTokenReview = Callable[[str], Awaitable[ServiceAccount]]
@@ -97,6 +101,8 @@ class Issuer:
         self._local_secret = local_secret
         self._requests = Buckets(rates.per_caller)
         self._failures = Buckets(rates.failures)
+        self._recorded: dict[tuple[str, str], None] = {}
+        """The serial numbers that the audit log has, each with a node."""
         self.issued = 0
         self.refused = 0
         self.locked_out = RepeatedFailures()
@@ -138,6 +144,7 @@ class Issuer:
         except IdentityError as error:
             raise self._refuse(caller, by, error, now) from error
         self.issued += 1
+        put_or_reset(self._recorded, (issued.summary.serial, node), None, MAX_RECORDED_USES)
         self.locked_out.forget(_name_of(caller))
         bundle = self._authority.bundle
         return CertificateResponse(
@@ -149,6 +156,25 @@ class Issuer:
             bundle.foreign,
             bundle.banned,
         )
+
+    def record_use(self, caller: Caller) -> None:
+        """Record the certificate of a registered proxy, so that a ban of its name finds it.
+
+        `meshd join` and node agents request certificates under the name of the machine.
+        """
+        if (key := (caller.serial, caller.node)) in self._recorded:
+            return
+        # The next registration tries again. A full disk is no reason to withhold the configuration.
+        with suppress(AuditWriteError):
+            self._audit.write(
+                "certificate_used",
+                identity=str(caller.spiffe),
+                serial=caller.serial,
+                not_after=caller.certificate_expiry,
+                node=caller.node,
+                peer=str(caller.peer),
+            )
+            put_or_reset(self._recorded, key, None, MAX_RECORDED_USES)
 
     async def confirm_account(self, caller: Caller, review: AccountTokenReview, now: float) -> Caller:
         """Return the caller with the service account that a cluster confirms for its token.

@@ -10,7 +10,7 @@ import attrs
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.config.model.hosts import matches_workload_name
 from meshd.control.audit import IssuedCertificate
-from meshd.control.ca.bans import IDENTITY, NODE, Ban
+from meshd.control.ca.bans import IDENTITY, NODE, Ban, node_names
 from meshd.errors import ConfigError, IdentityError
 from meshd.text import similar_names
 
@@ -58,13 +58,18 @@ def find_node(name: str, owners: Iterable[CertificateOwner], banned: Iterable[st
         banned: The nodes that are banned already. The audit log may no longer contain their certificates.
 
     Returns:
-        The name of the node; an unknown name is returned unchanged.
+        The name of the node, with its namespace if another namespace has the same node. An unknown name is returned unchanged.
 
     Raises:
         ConfigError: several nodes have this name.
     """
     owners, banned = tuple(owners), tuple(banned)
-    nodes = {each.node for each in owners if each.has_full_name(name)} | ({name} & {*banned})
+    if name in banned or any(each.node == name for each in owners):
+        return name
+    named = [each for each in owners if each.has_full_name(name)]
+    nodes, namespaces = {each.node for each in named}, {"", *(each.namespace for each in named)}
+    if nodes.isdisjoint(banned) and any(each.node in nodes and each.namespace not in namespaces for each in owners):
+        nodes = {node_names(each.node, each.identity)[-1] for each in named}
     nodes = nodes or {each.node for each in owners if each.is_named(name)}
     nodes = nodes or {each for each in banned if name.startswith(f"{each}.") or name.endswith(f"/{each}")}
     if len(nodes) > 1:
@@ -77,7 +82,9 @@ def find_node(name: str, owners: Iterable[CertificateOwner], banned: Iterable[st
 
 def is_known(ban: Ban, owners: Iterable[CertificateOwner]) -> bool:
     """Whether the banned node or identity has ever had a certificate. Serial numbers can come from other logs."""
-    return ban.kind not in {NODE, IDENTITY} or any(ban.name in {each.node, each.identity} for each in owners)
+    return ban.kind not in {NODE, IDENTITY} or any(
+        ban.name in {*node_names(each.node, each.identity), each.identity} for each in owners
+    )
 
 
 def similar_targets(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, ...]:

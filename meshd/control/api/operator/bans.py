@@ -16,7 +16,18 @@ from meshd.control.api.operator.roles import Operator, Role, RoleGuard
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
 from meshd.control.audit import IssuedCertificate, unexpired_certificates
 from meshd.control.ca.authority import AUDIT_LOG, BANS_DIRECTORY
-from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name, sanitize_reason
+from meshd.control.ca.bans import (
+    IDENTITY,
+    NODE,
+    SERIAL,
+    Ban,
+    Bans,
+    active_bans,
+    check_name,
+    is_serial,
+    node_names,
+    sanitize_reason,
+)
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import BanRequest, BanRow, BansResponse
@@ -49,14 +60,18 @@ class BanEditor:
         Raises:
             ConfigError: several proxies have this name.
         """
-        if not message.node:
+        if not message.node and (not message.what or "/" in message.what or is_serial(message.what)):
             return message
         try:
             owners = self._owners()
         except OSError:
             # The ban of a complete name must work all the same.
             return message
-        banned = (each.name for each in self._store.all if each.kind == NODE)
+        banned = [each.name for each in self._store.all if each.kind == NODE]
+        if not message.node:
+            if message.what not in banned and not any(each.has_full_name(message.what) for each in owners):
+                return message
+            message = attrs.evolve(message, what="", node=message.what)
         return attrs.evolve(message, node=find_node(message.node, owners, banned))
 
     def begin(self, target: str, node: str = "", reason: str = "") -> Ban:
@@ -84,12 +99,15 @@ class BanEditor:
         Raises:
             OSError: the audit log cannot be read.
         """
-        prefix = machine_prefix(ban.name) if ban.kind == NODE else None
-        return tuple(
-            each
-            for each in unexpired_certificates(self.state / AUDIT_LOG, ban.since)
-            if getattr(each, ban.kind) == ban.name or prefix_of(each.serial) == prefix
-        )
+        prefix = machine_prefix(ban.name)
+
+        def is_affected(issued: IssuedCertificate) -> bool:
+            if ban.kind == NODE:
+                return ban.name in node_names(issued.node, issued.identity) or prefix_of(issued.serial) == prefix
+            return ban.name in (issued.identity, issued.serial)
+
+        affected = filter(is_affected, unexpired_certificates(self.state / AUDIT_LOG, ban.since))
+        return tuple({each.serial: each for each in affected}.values())
 
     def finish(self, ban: Ban, certificates: tuple[IssuedCertificate, ...]) -> BanRow:
         """Send the affected certificates to the proxies, so that they reject them. Raises as ``begin``."""

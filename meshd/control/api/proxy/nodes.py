@@ -341,7 +341,7 @@ class NodeAgentApi:
         """Return the machine whose agent sent the request.
 
         Raises:
-            Refusal: the sender is not a node agent, or is banned.
+            Refusal: the sender is not a node agent.
         """
         spiffe = request.caller.spiffe
         if spiffe is None:
@@ -349,10 +349,6 @@ class NodeAgentApi:
             raise Refusal(401, "certificate_required", "this request needs the certificate of a node agent", hint=hint)
         if not spiffe.node:
             raise Refusal(403, "no_node", f"{spiffe} is not the identity of a node agent")
-        try:
-            self._authority.bans.check(str(spiffe), node=spiffe.node)
-        except IdentityError as error:
-            raise Refusal(403, "banned", str(error)) from error
         return spiffe.node
 
     def _current(self, node: str) -> EncodedWorkloadEntries | None:
