@@ -178,6 +178,8 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             else:
                 await start_upload(exchange, stream, head, attempts.end_upload)
             outcome = await stream.receive_head(exchange)
+            if head is not exchange.request and outcome.status not in _UNREAD_STATUSES:
+                lease.pooled.sent_metadata = exchange.config.node_metadata
             _end_attempt(attempts, host, outcome, started)
         except (MeshdError, OSError) as error:
             outcome = error
@@ -207,6 +209,8 @@ def _respond_to_failure(attempts: UpstreamAttempts, error: Exception) -> Respons
 # The record of one attempt.
 
 _SERVICE_TIME: Final = b"x-envoy-upstream-service-time"
+_UNREAD_STATUSES: Final = frozenset((400, 414, 431))
+"""A proxy may send these without having read the headers of the request."""
 _GRPC_UNKNOWN: Final = 2
 """The status that the caller sees when a gRPC call ends without one."""
 
@@ -346,7 +350,8 @@ def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: Poo
             exchange.stream.expectation = "forwarded"
     metadata = exchange.config.node_metadata
     if pooled.mtls and pooled.sent_metadata is not metadata:
-        pooled.sent_metadata = metadata
+        # Each request has it until a response shows that the peer has read it.
+        pooled.sent_metadata = None
         if metadata:
             head.headers.set(peers.HEADER, metadata)
     return head
