@@ -74,6 +74,13 @@ class ProxyLimits:
     """Minimum bytes per second of a request body during ``body_timeout`` (as Kestrel's MinRequestBodyDataRate)."""
     replay_bytes: int = 1 * MIB
     """Bytes of a request body that the proxy keeps for a retry (Envoy's per_connection_buffer_limit_bytes)."""
+    endpoint_wait: float = 0.0
+    """How long requests and new TCP connections wait after the last instance of their service has left or has become
+    unreachable. After this time, they fail at once until the service is back. Labelled Docker containers and their
+    gateway use 15 s (Caddy's lb_try_duration is also off by default). Not with --envoy. 0: no wait."""
+    waiting_calls: int = 1024
+    """Requests and TCP connections of one process that wait during ``endpoint_wait``. Further ones fail at once
+    (Envoy's default for pending requests)."""
     dns_refresh: float = 60 * SECONDS
     """Time between two DNS queries for a name when the DNS server sends no TTL (Istio's dnsRefreshRate)."""
     dns_retry: float = 2 * SECONDS

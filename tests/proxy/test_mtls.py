@@ -444,3 +444,12 @@ async def test_every_stream_knows_the_caller_that_the_first_one_names(nursery, a
     lines = mesh.server_side.metrics().splitlines()
     (line,) = [each for each in lines if each.startswith("istio_requests_total{") and 'response_code="200"' in each]
     assert 'source_workload="shop"' in line
+
+
+async def test_the_caller_is_named_again_after_a_request_that_the_peer_has_not_read(nursery, autojump_clock):
+    mesh = await SidecarPair().start(nursery, http2=True)
+    mesh.app.script(answer(431), answer(200))
+    for is_known in (False, True):
+        await mesh.call()
+        (pooled,) = mesh.client_side.engine.upstreams["ratings"].connector.pooled
+        assert bool(pooled.sent_metadata) == is_known

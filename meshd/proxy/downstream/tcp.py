@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError
-from meshd.net.abc import Connection
+from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered, wait_delivered
 from meshd.net.sniffing import relay_first_line
@@ -28,6 +28,7 @@ from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.instances import InstanceDestination
 from meshd.proxy.upstream.views import tcp_view
+from meshd.proxy.upstream.waiting import EndpointWait, is_unreachable
 from meshd.request.exchange import ConnectionInfo, Exchange, Subrequest, SubrequestResult
 from meshd.telemetry.metrics.istio import TcpSeries
 
@@ -162,9 +163,25 @@ class TcpConnection:
         # Keep-alive probes find dead peers, so only a gateway needs a default against clients that never leave.
         has_timeout = limits.has_tcp_idle_timeout or exchange.connection.direction is Direction.GATEWAY
         self.idle_timeout = tcp.idle_timeout or (limits.tcp_idle_timeout if has_timeout else math.inf)
-        await upstream.wait_ready()
-        host, connection = await self._connect(upstream, instance)
-        return _ServerConnection(upstream, host, connection)
+        if instance is None and config.limits.endpoint_wait:
+            return await self._connect_or_wait(upstream)
+        return await self._connect(upstream, instance)
+
+    async def _connect_or_wait(self, upstream: Upstream) -> _ServerConnection:
+        wait = EndpointWait(upstream)
+        try:
+            while True:
+                try:
+                    return await self._connect(upstream, None)
+                except UpstreamError as error:
+                    if not (is_unreachable(error, upstream) and wait.enter(upstream)):
+                        raise
+                await wait.pause()
+                if isinstance(self._connection, AcknowledgedConnection) and self._connection.peer_closed():
+                    raise ConnectionLost("the client left while the service had no instance")
+                upstream = upstream.current()
+        finally:
+            wait.leave()
 
     async def _relay(self) -> None:
         exchange, config, early = self._exchange, self._config, self._early_result
@@ -188,9 +205,10 @@ class TcpConnection:
             server.close()
             series.closed.inc()
 
-    async def _connect(self, upstream: Upstream, instance: Host | None) -> tuple[Host, Connection]:
+    async def _connect(self, upstream: Upstream, instance: Host | None) -> _ServerConnection:
         """A connection to the instance that the client has called, or else to one of the hosts."""
         exchange, tried = self._exchange, list[Host]()
+        await upstream.wait_ready()
 
         async def pick() -> Host:
             picked = instance or await self._pick_host(upstream, tried)
@@ -203,13 +221,13 @@ class TcpConnection:
         requested = upstream.cluster.headless and upstream.requested_host(exchange.connection) is not None
         if instance or requested or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
             host = await pick()
-            return host, await upstream.open_tcp(host, self.alpn)
+            return _ServerConnection(upstream, host, await upstream.open_tcp(host, self.alpn))
         # Many clusters have a single host, so this module is often not needed.
         from meshd.proxy.downstream.attempts import ConnectAttempts
 
         host, connection = await ConnectAttempts(upstream, pick, self.alpn).take()
         self._record_host(host)
-        return host, connection
+        return _ServerConnection(upstream, host, connection)
 
     def _record_host(self, host: Host) -> None:
         self._exchange.upstream_host = host.name

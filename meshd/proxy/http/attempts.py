@@ -35,18 +35,19 @@ from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, Forward, RetryPolicy
-from meshd.proxy.http.execution import AttemptFacts, is_unexecuted
-from meshd.proxy.http.headers import has_login
+from meshd.proxy.http.execution import UNREACHABLE_STATUS, AttemptFacts, is_unexecuted
+from meshd.proxy.http.headers import ATTEMPT_COUNT, has_login
 from meshd.proxy.http.logins import LoginAttempts
 from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import IDEMPOTENT, MAX_REPEATS, RetryPlan, failed_on_closing_connection
 from meshd.proxy.http.router import RoutePlan, is_final
-from meshd.proxy.passthrough import application_host, passthrough_host, wait_for_dns_resolution
+from meshd.proxy.passthrough import application_host, cancelled_with, passthrough_host, wait_for_dns_resolution
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
 from meshd.proxy.upstream.views import caller_view, pooled_view
+from meshd.proxy.upstream.waiting import EndpointWait, is_missing_endpoint, is_unreachable
 
 _IDLE_MARGIN: Final = 0.05
 """Seconds by which an attempt ends before the idle timeout, which would end the whole exchange."""
@@ -60,7 +61,9 @@ class UpstreamAttempts:
     __slots__ = (
         "_caller_retries",
         "_is_simple",
+        "_is_waiting",
         "_needs_http2",
+        "_wait",
         "attempt_started",
         "avoid",
         "earlier_hosts",
@@ -69,6 +72,7 @@ class UpstreamAttempts:
         "grpc_deadline",
         "host",
         "is_forwarded_response",
+        "is_pinned",
         "is_repeatable",
         "login",
         "plan",
@@ -112,6 +116,11 @@ class UpstreamAttempts:
         is_exclusive = plan.retry is not None and plan.retry.is_exclusive and exchange.request.method in IDEMPOTENT
         if is_exclusive and exchange.connection.direction is not Direction.INBOUND:
             headers.put(_CALLER_RETRIES, _CALLER_RETRIES + b": 1")
+        self._wait: EndpointWait | None = None
+        self._is_waiting = False
+        """Whether the next attempt follows a wait for an endpoint."""
+        self.is_pinned = False
+        """Whether only one instance may serve the request."""
         self.is_repeatable = False
         """Whether the request may be executed twice, although its method is not idempotent."""
         self.is_forwarded_response = False
@@ -139,6 +148,12 @@ class UpstreamAttempts:
         """Remove the exchange from the cluster's concurrent retries, and close a connection that served one login."""
         if self.login is not None:
             self.login.release()
+        if self._wait is not None:
+            self._wait.leave()
+        if self.retrying:
+            self._end_retry()
+
+    def _end_retry(self) -> None:
         if self.retrying:
             self.retrying = False
             self.upstream.usage.retries -= 1
@@ -179,6 +194,12 @@ class UpstreamAttempts:
         """Whether the client gets this response."""
         if not is_final(self.plan, self.exchange, head) and self._should_retry_response(head):
             return False
+        # A sidecar reports that its application does not listen with a 503, or for gRPC with a status in the head.
+        may_be_report = head.status == UNREACHABLE_STATUS or (self.exchange.grpc and head.headers.has(b"grpc-status"))
+        if not (may_be_report and self._is_unexecuted(head)):
+            self.upstream.unavailable_since = math.inf
+        elif self._may_wait():
+            return False
         if self.flags:
             self.exchange.flags.extend(self.flags)
             if self.retry is not None and self.retry.is_exclusive:
@@ -211,11 +232,16 @@ class UpstreamAttempts:
                 if unexecuted and self._may_use_other_sidecar(failure):
                     self._release_attempt()
                     return
-                raise failure from (None if failure is outcome else outcome)
+                if not (unexecuted and is_unreachable(failure, self.upstream) and self._may_wait()):
+                    raise failure from (None if failure is outcome else outcome)
+        if self._is_waiting:
+            await self._wait_for_endpoint()
+            return
         ended = trio.current_time()
         exchange.note_try(outcome, ended - self.attempt_started)
         self.settle()
         await self._before_retry()
+        self._use_current_upstream()
         if exchange.trace is not None:
             exchange.trace.start_retry(
                 exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time()
@@ -373,6 +399,11 @@ class UpstreamAttempts:
         exchange, retry = self.exchange, self.retry
         if retry is None or exchange.failure is not None:
             return False
+        if is_missing_endpoint(error, self.upstream):
+            may_retry = retry.wants_missing_endpoint() and self._may_retry()
+            # UH explains the result better than URX.
+            self.flags = ()
+            return may_retry
         return retry.wants_failure(error, method=exchange.request.method, unexecuted=unexecuted) and self._may_retry()
 
     def _should_retry_response(self, head: ResponseHead) -> bool:
@@ -392,6 +423,37 @@ class UpstreamAttempts:
             self.flags = (ResponseFlag.UPSTREAM_OVERFLOW,)
             return False
         return self.exchange.request_body.rewind()
+
+    def _may_wait(self) -> bool:
+        """Whether a request that has reached no application waits for one. Requests without a route never do."""
+        exchange = self.exchange
+        if not exchange.config.limits.endpoint_wait or self.is_pinned or exchange.entry is None:
+            return False
+        self._wait = wait = self._wait or EndpointWait(self.upstream)
+        self._is_waiting = exchange.failure is None and wait.enter(self.upstream) and exchange.request_body.rewind()
+        return self._is_waiting
+
+    async def _wait_for_endpoint(self) -> None:
+        """The failed attempt does not count, and the wait needs no place among the cluster's retries."""
+        exchange = self.exchange
+        assert self._wait is not None
+        self._release_attempt()
+        self._end_retry()
+        exchange.current = None
+        with cancelled_with(exchange):
+            await self._wait.pause()
+        self._is_waiting, self.flags, self.avoid = False, (), []
+        exchange.attempts -= 1
+        exchange.upstream_host = ""
+        exchange.request.headers.remove(ATTEMPT_COUNT)
+        self._use_current_upstream()
+
+    def _use_current_upstream(self) -> None:
+        """A removed upstream gets no new endpoints. A login stays, because it belongs to a connection."""
+        current = self.upstream.current()
+        if current is not self.upstream and not self.is_pinned and self.login is None:
+            self._end_retry()
+            self.upstream, self._is_simple = current, False
 
     def _release_attempt(self) -> Host | None:
         """Release a failed attempt before the next one. Returns its host."""

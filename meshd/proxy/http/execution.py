@@ -55,7 +55,7 @@ def is_unexecuted(facts: AttemptFacts) -> bool:
     if isinstance(outcome, ResponseHead):
         return (
             facts.is_proxy_response
-            and outcome.status == UNREACHABLE_STATUS
+            and (outcome.status == UNREACHABLE_STATUS or outcome.headers.has(b"grpc-status"))
             and ResponseFlag.UPSTREAM_CONNECTION_FAILURE in reason_flags(outcome)
         )
     if isinstance(outcome, TlsAlert):

@@ -98,6 +98,7 @@ class _InstanceAttempts(UpstreamAttempts):
     def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, instance: Host) -> None:
         super().__init__(exchange, upstream, plan)
         self._instance = instance
+        self.is_pinned = True
 
     def pick_nowait(self) -> Host | None:
         return self._instance if self._is_simple else None
@@ -158,10 +159,11 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
     Raises:
         MeshdError, OSError: the last failure; the exchange may still hold its stream.
     """
-    exchange, upstream = attempts.exchange, attempts.upstream
+    exchange = attempts.exchange
     outcome: ResponseHead | Exception
     while True:
         attempts.begin()
+        upstream = attempts.upstream
         try:
             attempts.host = host = attempts.pick_nowait() or await attempts.pick()
             exchange.upstream_host = host.name

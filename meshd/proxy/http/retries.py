@@ -180,6 +180,11 @@ class RetryPlan:
         """
         return grpc_status in self.grpc_statuses
 
+    def wants_missing_endpoint(self) -> bool:
+        """Whether a request is retried while its cluster is empty. Envoy and nginx never do this."""
+        is_covered = self.connect_failure or self.any_reset or self.wants_status(UNREACHABLE_STATUS)
+        return is_covered and not self.is_default and not self.read_timeout
+
     def wants_failure(self, error: Exception, *, method: bytes, unexecuted: bool) -> bool:
         """Whether a failure before a response head is retried.
 

@@ -11,6 +11,7 @@ and running requests.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 
 from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
@@ -39,6 +40,10 @@ class Upstream(Members):
         )
         self._endpoints: Sequence[Endpoint] | None = None
         """The latest endpoints from the configuration."""
+        self.unavailable_since = math.inf
+        """See ``waiting.py``."""
+        self.find_current: Callable[[str], Upstream | None] | None = None
+        """Set when it is removed. It finds an upstream of the current configuration by name."""
         self.callers = CallerViews(self, self._connections, connector.timers) if cluster.original_source else None
 
     def adopt(self, cluster: Cluster, endpoints: Sequence[Endpoint]) -> None:
@@ -52,6 +57,21 @@ class Upstream(Members):
         self.set_endpoints(endpoints)
         self.by_name = cluster.named_by_calls
         self.simple = self.is_simple()
+
+    def current(self) -> Upstream:
+        """Itself, or the upstream that has replaced it. New endpoints can change the settings for connections."""
+        found = None if self.find_current is None else self.find_current(self.cluster.name)
+        return found or self
+
+    def ready_addresses(self) -> set[tuple[str, int]]:
+        """The ready endpoints of the configuration."""
+        return {(each.host, each.port) for each in self._endpoints or () if not each.unready}
+
+    def reconnect(self) -> None:
+        """Use new connections for further requests. Running ones finish."""
+        for host in list(self.hosts.values()):
+            self.forget_host(host)
+        self.set_endpoints(self._endpoints or ())
 
     def is_simple(self) -> bool:
         """The current value for ``simple``."""
@@ -262,6 +282,7 @@ class Upstream(Members):
                 host.outcomes.refused()
             raise
         host.outcomes.opened()
+        self.unavailable_since = math.inf
         return connection
 
     def closed_tcp(self, host: Host) -> None:

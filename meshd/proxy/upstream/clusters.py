@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 import trio
@@ -56,14 +57,20 @@ class Upstreams:
         export_circuit_breaker_metrics(limited, self._deps.registry)
         for name, upstream in before.items():
             if after.get(name) is not upstream:
+                upstream.find_current = self._find
                 _retire(upstream)
         if removed := before.keys() - after.keys():
             forget_cluster_metrics(removed, self._deps.registry)
 
+    def _find(self, name: str) -> Upstream | None:
+        return self.present.get(name)
+
     def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         upstream = self.present.get(cluster.name)
+        since = _unavailable_since(upstream, endpoints) if self._deps.limits.endpoint_wait else math.inf
         if upstream is None or _connection_settings(upstream.cluster) != _connection_settings(cluster):
             upstream = self._make(cluster, self._connector)
+        upstream.unavailable_since = since
         self._update_outliers(upstream, cluster)
         upstream.adopt(cluster, endpoints)
         return upstream
@@ -72,6 +79,8 @@ class Upstreams:
         """Create the upstream of a cluster in packs, for its first call."""
         assert self._loaded is not None
         upstream = self.present[cluster.name] = self._loaded[cluster.name] = self._adopt(cluster, endpoints)
+        # Its last endpoint may have left a moment ago.
+        upstream.unavailable_since = math.inf
         export_circuit_breaker_metrics((upstream,), self._deps.registry)
         return upstream
 
@@ -153,6 +162,16 @@ class Upstreams:
         self._connector.nursery = None
 
 
+def _unavailable_since(before: Upstream | None, endpoints: tuple[Endpoint, ...]) -> float:
+    """The next value of ``Upstream.unavailable_since``. No call waits for a cluster that has always been empty."""
+    ready = {(each.host, each.port) for each in endpoints if not each.unready}
+    if before is None:
+        return math.inf if ready else -math.inf
+    if not ready:
+        return min(before.unavailable_since, trio.current_time())
+    return before.unavailable_since if ready <= before.ready_addresses() else math.inf
+
+
 def _attempt_count(upstream: Upstream) -> int:
     outcomes = (host.outcomes for host in upstream.hosts.values())
     return upstream.usage.overflows + sum(each.requests + each.connections + each.connect_failures for each in outcomes)
@@ -162,7 +181,8 @@ def _is_busy(upstream: Upstream) -> bool:
     """Whether an upstream has connections, requests or ejected hosts, which a new one would not have."""
     usage = upstream.usage
     ejected = any(host.ejection is not None for host in upstream.hosts.values())
-    return ejected or bool(usage.connections or usage.active or usage.pending or usage.retries)
+    is_awaited = upstream.connector.waiting_calls > 0 and math.isfinite(upstream.unavailable_since)
+    return ejected or is_awaited or bool(usage.connections or usage.active or usage.pending or usage.retries)
 
 
 def _retire(upstream: Upstream) -> None:

@@ -81,6 +81,9 @@ class Connector:
         self.window_budget = deps.window_budget
         self.log_limit = deps.log_limit
         self.others = deps.others
+        self.limits = deps.limits
+        self.waiting_calls = 0
+        """See ``waiting.py``."""
         self.nursery: trio.Nursery | None = None
         """Runs connection attempts and HTTP/2 connections, because both last longer than the exchange that needed
         them."""

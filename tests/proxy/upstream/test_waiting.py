@@ -1,0 +1,119 @@
+"""Calls wait while the only instance of their service is replaced."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.proxy.limits import ProxyLimits
+from tests.support.builders.snapshots import A, B, cluster, endpoint, forward, gateway, route, tcp
+from tests.support.fakes.backends import answer, read_answer, reset, upper_case
+from tests.support.mesh.engine import RunningProxy
+
+WAIT = 4.0
+LIMITS = ProxyLimits(endpoint_wait=WAIT, waiting_calls=2)
+UNREACHABLE = (b"x-meshd-reason", b"UF")
+
+
+def serving(*endpoints, http2=False, **action):
+    return gateway(route(forward("c", **action)), clusters=[cluster("c", http2=http2)], endpoints={"c": endpoints})
+
+
+async def without_instance(nursery, limits=LIMITS, **action):
+    proxy = await RunningProxy.start(nursery, serving(A, **action), limits=limits)
+    proxy.apply(serving(**action))
+    return proxy
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+@pytest.mark.parametrize("http2", [False, True], ids=["same settings", "other settings"])
+async def test_an_upload_reaches_the_next_instance_whole_and_once(nursery, autojump_clock, is_listed, http2):
+    proxy = await without_instance(nursery)
+    if is_listed:
+        proxy.apply(serving(A))
+    stream = await proxy.begin(RequestHead(b"POST", b"/", b"a", length=None), b"first ", end=False)
+    await trio.sleep(1.1)
+    await stream.send(b"second", end=True)
+    proxy.apply(serving(B, http2=http2))
+    await trio.sleep(1)
+    app = await proxy.upstream(B)
+    assert (await read_answer(stream)).status == 200
+    assert [(each.body, each.headers.get(b"x-envoy-attempt-count")) for each in app.requests] == [
+        (b"first second", b"1")
+    ]
+
+
+@pytest.mark.parametrize("endpoints", [(), (A,)])
+async def test_a_service_that_stays_away_fails_fast_until_it_was_back(nursery, autojump_clock, endpoints):
+    proxy = await without_instance(nursery)
+    for end in (WAIT, 2 * WAIT):
+        for _ in range(3):
+            proxy.apply(serving(*endpoints))
+            assert ((await proxy.get()).status, round(trio.current_time())) == (503, end)
+        proxy.apply(serving(A))
+        app = await proxy.upstream(A, "app", answer(200, b"", [(b"connection", b"close")]))
+        assert (await proxy.get()).status == 200
+        app.stop()
+
+
+async def test_nothing_waits_for_a_service_that_never_had_an_instance(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, serving(), limits=LIMITS)
+    assert ((await proxy.get()).status, trio.current_time()) == (503, 0)
+
+
+async def test_the_number_is_limited_and_a_timeout_ends_the_wait(nursery, autojump_clock):
+    proxy = await without_instance(nursery, timeout=1.1)
+    for end in (1.1, 2.2):
+        async with trio.open_nursery() as calls:
+            answers = proxy.get_soon(calls, 3)
+        assert ([each.status for each in answers], trio.current_time()) == ([503, 504, 504], pytest.approx(end))
+
+
+@pytest.mark.parametrize(
+    ("first", "requests"),
+    [
+        (answer(503, b"", [UNREACHABLE]), 2),
+        (answer(200, b"", [UNREACHABLE, (b"grpc-status", b"14")]), 2),
+        (answer(503, b"", [UNREACHABLE, (b"x-envoy-upstream-service-time", b"1")]), 1),
+        (answer(503), 1),
+        (reset(), 1),
+    ],
+)
+async def test_a_sent_request_waits_only_if_the_sidecar_has_not_passed_it_on(nursery, autojump_clock, first, requests):
+    proxy = await RunningProxy.start(nursery, serving(endpoint(A, mtls=True)), limits=LIMITS)
+    sidecar = await proxy.upstream(A)
+    sidecar.script(first, answer(200))
+    await proxy.request("POST", "/", body=bytes(5), headers=[(b"content-type", b"application/grpc")])
+    assert len(sidecar.requests) == requests
+
+
+@pytest.mark.parametrize(
+    ("retry", "status"),
+    [
+        (RetryPolicy(attempts=20, on=("5xx",)), 200),
+        (RetryPolicy(attempts=20, on=("retriable-4xx",)), 503),
+        (RetryPolicy(), 503),
+    ],
+)
+async def test_explicit_retries_find_the_next_instance(nursery, autojump_clock, retry, status):
+    proxy = await without_instance(nursery, ProxyLimits(), retry=retry)
+    await proxy.upstream(B)
+    proxy.timers.after(0.001, lambda: proxy.apply(serving(B, http2=True)))
+    assert (await proxy.get()).status == status
+    assert proxy.engine.upstreams["c"].usage.retries == 0
+
+
+async def test_a_tcp_connection_waits_too(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}), limits=LIMITS)
+    connection = await proxy.connect(b"hello")
+    await proxy.raw_upstream(B, upper_case())
+    for endpoints in ([], [B], []):
+        await trio.sleep(1)
+        proxy.apply(tcp(("c", 1), endpoints={"c": endpoints}))
+    assert await connection.receive() == b"HELLO"
+    with pytest.raises(ConnectionLost):
+        await (await proxy.connect()).receive()
+    assert (trio.current_time(), proxy.engine.upstreams["c"].connector.waiting_calls) == (3 + WAIT, 0)
