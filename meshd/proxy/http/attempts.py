@@ -325,7 +325,7 @@ class UpstreamAttempts:
         if lease is None or host is None:
             return is_unexecuted(AttemptFacts(outcome, is_sent=False))
         tls = lease.pooled.link[1]
-        is_proxy = (lease.pooled.mtls or _has_sidecar(host)) and not self.upstream.cluster.opaque
+        is_proxy = (lease.pooled.mtls or host.endpoint.mtls) and not self.upstream.cluster.opaque
         facts = AttemptFacts(
             outcome,
             is_sent=lease.stream.request_bytes_sent,
