@@ -38,7 +38,7 @@ from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, Forward, RetryP
 from meshd.proxy.http.execution import UNREACHABLE_STATUS, AttemptFacts, is_unexecuted
 from meshd.proxy.http.headers import ATTEMPT_COUNT, has_login
 from meshd.proxy.http.logins import LoginAttempts
-from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
+from meshd.proxy.http.replies import CallTimeout, ClientGone, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import IDEMPOTENT, MAX_REPEATS, RetryPlan, failed_on_closing_connection
 from meshd.proxy.http.router import RoutePlan, is_final
@@ -51,6 +51,9 @@ from meshd.proxy.upstream.waiting import EndpointWait, is_missing_endpoint, is_u
 
 _IDLE_MARGIN: Final = 0.05
 """Seconds by which an attempt ends before the idle timeout, which would end the whole exchange."""
+_DEADLINE_MARGIN: Final = 0.1
+"""The last part of a ``grpc-timeout``, in which a cancellation counts as a timeout. The client's timer ends before that
+of the proxy, because it starts earlier, and because clients round the header up."""
 _EXPECTED_TIMEOUT: Final = b"x-envoy-expected-rq-timeout-ms"
 _CALLER_RETRIES: Final = CALLER_RETRIES_HEADER.encode()
 
@@ -337,13 +340,19 @@ class UpstreamAttempts:
     def _record_failure(self, failure: Exception) -> None:
         """Record an attempt without a response for its host, if the host was responsible."""
         exchange, host = self.exchange, self.host
-        reason = no_response_reason(failure)
+        reason = NoResponse.TIMEOUT if self._is_cancelled_at_deadline(failure) else no_response_reason(failure)
         if host is None or reason is None or (isinstance(failure, StreamIdle) and not exchange.stream.body.ended):
             return
         if reason is NoResponse.UNREACHABLE or exchange.lease is not None:
             # Envoy's idle timeout concerns the client side, and ejects no host.
             record = host.outcomes.missed if isinstance(failure, StreamIdle) else host.outcomes.silent
             record(reason)
+
+    def _is_cancelled_at_deadline(self, failure: Exception) -> bool:
+        if not isinstance(failure, ClientGone) or self.grpc_deadline == math.inf:
+            return False
+        margin = (self.grpc_deadline - self.exchange.started) * _DEADLINE_MARGIN
+        return self.exchange.config.now() >= self.grpc_deadline - margin
 
     def _may_repeat(self, failure: Exception, *, unexecuted: bool) -> bool:
         """Whether the connection closed by chance.

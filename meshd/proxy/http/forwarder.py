@@ -192,8 +192,18 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
         await attempts.prepare_next(outcome)
 
 
+def _is_bound_to_host(attempts: UpstreamAttempts) -> bool:
+    """Whether the client has chosen the host by the address of its connection."""
+    connection, host = attempts.exchange.connection, attempts.host
+    is_captured = connection.captured and connection.direction is Direction.OUTBOUND
+    return is_captured and host is not None and host.endpoint.host == connection.local.host
+
+
 def _respond_to_failure(attempts: UpstreamAttempts, error: Exception) -> Response:
     exchange = attempts.exchange
+    if exchange.lease is None and no_response_reason(error) is not None and _is_bound_to_host(attempts):
+        # The host is unreachable, and the client resolves its name again only for a new connection.
+        exchange.stream.close_after()
     exchange.release()
     exchange.upstream_failure = str(error)
     reply = from_error(error, attempts=exchange.attempts)

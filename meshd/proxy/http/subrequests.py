@@ -79,6 +79,9 @@ class SubrequestStream:
     async def send_informational(self, head: ResponseHead) -> None:
         """Does nothing, because there is no client."""
 
+    def close_after(self) -> None:
+        """Does nothing either."""
+
     def check_client(self) -> None:
         """Does nothing either."""
 

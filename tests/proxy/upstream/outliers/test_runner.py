@@ -10,11 +10,12 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost
+from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery, OutlierDetection
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, B, C, cluster, gateway_to, tcp
-from tests.support.fakes.backends import answer, pieces, reset
+from tests.support.fakes.backends import answer, hang, pieces, reset
 from tests.support.mesh.engine import RunningProxy, with_backend
 
 
@@ -138,3 +139,17 @@ async def test_addresses_of_a_name_are_hosts_of_their_own(nursery, autojump_cloc
     assert out(proxy) == [B]
     await trio.sleep(12)
     assert out(proxy) == [B], "the name was looked up again"
+
+
+@pytest.mark.parametrize(("cancelled_after", "ejected"), [(0.49, [A]), (0.3, [])])
+async def test_a_grpc_client_that_cancels_at_its_deadline_has_timed_out(
+    nursery, autojump_clock, cancelled_after, ejected
+):
+    proxy, _ = await with_backend(nursery, watched(A), hang())
+    for _ in range(2):
+        headers = Headers.of([(b"content-type", b"application/grpc"), (b"grpc-timeout", b"500m")])
+        stream = await proxy.begin(RequestHead(b"POST", b"/a.B/C", b"example.com", headers), end=True, http2=True)
+        await trio.sleep(cancelled_after)
+        stream.abort(ConnectionLost("cancelled"))
+        await trio.sleep(1)
+    assert out(proxy) == ejected
