@@ -51,10 +51,12 @@ class Backlog:
         on_first: Called when the first exchange waits again, so that its readers know about it.
     """
 
-    __slots__ = ("_exchanges", "_full", "_on_first", "_read", "_wait_scope")
+    __slots__ = ("_exchanges", "_full", "_on_first", "_read", "_wait_scope", "running")
 
     def __init__(self, on_first: Callable[[], None] = lambda: None) -> None:
         self._on_first = on_first
+        self.running: dict[Exchange, None] = {}
+        """The exchanges that have not ended, the oldest first. The task of each one adds and removes it."""
         self._exchanges: list[Exchange] = []
         self._read: ReadBatch | None = None
         self._full = trio.Event()
@@ -183,6 +185,8 @@ class Observers:
 
     request: Observe
     connection: Observe
+    running: dict[Exchange, None]
+    """See ``Backlog.running``."""
 
 
 def compile_observers(observers: Iterable[Observer], context: ObserverContext, on_bug: Callable[[], None]) -> Observers:
@@ -211,6 +215,7 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext, o
         _combine([observe for _, observe in created], context.backlog, failed),
         # TCP connections are few, and end when all data was sent.
         _combine([observe for each, observe in created if each.connections], None, failed, before=context.backlog),
+        {} if context.backlog is None else context.backlog.running,
     )
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
+import trio
+
 from meshd.telemetry.observers import Observer, ObserverContext, Reader
 
 if TYPE_CHECKING:
@@ -19,6 +21,7 @@ class OnDemandCallCounter:
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self._wall_clock = wall_clock
         self._counter: CallCounter | None = None
+        self._context: ObserverContext | None = None
 
     @property
     def observer(self) -> Observer:
@@ -38,10 +41,15 @@ class OnDemandCallCounter:
 
     def take(self) -> tuple[RecordedCalls, ...]:
         """The calls since the last time."""
-        return self._counter.take() if self._counter is not None else ()
+        if self._counter is None:
+            return ()
+        if self._context is not None:
+            self._counter.count_open(self._context, trio.current_time())
+        return self._counter.take()
 
     def _observe(self, context: ObserverContext) -> Reader:
         counting: Reader | None = None
+        self._context = context
 
         def observe(exchanges: Iterator[Exchange], now: float) -> None:
             nonlocal counting

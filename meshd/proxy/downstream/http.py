@@ -208,7 +208,8 @@ class HttpConnection:
 
     async def _exchange(self, exchange: ProxyExchange, failure: MeshdError | None = None) -> None:
         """``failure``: why the request is invalid."""
-        stream = exchange.stream
+        stream, running = exchange.stream, exchange.config.observers.running
+        running[exchange] = None
         try:
             try:
                 response = self._prepare_request(exchange)
@@ -234,6 +235,7 @@ class HttpConnection:
             self.on_bug(error, request_id=exchange.request_id.decode("ascii", "replace"))
             await _send_internal_error(exchange)
         finally:
+            del running[exchange]
             # This also removes the cycle between exchange and stream, so that they need no garbage collection.
             stream.on_abort = None
             if exchange.lease is not None or exchange.idle is not None or exchange.deadline is not None:

@@ -196,6 +196,7 @@ class TcpConnection:
         exchange.upstream_mtls = connection.tls is not None and bool(connection.tls.peer_uri)
         series = config.tcp_metrics.series(exchange)
         series.opened.inc()
+        config.observers.running[exchange] = None
         try:
             relay = _Relay((self._connection, connection), exchange, config, series, self.idle_timeout)
             await relay.run(
@@ -204,6 +205,7 @@ class TcpConnection:
         finally:
             server.close()
             series.closed.inc()
+            config.observers.running.pop(exchange, None)
 
     async def _connect(self, upstream: Upstream, instance: Host | None) -> _ServerConnection:
         """A connection to the instance that the client has called, or else to one of the hosts."""

@@ -6,6 +6,9 @@ of a caller counts only the calls that no sidecar of a service sees: to other ho
 Requests must not become slower. Therefore a request that looks like an earlier one costs one search in a dictionary,
 and its duration is only stored. For others, the kind must be computed. There is a limit for each second, above which
 requests with new paths are not counted. New callers, methods and results are always counted.
+
+The connections of a pool and streams may never end. Each counts once, in the first report that finds it open. Later
+reports repeat its kind with the count 0, so that it stays in the record.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from operator import length_hint
 from typing import Any, Final
 
@@ -36,6 +40,11 @@ MAX_CACHED_REQUESTS: Final = 4_000
 """The maximum number of different requests whose kinds are remembered."""
 MAX_PENDING_KINDS: Final = 2_000
 """The maximum number of kinds between two reports."""
+
+MIN_OPEN_TIME: Final = 1.0
+"""Seconds after which a call is counted before its end."""
+MAX_NEW_OPEN_CALLS: Final = 2_000
+"""Open calls whose kinds are computed for one report. Further ones wait for the next report."""
 
 MAX_PENDING_DURATIONS: int = 50_000
 """The maximum number of durations that are stored until they are counted. They need 2 MB."""
@@ -82,6 +91,10 @@ class _Proxy:
     served: Mapping[str, str]
     """The called services by the clusters of the application's ports."""
 
+    @classmethod
+    def of(cls, context: ObserverContext) -> _Proxy:
+        return cls(context.telemetry.node, {port.cluster: port.service for port in context.telemetry.served})
+
 
 class CallCounter:
     """The calls since the last report.
@@ -98,31 +111,64 @@ class CallCounter:
         self._stores: dict[tuple[object, ...], Store] = {}
         self._keys_without_path: set[tuple[object, ...]] = set()
         self._stored = 0
+        self._open: dict[Exchange, CallKind | None] = {}
+        """The open calls that are counted."""
+        self._open_counts: Counter[CallKind] = Counter()
+        """For the next report: the newly counted open calls, less those that were counted before and have ended."""
         self._since = wall_clock()
         self._second, self._computed = 0, 0
 
     def observe(self, context: ObserverContext) -> Reader:
         """The observer for one configuration, see ``telemetry/observers.py``."""
-        telemetry = context.telemetry
-        served = {port.cluster: port.service for port in telemetry.served}
-        return Reader(partial(self._read, _Proxy(telemetry.node, served)))
+        return Reader(partial(self._read, _Proxy.of(context)))
 
     def want(self, names: ComparedNames | None) -> None:
         """Begin or end to count. Kinds with other names are not compared with earlier ones."""
         if names != self.names:
             self.names = names
             self._forget()
+            self._open.clear()
             if names is None:
                 self._kinds.clear()
+
+    def count_open(self, context: ObserverContext, now: float) -> None:
+        """Add the open connections and streams to the next ``take``. ``now`` is trio's time."""
+        names, backlog, proxy = self.names, context.backlog, _Proxy.of(context)
+        if names is None or backlog is None:
+            return
+        backlog.catch_up()
+        for exchange in self._open.keys() - backlog.running.keys():
+            if (kind := self._open.pop(exchange)) is not None:
+                self._open_counts[kind] -= 1
+        new = (each for each in backlog.running if each not in self._open and _is_established(each, now))
+        for exchange in islice(new, MAX_NEW_OPEN_CALLS):
+            kind = kind_of(proxy.node, proxy.served, exchange, names)
+            if kind is not None:
+                # A gRPC server sends its head, which always has this status, only with its first message.
+                kind = attrs.evolve(kind, status=kind.status or 200) if exchange.grpc else kind
+                self._open_counts[kind] += 1
+            self._open[exchange] = kind
 
     def take(self) -> tuple[RecordedCalls, ...]:
         """The calls since the last report, which are then forgotten."""
         now, since = self._wall_clock(), self._since
         self._count()
+        counts, self._open_counts = self._open_counts, Counter()
+        kinds = {kind: calls for kind, calls in self._kinds.items() if calls.buckets}
+        # An open call has no duration yet, and `meshd why` does not know it.
+        kinds |= {
+            kind: _Calls("") for kind in dict.fromkeys(self._open.values()) if kind is not None and kind not in kinds
+        }
         recorded = tuple(
-            RecordedCalls(kind, sum(calls.buckets.values()), since, now, *_times(calls.buckets), calls.example)
-            for kind, calls in self._kinds.items()
-            if calls.buckets
+            RecordedCalls(
+                kind,
+                max(0, sum(calls.buckets.values()) + counts[kind]),
+                since,
+                now,
+                *_times(calls.buckets),
+                calls.example,
+            )
+            for kind, calls in kinds.items()
         )
         self._since = now
         if len(self._kinds) > MAX_PENDING_KINDS // 2:
@@ -188,6 +234,12 @@ class CallCounter:
             calls = self._kinds[kind] = _Calls(example if example.isprintable() else "")
         store = self._stores[key] = calls.new.append
         return store
+
+
+def _is_established(exchange: Exchange, now: float) -> bool:
+    """Whether an open call has passed all policies, and its kind is known."""
+    has_status = bool(exchange.status) or exchange.grpc or not exchange.request.method
+    return now - exchange.started >= MIN_OPEN_TIME and bool(exchange.upstream_local) and has_status
 
 
 def _times(buckets: Mapping[int, int]) -> tuple[tuple[float, ...], tuple[int, ...]]:

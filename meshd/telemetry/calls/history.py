@@ -57,7 +57,8 @@ class _Entry:
 
     def calls(self, kind: CallKind, since: float) -> RecordedCalls:
         hours = zip(self.hours[::2], self.hours[1::2], strict=True)
-        count = sum(count for hour, count in hours if (hour + 1) * HOUR > since)
+        # A connection may have been open since an earlier hour.
+        count = sum(count for hour, count in hours if (hour + 1) * HOUR > since) or 1
         buckets = [index for index, number in enumerate(self.times) if number]
         times, counts = tuple(BOUNDS[index] for index in buckets), tuple(self.times[index] for index in buckets)
         return RecordedCalls(kind, count, max(self.first, since), self.last, times, counts, self.example)
