@@ -40,7 +40,8 @@ def create_proofs(
         provider = Command(settings.provider, credentials, environment)
     else:
         provider = Cloudflare(credentials, context)
-    return DnsProofs(provider, ZoneLookup(settings.resolver), files, settings.domains)
+    lookup = ZoneLookup(settings.resolver, zones=settings.zones)
+    return DnsProofs(provider, lookup, files, settings.domains, settings.wait, settings.check)
 
 
 def read_credentials(settings: AcmeDnsSettings, mesh: Callable[[], Mesh | None]) -> str:

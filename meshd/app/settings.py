@@ -244,6 +244,9 @@ class AcmeDnsSettings:
     domains: tuple[str, ...] = ()
     """Only their hosts use DNS; empty for all hosts."""
     resolver: Address | None = None
+    zones: tuple[str, ...] = ()
+    wait: float = 0.0
+    check: Literal["servers", "resolver", "none"] = "servers"
 
 
 @attrs.frozen

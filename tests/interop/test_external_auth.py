@@ -217,6 +217,11 @@ def test_a_route_that_a_script_selects_is_checked(site):
     assert (site.send("/open/jump").status, site.served) == (401, [])
 
 
+def test_the_check_of_a_get_request_has_a_length(site):
+    site.send("/defaults")
+    assert [each.headers["content-length"] for each in site.checks] == ["0"]
+
+
 def test_defaults(site):
     assert (
         site.send("/defaults?a=b", "POST", [1], content_type="application/json", cookie="a=b", **ALLOWED).status == 200

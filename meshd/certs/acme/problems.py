@@ -13,7 +13,9 @@ from meshd.text import json_object, mask_unprintable
 
 PREFIX: Final = "urn:ietf:params:acme:error:"
 MAX_DETAIL_LENGTH: Final = 400
-"""The maximum number of characters from the text of an authority."""
+"""The maximum number of characters from the text of a DNS provider."""
+MAX_PROBLEM_LENGTH: Final = 2000
+"""The same for an authority. Its text may end with a long signed link, as after a pause at Let's Encrypt."""
 
 RATE_LIMITED: Final = "rateLimited"
 BAD_NONCE: Final = "badNonce"
@@ -34,6 +36,14 @@ DNS_LOOKUP: Final = "dnsLookup"
 DNS_DELAY: Final = "dnsDelay"
 DNS_RECORD: Final = "dnsRecord"
 """The steps of DNS-01: the change of the zone, the search for the zone, the wait for its servers, and the validation."""
+
+PRIVATE_ZONE_HINT: Final = (
+    "if only your resolver has this zone, name the public one in --acme-dns-zones, or set --acme-dns-resolver"
+)
+PRIVATE_VIEW_HINT: Final = (
+    "If your network has a private copy of the zone, set a public --acme-dns-resolver and --acme-dns-check resolver. "
+    "If it lets no DNS queries out, set --acme-dns-wait"
+)
 
 CAUSES: Final[Mapping[str, str]] = {
     "dns": "the authority cannot resolve the name: create a DNS entry with the address of this gateway",
@@ -60,11 +70,12 @@ CAUSES: Final[Mapping[str, str]] = {
     INVALID: "check that --acme-directory is the address of an ACME directory",
     STORAGE: "free space on the disk, or choose another directory with --state",
     DNS_PROVIDER: "the TXT record cannot be created: check --acme-dns and its credentials",
-    DNS_LOOKUP: "the zone of the host cannot be found: check that the domain exists, or set --acme-dns-resolver",
+    DNS_LOOKUP: "the zone of the host cannot be found: check that the domain exists, or set a public "
+    "--acme-dns-resolver. If your network lets no DNS queries out, set --acme-dns-zones and --acme-dns-wait",
     DNS_DELAY: "the TXT record does not reach the servers of the zone: check that --acme-dns changes the zone that they "
-    "serve. If your resolver has a private copy of the zone, set --acme-dns-resolver to a public one",
+    f"serve. {PRIVATE_VIEW_HINT}",
     DNS_RECORD: "the authority does not find the TXT record: check that the domain is delegated to the servers that "
-    "--acme-dns changes, and that its DNSSEC signatures are valid",
+    "--acme-dns changes, and that its DNSSEC signatures are valid. If the provider is slow, increase --acme-dns-wait",
 }
 """The cause of each type of error, with its solution."""
 
@@ -137,11 +148,11 @@ def error_from_document(
         if kind == "compound" and problems:
             kind = _one_line(problems[0].get("type")).removeprefix(PREFIX) or kind
         details = (detail, *(_one_line(each.get("detail")) for each in problems))
-        detail = "; ".join(filter(None, details))[:MAX_DETAIL_LENGTH]
+        detail = "; ".join(filter(None, details))[:MAX_PROBLEM_LENGTH]
     return AcmeError(kind, detail, retry_after=retry_after, validation=validation, status=status)
 
 
 def _one_line(value: object) -> str:
     """Return a text from outside for logs and terminals."""
-    text = value[:MAX_DETAIL_LENGTH] if isinstance(value, str) else ""
+    text = value[:MAX_PROBLEM_LENGTH] if isinstance(value, str) else ""
     return mask_unprintable(text, " ").strip()

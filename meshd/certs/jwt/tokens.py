@@ -1,7 +1,7 @@
 """Parses JSON Web Tokens (RFC 7519), and checks their times and audience. Pure.
 
 Two programs must never read different tokens from the same text. Therefore this parser refuses things that others
-accept: padding and invalid characters in base64url, repeated members, invalid numbers, and unknown critical
+accept: wrong padding and invalid characters in base64url, repeated members, invalid numbers, and unknown critical
 extensions (``crit``). The error messages are Envoy's, because clients and dashboards search for them.
 
 This module does not load ``cryptography``; ``keys.py`` verifies the signatures.
@@ -97,8 +97,9 @@ def _decode(text: bytes, part: str) -> bytes:
         decoded = from_base64url(text)
     except ValueError:
         decoded = b""
-    # Each value must have only one text, but Python ignores invalid characters.
-    if to_base64url(decoded).encode() != text:
+    # Python ignores invalid characters. RFC 7515 forbids padding, but AWS's load balancer sends it and Envoy accepts it.
+    canonical = to_base64url(decoded).encode()
+    if text not in (canonical, canonical + b"=" * (-len(canonical) % 4)):
         raise BadToken(f"Jwt {part} is an invalid Base64url encoded")
     return decoded
 

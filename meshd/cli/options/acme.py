@@ -12,11 +12,15 @@ import typer
 
 from meshd.app.settings import LETS_ENCRYPT, AcmeDnsSettings, AcmeSettings
 from meshd.cli.options import parsers
+from meshd.durations import parse_duration
 from meshd.net.address import Address, is_ip_literal
 from meshd.text import from_base64url
+from meshd.units import HOURS
 
 EAB_KEY_FLAG = "--acme-eab-key-file"
 DNS_FLAG = "--acme-dns"
+MAX_DNS_WAIT = 1 * HOURS
+"""Other orders wait meanwhile, and the slowest providers need 15 minutes."""
 
 
 def email(text: str) -> str:
@@ -133,6 +137,32 @@ class AcmeFlags(NamedTuple):
             show_default="that of the system",
         ),
     ] = ""
+    acme_dns_zones: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-zones",
+            metavar="ZONE,...",
+            help="The public zones at the provider, if the resolver does not show them.",
+            show_default="from SOA records",
+        ),
+    ] = ""
+    acme_dns_check: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-check",
+            metavar="WHERE",
+            help="Where the TXT record must appear before the validation: at the zone's `servers`, or at the `resolver`.",
+            show_default="servers",
+        ),
+    ] = ""
+    acme_dns_wait: Annotated[
+        str,
+        typer.Option(
+            "--acme-dns-wait",
+            metavar="DURATION",
+            help="A fixed wait for the TXT record, at most 1h. It replaces the check, unless you set --acme-dns-check.",
+        ),
+    ] = ""
 
     def settings(self) -> AcmeSettings | None:
         """The settings of these flags; None without ``--acme``."""
@@ -151,7 +181,7 @@ class AcmeFlags(NamedTuple):
         file = self.acme_dns_credentials_file
         sources = sum(map(bool, (self.acme_dns_credentials, file, self.acme_dns_secret)))
         if not self.acme_dns:
-            if sources or self.acme_dns_domains or self.acme_dns_resolver:
+            if any(value for name, value in self._asdict().items() if name.startswith("acme_dns_")):
                 raise typer.BadParameter(f"the options of DNS-01 need {DNS_FLAG} PROVIDER", param_hint=DNS_FLAG)
             return None
         provider = _dns_provider(self.acme_dns)
@@ -167,9 +197,33 @@ class AcmeFlags(NamedTuple):
             self.acme_dns_credentials.strip(),
             file,
             _secret_name(self.acme_dns_secret) if self.acme_dns_secret else None,
-            _domains(self.acme_dns_domains),
+            _domains(self.acme_dns_domains, "--acme-dns-domains"),
             _resolver(self.acme_dns_resolver) if self.acme_dns_resolver else None,
+            _domains(self.acme_dns_zones, "--acme-dns-zones"),
+            _wait(self.acme_dns_wait) if self.acme_dns_wait else 0.0,
+            self._check(),
         )
+
+    def _check(self) -> Literal["servers", "resolver", "none"]:
+        match self.acme_dns_check.lower():
+            case "" if self.acme_dns_wait:
+                return "none"
+            case "" | "servers":
+                return "servers"
+            case "resolver":
+                return "resolver"
+        problem = f"expected servers or resolver, not {self.acme_dns_check!r}; for no check, set only --acme-dns-wait"
+        raise typer.BadParameter(problem, param_hint="--acme-dns-check")
+
+
+def _wait(text: str) -> float:
+    try:
+        seconds = parse_duration(text)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="--acme-dns-wait") from error
+    if not 0 <= seconds <= MAX_DNS_WAIT:
+        raise typer.BadParameter(f"{text!r} is not between 0s and 1h", param_hint="--acme-dns-wait")
+    return seconds
 
 
 def _dns_provider(text: str) -> Address | Path | Literal["cloudflare"]:
@@ -198,12 +252,12 @@ def _secret_name(text: str) -> tuple[str, str]:
     return match[1], match[2]
 
 
-def _domains(text: str) -> tuple[str, ...]:
+def _domains(text: str, flag: str) -> tuple[str, ...]:
     domains = tuple(each.removeprefix("*").strip(".") for each in text.lower().replace(",", " ").split())
     for domain in domains:
         if re.fullmatch(r"[a-z0-9-]+(\.[a-z0-9-]+)*", domain) is None:
             problem = f"{domain!r} is not a domain: expected names as example.com, with commas between them"
-            raise typer.BadParameter(problem, param_hint="--acme-dns-domains")
+            raise typer.BadParameter(problem, param_hint=flag)
     return domains
 
 

@@ -76,6 +76,7 @@ class HttpAuthorizer:
             request.authority,
             Headers.of(sent.items()),
             length=len(body),
+            has_length=True,
         )
         if self._add_headers is not None:
             self._add_headers(exchange, head)

@@ -44,6 +44,11 @@ def test_the_providers():
         ("command:/bin/sh -x", {}, "without arguments"),
         ("command:/bin/sh", {"resolver": "dns.example.com"}, "not an IP address"),
         ("command:/bin/sh", {"domains": "https://example.com"}, "not a domain"),
+        ("command:/bin/sh", {"zones": "a/b"}, "not a domain"),
+        ("command:/bin/sh", {"wait": "2h"}, "not between"),
+        ("command:/bin/sh", {"wait": "soon"}, "not a duration"),
+        ("command:/bin/sh", {"check": "none"}, "set only --acme-dns-wait"),
+        ("", {"wait": "1m"}, "need --acme-dns PROVIDER"),
         ("", {"credentials": "a"}, "need --acme-dns PROVIDER"),
     ],
 )
@@ -68,3 +73,9 @@ def test_credentials_are_read_for_each_use(tmp_path):
         read_credentials(settings, lambda: None)
     with pytest.raises(AcmeError, match="the Secret a/b does not exist"):
         read_credentials(dns_settings("cloudflare", secret="a/b"), Mesh)
+
+
+def test_a_fixed_wait_replaces_only_the_default_check():
+    flags = ({}, {"wait": "2m"}, {"wait": "5s", "check": "resolver"})
+    settings = [dns_settings("command:/bin/sh", **each) for each in flags]
+    assert [(each.wait, each.check) for each in settings] == [(0, "servers"), (120, "none"), (5, "resolver")]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import random
-from base64 import urlsafe_b64decode
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import Any
 
 import pytest
@@ -357,3 +357,13 @@ def test_an_explanation_loads_no_keys_and_ignores_the_token_of_a_preflight() -> 
     preflight = (("origin", "http://a"), ("access-control-request-method", "GET"), ("authorization", "Bearer x"))
     for request in (bearer(TOKEN), exchange("OPTIONS", headers=preflight)):
         assert made.explain(request, lambda _step: None) is None
+
+
+@pytest.mark.parametrize("subject", ["a", "ab", "abc"])
+def test_the_signature_covers_the_padding(subject: str) -> None:
+    parts = (b'{"alg": "ES256"}', json.dumps({"iss": "me", "sub": subject}).encode())
+    signed = b".".join(map(urlsafe_b64encode, parts))
+    token, made = (signed + b"." + urlsafe_b64encode(KEY.sign(signed))).decode(), check(rule())
+    assert words(made, bearer(token)) is None
+    assert words(made, bearer(token.replace("=", ""))) == (401, "Jwt verification fails")
+    assert words(made, bearer(token + "=")) == (401, "Jwt signature is an invalid Base64url encoded")

@@ -63,7 +63,8 @@ def pebble(home: Path, *flags: str) -> Iterator[str]:
 ZONES = {
     "example.com": "ns A 127.0.0.1\n_acme-challenge.alias CNAME proofs.example.com.\n"
     "_acme-challenge.delegated CNAME proofs.example.net.\n_acme-challenge.loop CNAME _acme-challenge.loop\n"
-    "_acme-challenge.odd CNAME -x.example.net.\n*.apps CNAME example.net.\n",
+    "_acme-challenge.odd CNAME -x.example.net.\n*.apps CNAME example.net.\n"
+    "*.web A 127.0.0.1\nown.web A 127.0.0.1\n",
     "example.net": "@ NS silent.example.net.\nsilent A 127.0.0.2\n",
     "sub.example.com": "",
     "example.org": "",

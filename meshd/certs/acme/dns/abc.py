@@ -34,7 +34,7 @@ class DnsProvider(Protocol):
 
 
 class DnsLookup(Protocol):
-    """Reads DNS. Both functions raise ``AcmeError``."""
+    """Reads DNS. ``locate`` and ``ask_servers`` raise ``AcmeError``."""
 
     async def locate(self, name: str, value: str) -> TxtRecord:
         """The record that an authority reads for this name, after all aliases."""
@@ -42,4 +42,15 @@ class DnsLookup(Protocol):
 
     async def ask_servers(self, record: TxtRecord) -> Mapping[str, bool | None]:
         """Whether each authoritative server has the record. None: the server gives no answer."""
+        ...
+
+    async def ask_resolver(self, record: TxtRecord) -> bool:
+        """Whether the resolver shows the record. It may keep a negative answer for a long time."""
+        ...
+
+    async def hides_wildcard(self, record: TxtRecord) -> bool:
+        """Whether the name above the record seems to have its address only from a wildcard record.
+
+        The TXT record makes that name exist, so the wildcard no longer applies to it (RFC 4592, section 2.2.2).
+        """
         ...

@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode
 import attrs
 
 from meshd.certs.acme.dns.abc import RECORD_TTL, Credentials, TxtRecord
-from meshd.certs.acme.problems import DNS_PROVIDER, MAX_DETAIL_LENGTH, AcmeError
+from meshd.certs.acme.problems import DNS_PROVIDER, MAX_DETAIL_LENGTH, PRIVATE_ZONE_HINT, AcmeError
 from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.json import decode_json
@@ -130,5 +130,5 @@ class Cloudflare:
 async def _records_path(client: ServiceClient, zone: str) -> str:
     zones = (await client.fetch_json(_Page, f"zones?{urlencode({'name': zone, 'status': 'active'})}")).result
     if not zones:
-        raise AcmeError(DNS_PROVIDER, f"Cloudflare shows no active zone {zone}; {_PERMISSIONS}")
+        raise AcmeError(DNS_PROVIDER, f"Cloudflare shows no active zone {zone}; {_PERMISSIONS}; {PRIVATE_ZONE_HINT}")
     return f"zones/{quote(zones[0].id, safe='')}/dns_records"

@@ -1,12 +1,10 @@
-"""Finds the place of a challenge's record with a recursive resolver, and reads it from the authoritative servers.
-
-The resolver never gets a question for the TXT record, because it would keep a negative answer.
-"""
+"""Finds the place of a challenge's record with a recursive resolver, and reads it from the authoritative servers."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 import attrs
@@ -42,6 +40,10 @@ _PLAIN_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9_.-]*")
 """The target of an alias may have any bytes, and becomes an argument of a command or a part of a URL."""
 
 
+class _NoAnswer(AcmeError):
+    """The resolver fails or does not respond."""
+
+
 def _text(name: dns.name.Name) -> str:
     return name.to_text(omit_final_dot=True).lower()
 
@@ -51,12 +53,18 @@ def _records(response: dns.message.Message, name: dns.name.Name, kind: RdataType
     return list(response.get_rrset(response.answer, name, IN, kind) or ())
 
 
+def _has_value(answers: list[Rdata], record: TxtRecord) -> bool:
+    return any(each.to_text() == f'"{record.value}"' for each in answers)
+
+
 @attrs.frozen
 class ZoneLookup:
     """A ``DnsLookup``. ``resolver``: None for those of the system. ``port``: that of the authoritative servers."""
 
     _resolver: Address | None = None
     _port: int = DNS_PORT
+    _zones: tuple[str, ...] = ()
+    """Public zones, which the resolver need not know."""
 
     async def locate(self, name: str, value: str) -> TxtRecord:
         """See ``DnsLookup``."""
@@ -64,8 +72,14 @@ class ZoneLookup:
             target = await self._follow_aliases(dns.name.from_text(name))
         except dns.name.NameTooLong as error:
             raise AcmeError(DNS_LOOKUP, f"{name} is too long for DNS") from error
+        except _NoAnswer:
+            if not self._given_zone(name):
+                raise
+            target = dns.name.from_text(name)
         if not _PLAIN_NAME.fullmatch(_text(target)):
             raise AcmeError(DNS_LOOKUP, f"the CNAME record of {name} leads to an invalid name")
+        if given := self._given_zone(_text(target)):
+            return TxtRecord(given, _text(target), value)
         zone = target
         # The zone of a top-level domain belongs to its registry, so the domain itself does not exist.
         while len(zone) > 2:
@@ -73,6 +87,9 @@ class ZoneLookup:
                 return TxtRecord(_text(zone), _text(target), value)
             zone = zone.parent()
         raise AcmeError(DNS_LOOKUP, f"no zone contains {_text(target)}")
+
+    def _given_zone(self, name: str) -> str:
+        return max((zone for zone in self._zones if f".{name}".endswith(f".{zone}")), key=len, default="")
 
     async def _follow_aliases(self, name: dns.name.Name) -> dns.name.Name:
         target = name
@@ -86,6 +103,26 @@ class ZoneLookup:
     async def _is_from_wildcard(self, name: dns.name.Name, aliases: list[Rdata]) -> bool:
         """Whether the alias is only that of ``*.DOMAIN``. The TXT record then replaces it for its own name."""
         return await self._resolve(dns.name.from_text("*", name.parent()), CNAME) == aliases
+
+    async def hides_wildcard(self, record: TxtRecord) -> bool:
+        """See ``DnsLookup``."""
+        host = dns.name.from_text(record.name).parent()
+        if not _text(host).endswith(f".{record.zone}"):
+            return False
+        # A wildcard beside the host also answers for the names below it, unless the host has a record.
+        below, beside = dns.name.from_text("*", host), dns.name.from_text("*", host.parent())
+        with suppress(_NoAnswer):
+            for kind in (CNAME, A, AAAA):
+                if answers := set(await self._resolve(below, kind)):
+                    return answers == set(await self._resolve(beside, kind))
+        return False
+
+    async def ask_resolver(self, record: TxtRecord) -> bool:
+        """See ``DnsLookup``."""
+        try:
+            return _has_value(await self._resolve(dns.name.from_text(record.name), TXT), record)
+        except _NoAnswer:
+            return False
 
     async def ask_servers(self, record: TxtRecord) -> Mapping[str, bool | None]:
         """See ``DnsLookup``."""
@@ -128,7 +165,7 @@ class ZoneLookup:
         # A router that intercepts DNS answers without authority.
         if response.rcode() not in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN} or not response.flags & dns.flags.AA:
             return None
-        return any(each.to_text() == f'"{record.value}"' for each in _records(response, name, TXT))
+        return _has_value(_records(response, name, TXT), record)
 
     async def _resolve(self, name: dns.name.Name, kind: RdataType) -> list[Rdata]:
         try:
@@ -143,5 +180,5 @@ class ZoneLookup:
         except dns.resolver.NXDOMAIN:
             return []
         except (dns.exception.DNSException, OSError, trio.BrokenResourceError) as error:
-            raise AcmeError(DNS_LOOKUP, f"the resolver has no answer for {_text(name)} {kind.name}: {error}") from error
+            raise _NoAnswer(DNS_LOOKUP, f"the resolver has no answer for {_text(name)} {kind.name}: {error}") from error
         return _records(answer.response, name, kind)

@@ -2,22 +2,26 @@
 
 A file names each record before the provider creates it, and is deleted after its removal. So the next process removes
 what a crash has left, also if the host is no longer in the configuration.
+
+Challenges for the same name take turns, as those of a host and its wildcard do. Some providers hold only one value,
+and the authority's resolver keeps the answer of the last validation for its TTL.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-from collections import Counter
+import math
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import Final, Literal
 
 import attrs
 import trio
 
-from meshd.certs.acme.dns.abc import DnsLookup, DnsProvider, TxtRecord
-from meshd.certs.acme.problems import DNS_DELAY, AcmeError
+from meshd.certs.acme.dns.abc import RECORD_TTL, DnsLookup, DnsProvider, TxtRecord
+from meshd.certs.acme.problems import DNS_DELAY, PRIVATE_VIEW_HINT, AcmeError
 from meshd.certs.acme.storage import StateFiles
 from meshd.text import to_base64url
 from meshd.units import MINUTES, SECONDS
@@ -30,6 +34,18 @@ PROPAGATION_TIMEOUT: Final = 20 * MINUTES
 """The longest wait until all authoritative servers have a record. Some providers publish zones only every 15 minutes."""
 SILENT_SERVER_DELAY: Final = 1 * MINUTES
 """The wait for authoritative servers that give no answer. Many private networks do not let DNS queries out."""
+RESOLVER_FALLBACK_TIMEOUT: Final = 4 * MINUTES
+"""The further wait for the resolver if no server answers. With a private copy of the zone, it never shows the record."""
+CACHE_DELAY: Final = RECORD_TTL + 1 * SECONDS
+"""The pause between two validations of one name. Resolvers count in whole seconds."""
+
+
+@attrs.define(eq=False)
+class _Turns:
+    """The challenges of one name."""
+
+    lock: trio.Lock = attrs.field(factory=trio.Lock)
+    cached_until: float = -math.inf
 
 
 @attrs.define(eq=False)
@@ -40,9 +56,12 @@ class DnsProofs:
     _lookup: DnsLookup
     _files: StateFiles
     _domains: tuple[str, ...] = ()
-    _in_use: Counter[TxtRecord] = attrs.field(factory=Counter, init=False)
+    _wait: float = 0.0
+    """The pause between the creation of a record and its check."""
+    _check: Literal["servers", "resolver", "none"] = "servers"
+    _turns: defaultdict[str, _Turns] = attrs.field(factory=lambda: defaultdict(_Turns), init=False)
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
-    """A command may read and write all values of a name, and a host shares this name with its wildcard."""
+    """A command may read and write the whole zone."""
 
     def serves(self, host: str) -> bool:
         """Whether DNS proves the control over this host."""
@@ -50,7 +69,7 @@ class DnsProofs:
 
     @asynccontextmanager
     async def publish(self, host: str, key_authorization: str) -> AsyncIterator[None]:
-        """The authoritative servers have the record within the block.
+        """The authority can read the record within the block.
 
         Raises:
             AcmeError: the record cannot be created, or does not appear.
@@ -59,49 +78,79 @@ class DnsProofs:
         """
         value = to_base64url(hashlib.sha256(key_authorization.encode()).digest())
         record = await self._lookup.locate(f"{LABEL}.{host.removeprefix('*.')}", value)
-        self._in_use[record] += 1
-        try:
-            async with self._changing:
-                self._files.write_dns(record)
-                await self._provider.add(record)
-            logger.info("created a TXT record", extra={"host": host, "record": record.name, "zone": record.zone})
-            await self._wait_visible(record)
-            yield
-        except AcmeError:
+        turns = self._turns[record.name]
+        async with turns.lock:
+            try:
+                await self._add(host, record)
+                await self._wait_visible(record)
+                await trio.sleep_until(turns.cached_until)
+                try:
+                    yield
+                finally:
+                    turns.cached_until = trio.current_time() + CACHE_DELAY
+            except AcmeError:
+                await self._remove(record)
+                raise
             await self._remove(record)
-            raise
-        else:
-            await self._remove(record)
-        finally:
-            self._in_use -= Counter([record])
+
+    async def _add(self, host: str, record: TxtRecord) -> None:
+        if await self._lookup.hides_wildcard(record):
+            logger.warning(
+                "%s seems to have its address only from a wildcard record, which the TXT record hides: resolvers may "
+                "find no address during and after each order; give this name a record of its own",
+                record.name.partition(".")[2],
+            )
+        async with self._changing:
+            self._files.write_dns(record)
+            await self._provider.add(record)
+        logger.info("created a TXT record", extra={"host": host, "record": record.name, "zone": record.zone})
 
     async def _wait_visible(self, record: TxtRecord) -> None:
-        started, missing = trio.current_time(), list[str]()
+        await trio.sleep(self._wait)
+        if self._check == "servers":
+            await self._wait_servers(record)
+        elif self._check == "resolver" and not await self._wait_resolver(record, PROPAGATION_TIMEOUT):
+            raise _delay_error("the resolver", record)
+
+    async def _wait_servers(self, record: TxtRecord) -> None:
+        started, missing, has_warned = trio.current_time(), "", False
         with trio.move_on_after(PROPAGATION_TIMEOUT):
             while True:
                 answers = await self._lookup.ask_servers(record)
-                missing = sorted(server for server, has_record in answers.items() if has_record is False)
-                silent = sorted(server for server, has_record in answers.items() if has_record is None)
-                if not missing and not silent:
+                if all(answers.values()):
                     return
-                if not missing and trio.current_time() - started >= SILENT_SERVER_DELAY:
-                    logger.warning("%s gave no answer, and may lack %s", ", ".join(silent), record.name)
+                missing = ", ".join(sorted(server for server, has_record in answers.items() if has_record is False))
+                is_late = trio.current_time() - started >= SILENT_SERVER_DELAY
+                if is_late and not missing:
+                    if any(answers.values()) or not await self._wait_resolver(record, RESOLVER_FALLBACK_TIMEOUT):
+                        silent = ", ".join(sorted(server for server, has_record in answers.items() if not has_record))
+                        logger.warning("%s gave no answer, and may lack %s. %s", silent, record.name, PRIVATE_VIEW_HINT)
                     return
+                if is_late and not has_warned:
+                    logger.warning("still waiting until %s has %s. %s", missing, record.name, PRIVATE_VIEW_HINT)
+                    has_warned = True
                 await trio.sleep(POLL_INTERVAL)
-        detail = (
-            f"{', '.join(missing)} lacks the TXT record {record.name} after {PROPAGATION_TIMEOUT / MINUTES:g} minutes"
-        )
-        raise AcmeError(DNS_DELAY, detail)
+        raise _delay_error(missing or "the resolver", record)
+
+    async def _wait_resolver(self, record: TxtRecord, time_limit: float) -> bool:
+        with trio.move_on_after(time_limit):
+            while True:
+                # The pause comes first, because the resolver would keep a negative answer.
+                await trio.sleep(POLL_INTERVAL)
+                if await self._lookup.ask_resolver(record):
+                    return True
+        return False
 
     async def remove_leftovers(self) -> None:
-        """Remove the records that no order uses."""
+        """Remove the records of the names that no order uses."""
         for record in self._files.read_dns():
-            await self._remove(record, users=0)
+            lock = self._turns[record.name].lock
+            if not lock.locked():
+                async with lock:
+                    await self._remove(record)
 
-    async def _remove(self, record: TxtRecord, *, users: int = 1) -> None:
+    async def _remove(self, record: TxtRecord) -> None:
         async with self._changing:
-            if self._in_use[record] > users:
-                return
             try:
                 await self._provider.remove(record)
                 self._files.remove_dns(record)
@@ -109,3 +158,8 @@ class DnsProofs:
                 logger.warning("the TXT record %s stays until the next attempt: %s", record.name, error)
             else:
                 logger.info("removed a TXT record", extra={"record": record.name, "zone": record.zone})
+
+
+def _delay_error(server: str, record: TxtRecord) -> AcmeError:
+    minutes = PROPAGATION_TIMEOUT / MINUTES
+    return AcmeError(DNS_DELAY, f"{server} lacks the TXT record {record.name} after {minutes:g} minutes")

@@ -19,7 +19,7 @@ import trio
 
 from meshd.certs.acme.dns.abc import RECORD_TTL, Credentials, TxtRecord
 from meshd.certs.acme.dns.lookup import DNS_PORT
-from meshd.certs.acme.problems import DNS_PROVIDER, AcmeError
+from meshd.certs.acme.problems import DNS_PROVIDER, PRIVATE_ZONE_HINT, AcmeError
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Resolver
 from meshd.net.address import Address
@@ -98,9 +98,14 @@ class DynamicUpdates:
                 response = await dns.asyncquery.tcp(update, address, UPDATE_TIMEOUT, port, backend=backend)
             except (dns.exception.DNSException, OSError, EOFError, trio.BrokenResourceError) as error:
                 problem = _TSIG_PROBLEMS.get(type(error)) or f"gives no valid response: {error}"
+                # Knot does not sign its refusal of an unknown zone.
+                if isinstance(error, dns.exception.FormError):
+                    problem += f"; it may not serve the zone {record.zone}: {PRIVATE_ZONE_HINT}"
                 continue
             if response.rcode() == dns.rcode.NOERROR:
                 return
             code = dns.rcode.to_text(response.rcode())
             problem = f"refuses the update ({code}): let the key change TXT records at {record.name} in {record.zone}"
+            if response.rcode() in {dns.rcode.NOTAUTH, dns.rcode.NOTZONE}:
+                problem += f"; {PRIVATE_ZONE_HINT}"
         raise AcmeError(DNS_PROVIDER, f"the DNS server {host} {problem}")

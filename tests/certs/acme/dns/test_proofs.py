@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.certs.acme.dns.abc import TxtRecord
-from meshd.certs.acme.dns.proofs import PROPAGATION_TIMEOUT, SILENT_SERVER_DELAY, DnsProofs
+from meshd.certs.acme.dns.abc import RECORD_TTL, TxtRecord
+from meshd.certs.acme.dns.proofs import PROPAGATION_TIMEOUT, RESOLVER_FALLBACK_TIMEOUT, SILENT_SERVER_DELAY, DnsProofs
 from meshd.certs.acme.problems import DNS_DELAY, DNS_PROVIDER, AcmeError
 from meshd.certs.acme.renewer import CLEANUP_INTERVAL, FIRST_CLEANUP_DELAY
 from meshd.certs.acme.storage import StateFiles
@@ -20,7 +20,9 @@ NEVER = float("inf")
 class FakeDns:
     """A provider with servers that each get a record after a delay. None: the server gives no answer."""
 
-    def __init__(self, **delays):
+    def __init__(self, resolver=NEVER, **delays):
+        self.resolver_delay = resolver
+        self.has_wildcard = False
         self.delays = delays or {"ns1": 0.0}
         self.created = {}
         self.is_failing = False
@@ -45,10 +47,16 @@ class FakeDns:
         age = trio.current_time() - self.created[record]
         return {name: None if delay is None else age >= delay for name, delay in self.delays.items()}
 
-    def proofs(self, state, *domains):
+    async def ask_resolver(self, record):
+        return trio.current_time() - self.created[record] >= self.resolver_delay
+
+    async def hides_wildcard(self, record):
+        return self.has_wildcard
+
+    def proofs(self, state, *domains, **options):
         files = StateFiles(state, URL)
         files.prepare()
-        return DnsProofs(self, self, files, domains)
+        return DnsProofs(self, self, files, domains, **options)
 
 
 @pytest.mark.parametrize(
@@ -58,7 +66,9 @@ class FakeDns:
         ({"a": 0, "b": 300}, 300),
         ({"a": 0, "b": None}, SILENT_SERVER_DELAY),
         ({"a": 300, "b": None}, 300),
-        ({"a": None}, SILENT_SERVER_DELAY),
+        ({"a": None}, SILENT_SERVER_DELAY + RESOLVER_FALLBACK_TIMEOUT),
+        ({"a": None, "resolver": 100}, 100),
+        ({"a": 300, "resolver": 0}, 300),
     ],
 )
 async def test_the_validation_waits_for_all_servers(autojump_clock, tmp_path, delays, wait):
@@ -80,14 +90,46 @@ async def test_a_record_that_does_not_appear_is_removed(autojump_clock, tmp_path
     assert trio.current_time() >= PROPAGATION_TIMEOUT
 
 
-async def test_a_host_and_its_wildcard_have_two_values(autojump_clock, tmp_path):
-    dns = FakeDns()
+@pytest.mark.parametrize(("check", "wait", "total"), [("resolver", 0, 30), ("resolver", 90, 90), ("none", 10, 10)])
+async def test_other_checks_ignore_a_private_view(autojump_clock, tmp_path, check, wait, total):
+    async with FakeDns(resolver=30, private=NEVER).proofs(tmp_path, check=check, wait=wait).publish(HOST, "a"):
+        assert total <= trio.current_time() < total + 3
+
+
+async def test_a_resolver_without_the_record_prevents_the_validation(autojump_clock, tmp_path):
+    with pytest.raises(AcmeError, match=r"^the resolver lacks") as raised:
+        async with FakeDns().proofs(tmp_path, check="resolver").publish(HOST, "a"):
+            pytest.fail("the validation has begun")
+    assert "--acme-dns-wait" in raised.value.cause
+
+
+async def test_warnings_name_the_fix(autojump_clock, tmp_path, caplog):
+    dns = FakeDns(a=300)
+    dns.has_wildcard = True
+    async with dns.proofs(tmp_path).publish(HOST, "a"):
+        assert f"{HOST} seems to have its address only from a wildcard" in caplog.text
+        assert caplog.text.count("--acme-dns-check resolver") == 1
+
+
+@pytest.mark.parametrize("delay", [0, 1, 30])
+async def test_challenges_for_one_name_take_turns(autojump_clock, tmp_path, delay):
+    dns, times = FakeDns(), {}
     proofs = dns.proofs(tmp_path)
-    async with proofs.publish("example.com", "a"):
-        async with proofs.publish("*.example.com", "b"):
+
+    async def validate(host):
+        async with proofs.publish(host, host):
+            times[host] = trio.current_time()
+            await trio.sleep(5)
             await proofs.remove_leftovers()
-            assert [each.name for each in dns.created] == ["_acme-challenge.example.com"] * 2
-        assert len(dns.created) == 1
+            assert [each.name for each in dns.created].count(f"_acme-challenge.{host.removeprefix('*.')}") == 1
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(validate, "example.com")
+        await trio.sleep(delay)
+        nursery.start_soon(validate, "*.example.com")
+        nursery.start_soon(validate, HOST)
+    assert RECORD_TTL + 5 < abs(times["example.com"] - times["*.example.com"]) < RECORD_TTL + 8
+    assert times[HOST] < delay + 1
 
 
 def test_the_domains_select_the_hosts(tmp_path):

@@ -78,6 +78,7 @@ async def test_updates_keep_other_values(key, monkeypatch):
         await updates.add(record)
     assert dns_records(RECORD.name) == ["one", "two"]
     assert await zones.ask_servers(RECORD) == {"ns.example.com": True}
+    assert [await zones.ask_resolver(attrs.evolve(RECORD, value=each)) for each in ("one", "three")] == [True, False]
     for _ in range(2):
         await updates.remove(RECORD)
         assert dns_records(RECORD.name) == ["two"]
@@ -98,3 +99,22 @@ async def test_refused_updates_name_the_cause(key):
             await DynamicUpdates(server, lambda text=credentials: text, StaticResolver()).add(
                 TxtRecord(zone, f"_acme-challenge.{zone}", "v")
             )
+
+
+@pytest.mark.slow
+async def test_given_zones_and_hidden_wildcards(key):
+    zones = lookup.ZoneLookup(SERVER, zones=("example.com", "unknown.test", "b.unknown.test"))
+    for host, zone, hides in (
+        ("a.sub.example.com", "example.com", False),
+        ("delegated.example.com", "example.net", False),
+        ("a.b.unknown.test", "b.unknown.test", False),
+        ("ab.unknown.test", "unknown.test", False),
+        ("a.apps.example.com", "example.com", True),
+        ("a.b.web.example.com", "example.com", True),
+        ("own.web.example.com", "example.com", False),
+        ("web.example.com", "example.com", False),
+    ):
+        record = await zones.locate(f"_acme-challenge.{host}", "v")
+        assert (record.zone, await zones.hides_wildcard(record)) == (zone, hides), host
+    with pytest.raises(AcmeError, match="--acme-dns-zones"):
+        await DynamicUpdates(SERVER, lambda: key, StaticResolver()).add(TxtRecord("home.test", "a.home.test", "v"))
