@@ -181,6 +181,8 @@ async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
 MAX_FIRST_PIECE_SIZE: Final = 60 * KIB
 """Bytes of a body that are sent before the proxy reads the response. They fit into the first window of TCP and of HTTP/2.
 More could wait for a server that responds without reading."""
+LATE_RESPONSE_TIMEOUT: Final = 5 * SECONDS
+"""Time in which a response that has begun can finish after its request has become invalid (Envoy resets it at once)."""
 
 
 async def start_upload(
@@ -228,6 +230,10 @@ async def _upload(exchange: ProxyExchange, stream: ClientStream, sender: Sender,
         if monitor is not None:
             monitor.end()
         sender.ended.set()
+    if body.error is not None and exchange.failure is None:
+        # A server that waits for the rest of an invalid body would never finish its response.
+        await trio.sleep(LATE_RESPONSE_TIMEOUT)
+        exchange.abort(body.error)
 
 
 async def _read_next(exchange: ProxyExchange, sender: Sender, wait: ClientWaitTime, on_end: Callable[[], None]) -> None:

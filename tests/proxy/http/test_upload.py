@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, UploadMonitor, hold_body, start_upload
+from meshd.proxy.http.upload import LATE_RESPONSE_TIMEOUT, MAX_FIRST_PIECE_SIZE, UploadMonitor, hold_body, start_upload
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
 from tests.support.builders import exchanges
@@ -282,6 +282,8 @@ async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, nurs
     await start_upload(exchange, server, exchange.request, pytest.fail)
     await trio.sleep(2)
     assert (server.steps, exchange.failure is not None, body.rewind()) == ([(b"", False)], aborts, False)
+    await trio.sleep(LATE_RESPONSE_TIMEOUT)
+    assert exchange.failure is body.error
 
 
 async def test_a_filter_that_ignores_an_error_sends_nothing(exchange, nursery, autojump_clock):
