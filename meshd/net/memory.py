@@ -89,6 +89,7 @@ class Wire:
         latency: Seconds of delay for data that is sent from now on, in each direction.
         chunk: Maximum bytes of one ``receive``; 1 delivers single bytes.
         window: Maximum bytes in transit in each direction.
+        sends_directly: Whether ``send_nowait`` accepts data, as with a socket.
         captured_from: The original destination of the client, when the connection was captured.
     """
 
@@ -96,6 +97,7 @@ class Wire:
         self.latency = 0.0
         self.chunk = CHUNK
         self.window = window
+        self.sends_directly = False
         self.captured_from: Address | None = None
         self._stalled = False
         to_server, to_client = _Pipe(), _Pipe()
@@ -203,33 +205,36 @@ class MemoryConnection:
             return None
         return self._incoming.take(self.wire.chunk, trio.current_time())
 
-    def send_nowait(self, data: bytes) -> int:  # noqa: ARG002 - only `send` can do it here
-        return 0
+    def send_nowait(self, data: bytes) -> int:
+        return self._fill_window(memoryview(data)) if self.wire.sends_directly and not self._sending else 0
 
-    def holds(self, size: int) -> bool:  # noqa: ARG002 - as ``send_nowait``
-        return False
+    def holds(self, size: int) -> bool:
+        pipe = self._outgoing
+        if not self.wire.sends_directly or self._sending or self.peer_closed() or pipe.eof_at is not None:
+            return False
+        return pipe.size + size <= self.wire.window
 
     async def send(self, data: bytes) -> None:
         if self._sending:
             raise trio.BusyResourceError("another task is sending on this connection")
         unsent = memoryview(data)
-        pipe = self._outgoing
-        while True:
-            self._check_sendable()
-            room = self.wire.window - pipe.size
-            if room > 0 and unsent:
-                piece = bytes(unsent[:room])
-                unsent = unsent[room:]
-                pipe.chunks.append((trio.current_time() + self.wire.latency, piece))
-                pipe.size += len(piece)
-                pipe.reader.unpark_all()
-            if not unsent:
-                return
+        while unsent := unsent[self._fill_window(unsent) :]:
             self._sending = True
             try:
-                await pipe.writer.park()
+                await self._outgoing.writer.park()
             finally:
                 self._sending = False
+
+    def _fill_window(self, data: memoryview) -> int:
+        """Send the bytes that fit. Returns their number."""
+        self._check_sendable()
+        pipe = self._outgoing
+        piece = bytes(data[: max(0, self.wire.window - pipe.size)])
+        if piece:
+            pipe.chunks.append((trio.current_time() + self.wire.latency, piece))
+            pipe.size += len(piece)
+            pipe.reader.unpark_all()
+        return len(piece)
 
     def _check_sendable(self) -> None:
         if self._error is not None:
