@@ -679,7 +679,11 @@ class Sink(Protocol):
 
 
 async def relay_until_end(
-    source: Connection, sink: Connection, pipes: Pipes, count_bytes: Callable[[int], None]
+    source: Connection,
+    sink: Connection,
+    pipes: Pipes,
+    count_bytes: Callable[[int], None],
+    starts_timer: Callable[[], bool] | None = None,
 ) -> None:
     """Forward data from ``source`` until its end. The caller must end ``sink``.
 
@@ -689,13 +693,14 @@ async def relay_until_end(
         pipes: The pipes for the transfer.
         count_bytes: Called with the number of received bytes before they are sent; then with 0 each time a slow ``sink`` has
             accepted more.
+        starts_timer: Whether ``count_bytes`` would now start a timer. Trio notices that only within a task.
 
     Raises:
         ConnectionLost: one of the connections failed. Data in transit is lost.
     """
 
     def forward(piece: bytes) -> bool:
-        if not piece or not sink.holds(len(piece)):
+        if not piece or not sink.holds(len(piece)) or (starts_timer is not None and starts_timer()):
             source.unread(piece)
             return False
         count_bytes(len(piece))

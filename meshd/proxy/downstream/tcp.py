@@ -338,6 +338,9 @@ class _Relay:
         if self._peer_check_timer is None:
             self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
 
+    def _needs_peer_check(self) -> bool:
+        return self._peer_check_timer is None
+
     def _check_peers(self) -> None:
         self._peer_check_timer = None
         client, server = socket_of(self._client), socket_of(self._server)
@@ -386,7 +389,7 @@ class _Relay:
         try:
             if checks_first_line:
                 await relay_first_line(source, sink, count)
-            await relay_until_end(source, sink, self._config.pipes, count)
+            await relay_until_end(source, sink, self._config.pipes, count, self._needs_peer_check)
             await sink.send_eof()
             mark_complete(sink)
             self._finished_sinks += (sink,)
