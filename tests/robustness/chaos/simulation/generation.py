@@ -156,7 +156,9 @@ class _Generator:
 
     def call(self, protocol: str) -> Call:
         rng = self.rng
-        kinds = ["GET", "PUT", "PUT", "POST", "POST", "POST", *["websocket"] * (protocol != "HTTP/1.0")]
+        # A WebSocket has a fixed timeout after its client has closed.
+        has_websocket = protocol != "HTTP/1.0" and not (self.is_calm and self.stall_rate)
+        kinds = ["GET", "PUT", "PUT", "POST", "POST", "POST", *["websocket"] * has_websocket]
         kind = {"TCP": "tcp", "GRPC": "grpc"}.get(self.setup.protocol) or rng.choice(kinds)
         if kind in {"PUT", "POST"}:
             framing = "length" if protocol == "HTTP/1.0" else rng.choice(("length", "chunks") * 2 + ("trailers",))

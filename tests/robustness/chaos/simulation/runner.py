@@ -19,6 +19,7 @@ from tests.robustness.chaos.simulation.networks import InMemory, OnSockets
 from tests.robustness.chaos.simulation.peers import Peers, wait
 from tests.robustness.chaos.simulation.proxies import BodyBuffers, BugHandler, Proxy, describe_crash
 from tests.robustness.chaos.simulation.scenario import Fault, Scenario
+from tests.support.wakeups import BROKEN_PROMISES
 
 CALLS_TIMEOUT = 1000.0
 """Seconds. This is longer than all pauses of a scenario, and shorter than the idle timeouts, which would hide a hang."""
@@ -52,6 +53,9 @@ def simulate(seed: int, *, sockets: bool = False, access_logs: bool = False) -> 
     finally:
         logger.removeHandler(handler)
     history.violations += checks.check_safety(scenario, history)
+    if BROKEN_PROMISES:
+        history.violations.append(Violation("Progress", "the poller would sleep on", BROKEN_PROMISES[0]))
+        BROKEN_PROMISES.clear()
     if not sockets:
         # The clock does not wait for the kernel's timers, so a call on sockets can reach any timeout.
         history.violations += checks.check_progress(scenario, history)
