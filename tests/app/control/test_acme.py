@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from urllib.parse import quote
 
 import attrs
 import pytest
@@ -15,14 +17,18 @@ from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
 from meshd.app.settings import AcmeSettings
 from meshd.certs.acme.records import CertificateRecord, IssuedCertificate
+from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import StateFiles
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.agreement import SingleControlPlane
+from meshd.protocol.snapshot.formats import FORMAT
 from meshd.testing import Mesh
+from meshd.testing.processes import API
 from tests.support.builders.pki import make_ca
-from tests.support.builders.resources import gateway, resource
+from tests.support.builders.resources import gateway, joined, resource
 from tests.support.fakes.acme import NAME, AcmeSetup, setup, until
 from tests.support.fakes.process import memory_dependencies
+from tests.support.mesh.control_client import Client, identity_of
 
 __all__ = ["setup"]
 
@@ -71,6 +77,84 @@ async def test_the_first_snapshot_has_the_stored_certificate(mesh: Mesh) -> None
     assert not mesh.control.components.api_context.ordered.rows()
     edge = await mesh.gateway()
     await keeps_serving()
+
+
+IDENTITIES = ("istio-system/any", "shop/any", "dev/istio-ingressgateway", "default/any", "default/istio-ingressgateway")
+OWNERS = {
+    ("istio-system",): set(),
+    ("shop",): {"shop/any"},
+    ("default",): {"default/istio-ingressgateway"},
+    ("shop", "dev"): set(),
+}
+"""By the namespaces of a host's Gateways: who gets its key, apart from istio-system."""
+
+
+async def test_only_the_certificate_of_a_proxy_unlocks_private_material(mesh: Mesh) -> None:
+    await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
+    components, pipeline = mesh.control.components, mesh.control.program.pipeline
+    control = SimpleNamespace(clock=mesh.wall_clock, authority=components.authority)
+    clients = {}
+    for each in IDENTITIES:
+        namespace, account = each.split("/")
+        clients[each] = Client(
+            control, identity_of(control, account, namespace=namespace), mesh.network.machine("10.9.0.1"), API
+        )
+
+    async def receivers(name):
+        found = set()
+        for identity, client in clients.items():
+            send = partial(client.ask, meshd_node="istio-ingressgateway")
+            claims = {"kind": "gateway", "labels": [["istio", "ingressgateway"]]}
+            assert (await send("PUT", "/v1/registration", claims, meshd_format=str(FORMAT))).status == 200
+            single = await send("GET", f"/v1/secrets/{quote(name, safe='')}")
+            assert (await send("POST", "/v1/secrets", {"names": [name]})).status == single.status
+            (node,) = components.nodes
+            # The lookup must also refuse a name that an older configuration has.
+            assert bool(components.api_context.secrets(node.scope, name)) == (single.status == 200)
+            if name.startswith("acme:"):
+                assert (name in components.publisher.current(node.scope).secrets) == (single.status == 200)
+            if single.json.get("key"):
+                found.add(identity)
+            await send("DELETE", "/v1/registration")
+        return found
+
+    server = "{port: {number: 443, name: https, protocol: HTTPS}, hosts: [./Shop.test], tls: {mode: SIMPLE}}"
+    for namespaces, owners in OWNERS.items():
+        mesh.put(joined(*(gateway(server, namespace=each) for each in namespaces)), "site.yaml")
+        await mesh.sleep(2)
+        secrets = dict.fromkeys(
+            ("acme:shop.test", "acme:challenge:shop.test"),
+            components.publisher.mesh.ordered_certificates.secrets["acme:shop.test"],
+        )
+        pipeline.on_certificates(OrderedCertificates(secrets))
+        for name in secrets:
+            assert await receivers(name) == {"istio-system/any", *owners}, (namespaces, name)
+
+    listener = "{name: a, port: 8443, protocol: HTTPS, tls: {certificateRefs: [{name: web}]}}"
+    resources = (
+        "{apiVersion: v1, kind: Secret, metadata: {name: web, namespace: shop}, stringData: {tls.crt: a, tls.key: b}}\n",
+        gateway(server.replace("SIMPLE", "SIMPLE, credentialName: web"), namespace="shop"),
+        resource(
+            "Gateway",
+            "api",
+            f"{{gatewayClassName: istio, listeners: [{listener}]}}",
+            namespace="shop",
+            api="gateway.networking.k8s.io/v1",
+        ),
+    )
+    mesh.put(joined(*resources), "site.yaml")
+    await mesh.sleep(2)
+    assert await receivers("kubernetes://web") == {"shop/any"}
+    assert await receivers("kubernetes-gateway://shop/web") == {"shop/any", "istio-system/any"}
+    assert await receivers("htpasswd://shop/web") == await receivers("configmap://shop/web") == set()
+
+
+async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -> None:
+    await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
+    await mesh.apply(SITE, ROUTE)
+    await mesh.gateway(namespace="dev")
+    await mesh.sleep(5)
+    assert "may not have its key" in str(await mesh.control.components.api_context.health.answer(""))
 
 
 def lease(state: Path, name: str) -> StoredLease:

@@ -26,7 +26,7 @@ from meshd.certs.x509.ca_keys import make_root
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError, StartError
-from tests.support.fakes.disk import record_flushes
+from tests.support.fakes.disk import disk_full, record_flushes
 from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.process import memory_dependencies
 from tests.support.system.programs import needs_linux
@@ -350,3 +350,21 @@ def test_a_manifest_may_have_fields_of_a_later_release(backup):
     assert archive._read_manifest(b'{"later": 1,' + manifest[1:]) == archive._read_manifest(manifest)
     with pytest.raises(ConfigError, match="is damaged"):
         archive._read_manifest(b"[]")
+
+
+def test_a_state_that_cannot_be_written_leaves_the_configuration_as_it_was(backup, tmp_path, monkeypatch):
+    installation = install(tmp_path / "new", "other", {"etc/meshd/store/mine.yaml": b"mine"})
+    before, rename = files_of(installation), os.rename
+    monkeypatch.setattr(os, "rename", lambda old, new: disk_full() if ".restore-" in str(old) else rename(old, new))
+    with pytest.raises((StartError, OSError, ExceptionGroup)):
+        restore(attrs.evolve(backup, settings={}), installation, replace=("state", "configuration"))
+    assert files_of(installation) == before
+
+
+def test_the_deleted_state_of_a_running_control_plane_is_not_restored(backup, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    installation = install(tmp_path / "new", files={"etc/meshd/store/policy.yaml": b"closed"})
+    use = DirectoryUse.begin({tmp_path: installation.location.store})
+    with pytest.raises(StartError, match="stop it first"):
+        restore(backup, installation)
+    use.end()

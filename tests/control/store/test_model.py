@@ -1,0 +1,466 @@
+"""A change happens completely or not at all: a real control plane against a dictionary of resources.
+
+Commands alternate with restarts and with edits by hand, and each write of a command fails in turn.
+"""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import json
+import os
+import queue
+import secrets
+import tempfile
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+import attrs
+import pytest
+import trio
+from hypothesis import HealthCheck, Phase, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+from trio.testing import MockClock
+
+from meshd.app.control.backup.create import Installation, create_backup
+from meshd.app.control.backup.location import Location
+from meshd.app.control.backup.restore import Restore, RestoreOptions
+from meshd.app.control.program import ControlPlane
+from meshd.app.control.settings import ControlSettings
+from meshd.app.process.runtime import open_dependencies
+from meshd.app.settings import ListenAddress
+from meshd.control.api.operator.credentials import OWNER
+from meshd.control.api.requests import Refusal
+from meshd.control.sources.files import ManualWatcher, inline, wait_until
+from meshd.control.sources.kubernetes.client import ApiServer
+from meshd.errors import MeshdError
+from meshd.net.address import Address
+from meshd.net.clients.etcd import EtcdClient
+from meshd.net.clients.service import ServiceError
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.messages.operator import ChangeRequest, ObjectName, RollbackRequest, SentText
+from meshd.protocol.messages.proxy import write
+from tests.support.servers.etcd import Etcd, needs_etcd
+from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
+
+NAMES = st.sampled_from("abc")
+CONTENTS = st.dictionaries(NAMES, st.sampled_from("xyz"), min_size=1)
+FILES = st.sampled_from(["a.yaml", "z.yaml", "team/t.yaml", "applied/shop/ServiceEntry-a.yaml"])
+INDEXES = st.integers(0, 5)
+NEVER = 1000
+FAILURES = st.sampled_from([NEVER, 0, 0, 1, 3, 6])
+"""The first write that fails. A command survives the failure of some writes, so later starts reach further."""
+NAMESPACES = ["  namespace: shop\n", "", "  namespace:\n", '  namespace: ""\n', "  namespace: ~\n  labels:\n"]
+
+
+def text_of(content, namespace=NAMESPACES[0]):
+    return "---\n".join(
+        f"apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata:\n  name: {name}\n{namespace}"
+        f"spec:\n  hosts: [{value}.{name}.test]\n  ports: [{{number: 80, name: http, protocol: HTTP}}]\n"
+        for name, value in content.items()
+    )
+
+
+class Control:
+    """A control plane in a thread. It runs only during ``call``, so that each example can be repeated."""
+
+    def __init__(self, store, state, *, is_virtual):
+        api = ListenAddress(Address("127.0.0.1", 0))
+        self.settings = ControlSettings(
+            store=store, state=state, listen=api, console=ListenAddress(None), advertise_locally=False
+        )
+        self._calls, self._thread = queue.Queue(), ThreadPoolExecutor(1)
+        clock = MockClock(autojump_threshold=0) if is_virtual else None
+        self._ended = self._thread.submit(trio.run, self._serve, is_virtual, clock=clock)
+
+    async def _serve(self, is_virtual):
+        async with open_dependencies() as deps, trio.open_nursery() as self._nursery:
+            self.deps = attrs.evolve(deps, network=MemoryNetwork(), work=inline) if is_virtual else deps
+            for function, future in iter(self._calls.get, None):
+                try:
+                    with trio.fail_after(120):
+                        future.set_result(await function())
+                except BaseException as error:  # noqa: BLE001 - the test's thread raises it
+                    future.set_exception(error)
+            self._nursery.cancel_scope.cancel()
+
+    def call(self, function, *arguments):
+        self._calls.put((partial(function, *arguments), future := Future()))
+        return future.result()
+
+    def close(self):
+        self._calls.put(None)
+        self._thread.shutdown()
+        self._ended.result()
+
+    async def start(self):
+        async def run():
+            with self._scope:
+                await self.program.run(self.deps)
+            self._stopped.set()
+
+        self.program, self._scope, self._stopped = ControlPlane(self.settings), trio.CancelScope(), trio.Event()
+        self._nursery.start_soon(run)
+        await wait_until(lambda: self.program.started)
+        self.api = self.program.components.api.operator_handlers.changes
+        await self.api.changer.wait_ready()
+
+    async def stop(self):
+        self._scope.cancel()
+        await self._stopped.wait()
+
+    async def send(self, command, request):
+        """The response; None after a failure."""
+        with suppress(Refusal):
+            response = await self.api.answer(self.api.by_name[command], write(request), OWNER)
+            return json.loads(response.body) if response.status == 200 else None
+
+    def in_force(self):
+        entries = [each for each in self.program.pipeline.documents if each.kind == "ServiceEntry"]
+        assert all(each.namespace == "shop" for each in entries)
+        return {each.name: each.resource.hosts[0][0] for each in entries}
+
+
+class Store(RuleBasedStateMachine):
+    """The commands that all stores have. ``model`` has the resources in force."""
+
+    def __init__(self, url=""):
+        super().__init__()
+        self.stack = ExitStack()
+        self.home = Path(self.stack.enter_context(tempfile.TemporaryDirectory())).resolve()
+        self.store, self.state = Path(url or self.home / "store"), self.home / "state"
+        (self.home / "store").mkdir()
+        self.installation = Installation(self.state, Location(self.store))
+        self.stack.enter_context(patch("meshd.app.control.stores.make_watcher", lambda _: ManualWatcher()))
+        self.stack.enter_context(patch("os.fsync", lambda _: None))
+        self.stack.enter_context(patch("os.sync", lambda: None))
+        self.writes_left, self.versions, self.saved = -1, {}, None
+        self.is_tidy = True
+        """Whether nothing was done by hand that justifies a refusal."""
+        self.control = Control(self.store, self.state, is_virtual=not url)
+        self.stack.callback(self.control.close)
+
+    @initialize()
+    def start(self):
+        self.control.call(self.control.start)
+        self.model = self.read()
+
+    def teardown(self):
+        self.stack.close()
+
+    def fails(self):
+        self.writes_left -= 1
+        return self.writes_left == -1
+
+    def read(self):
+        changer = self.control.api.changer
+        self.control.call(changer.catch_up, 60)
+        found = self.versions[changer.history.version] = self.control.in_force()
+        return found
+
+    def files(self):
+        return {}
+
+    def check_files(self, before):
+        assert self.files() == before
+
+    def attempt(self, command, first_failure):
+        """Let each write fail in turn. Return the first result that no such failure has caused."""
+        before = self.files()
+        for number in itertools.count(first_failure):
+            self.writes_left = number
+            result = command()
+            has_failed, self.writes_left = self.writes_left < 0, -1
+            if result is None:
+                assert (self.read(), self.files()) == (self.model, before)
+            if result is not None or not has_failed:
+                return result
+        raise AssertionError
+
+    def change(self, command, request, wanted, first_failure, *, is_possible=True):
+        before = self.files()
+        response = self.attempt(partial(self.control.call, self.control.send, command, request), first_failure)
+        if response is None:
+            assert not (self.is_tidy and is_possible)
+            return
+        assert self.control.in_force() == wanted == self.read() == self.versions[response["version"]]
+        actions = {
+            each["object"].removeprefix("ServiceEntry shop/"): each["action"] for each in response.get("changes", ())
+        }
+        for name in {*self.model, *wanted}:
+            assert (actions.get(name) == "deleted") == (name not in wanted)
+            assert actions.get(name, "unchanged") != "unchanged" or self.model.get(name) == wanted[name]
+        self.model = wanted
+        self.check_files(before)
+
+    @rule(content=CONTENTS, namespace=st.sampled_from(NAMESPACES), failure=FAILURES)
+    def apply(self, content, namespace=NAMESPACES[0], failure=NEVER):
+        request = ChangeRequest((SentText("sent.yaml", text_of(content, namespace)),), namespace="shop")
+        self.change("apply", request, self.model | content, failure)
+
+    @rule(names=st.sets(NAMES, min_size=1, max_size=2), failure=FAILURES)
+    def delete(self, names, failure=NEVER):
+        request = ChangeRequest(objects=tuple(ObjectName("ServiceEntry", name, "shop") for name in sorted(names)))
+        wanted = {name: value for name, value in self.model.items() if name not in names}
+        self.change("delete", request, wanted, failure, is_possible=names <= self.model.keys())
+
+    @rule(index=INDEXES, failure=FAILURES)
+    def rollback(self, index, failure=NEVER):
+        version = [*self.versions][index % len(self.versions)]
+        self.change("rollback", RollbackRequest(version), self.versions[version], failure)
+
+    @rule()
+    def restart(self):
+        self.control.call(self.control.stop)
+        self.control.call(self.control.start)
+        assert self.read() == self.model
+
+    @rule(failure=FAILURES)
+    def back_up_or_restore(self, failure=NEVER):
+        if self.saved is None:
+            backup = self.control.call(create_backup, self.installation, self.control.deps)
+            self.saved = backup, self.model, self.is_tidy
+            return
+        (backup, model, was_tidy), self.saved = self.saved, None
+        options = RestoreOptions(lambda _: None, lambda _: None, "old", replace=("configuration",))
+
+        async def restore():
+            with suppress(MeshdError, ExceptionGroup):
+                return await Restore(backup, self.installation, options, self.control.deps).run()
+
+        if self.attempt(partial(self.control.call, restore), failure) is None:
+            assert not self.is_tidy
+            return
+        wanted, self.model = self.restored(model), self.read()
+        assert self.model == wanted or not was_tidy
+        assert (
+            self.control.call(create_backup, self.installation, self.control.deps).store.items() >= backup.store.items()
+        )
+
+    def restored(self, model):
+        return model
+
+
+class Directory(Store):
+    def __init__(self):
+        super().__init__()
+        self.mounts, self.numbers = set(), itertools.count()
+        for name in ("open", "replace", "unlink", "link", "symlink", "chmod"):
+            self.stack.enter_context(patch(f"os.{name}", partial(self.system_call, name, getattr(os, name))))
+
+    def system_call(self, name, real, *arguments, **options):
+        paths = {str(each) for each in arguments}
+        if name in ("replace", "unlink", "link") and paths & self.mounts:
+            raise OSError(errno.EXDEV if name == "link" else errno.EBUSY, "a mount point")
+        is_write = name != "open" or arguments[1] & os.O_CREAT
+        is_of_change = any(part in path for path in paths for part in (".yaml", "change.json", "told.json"))
+        # A second failure, while the first one is undone, is outside the guarantee.
+        if is_write and is_of_change and not self.mounts and self.fails():
+            raise OSError(errno.EIO, "input/output error")
+        return real(*arguments, **options)
+
+    def files(self):
+        paths = sorted(each for each in self.home.rglob("*.yaml") if not each.is_relative_to(self.state))
+        return {each: each.readlink() if each.is_symlink() else each.read_bytes() for each in paths}
+
+    def check_files(self, before):
+        after = self.files()
+        assert all(path in after or path.is_relative_to(self.store) for path in before)
+        kept = {*after.values(), *(each.read_bytes() for each in self.state.glob("history/texts/*"))}
+        assert all(text in kept for text in before.values() if isinstance(text, bytes))
+
+    def path(self, name):
+        (self.store / name).parent.mkdir(parents=True, exist_ok=True)
+        return self.store / name
+
+    def existing(self, index):
+        """A list with one file, if there is any."""
+        paths = [each for each in self.files() if each.is_relative_to(self.store) and str(each) not in self.mounts]
+        return paths and [paths[index % len(paths)]]
+
+    def notice(self):
+        self.model, self.is_tidy = self.read(), False
+
+    @rule(name=FILES, content=CONTENTS)
+    def edit(self, name, content):
+        with suppress(OSError):
+            self.path(name).write_text(f"# note {next(self.numbers)}\n{text_of(content)}")
+        self.notice()
+
+    @rule(
+        index=INDEXES, line=st.sampled_from(["# a remark", "  a: [", "  resolution: x", "  exportTo:", "---\nnote: 1"])
+    )
+    def append(self, index, line):
+        for path in filter(Path.exists, self.existing(index)):
+            path.write_text(f"{path.read_text()}{line}\n")
+        self.notice()
+
+    @rule(index=INDEXES, name=FILES | st.just("off.txt"))
+    def rename(self, index, name):
+        for path in self.existing(index):
+            path.rename(self.path(name))
+        self.notice()
+
+    @rule(content=CONTENTS, kind=st.sampled_from(["file", "directory", "inside"]))
+    def link(self, content, kind):
+        (outside := self.home / f"outside{next(self.numbers)}").mkdir()
+        (outside / "o.yaml").write_text(text_of(content))
+        for target in {"file": [outside / "o.yaml"], "directory": [outside], "inside": self.existing(0)}[kind]:
+            self.path(outside.name + target.suffix).symlink_to(target)
+        self.notice()
+
+    @rule(index=INDEXES)
+    def mount_or_unmount(self, index):
+        self.mounts = set() if self.mounts else set(map(str, self.existing(index)))
+        self.notice()
+
+
+class EtcdKeys(Store):
+    def __init__(self, server):
+        super().__init__(f"etcd://127.0.0.1:{server.port}/{secrets.token_hex(8)}")
+        real = EtcdClient.change
+
+        async def change(client, compares, values, *arguments, **options):
+            if any(key.endswith("/head") or "/texts/" in key for key in values) and self.fails():
+                raise ServiceError("etcd", "does not respond")
+            return await real(client, compares, values, *arguments, **options)
+
+        self.stack.enter_context(patch.object(EtcdClient, "change", change))
+
+
+class ClusterObjects(Store):
+    ENTRIES = "/apis/networking.istio.io/v1/namespaces/shop/serviceentries"
+
+    def __init__(self, cluster):
+        cluster.ask("DELETE", self.ENTRIES)
+        super().__init__(f"kubernetes://{cluster.kubeconfig()}")
+        self.cluster, real, loses_response = cluster, ApiServer.exchange, itertools.cycle((True, False))
+
+        async def exchange(server, method, path, *arguments):
+            send = partial(real, server, method, path, *arguments)
+            if method != "GET" and "serviceentries" in path and "dryRun" not in f"{path}{arguments}" and self.fails():
+                if next(loses_response):
+                    await send()
+                raise ServiceError("the API server", "does not respond")
+            return await send()
+
+        self.stack.enter_context(patch.object(ApiServer, "exchange", exchange))
+
+    @rule(name=NAMES)
+    def edit(self, name):
+        if name in self.model:
+            change = {"spec": {"hosts": [f"k.{name}.test"]}}
+            self.cluster.ask("PATCH", f"{self.ENTRIES}/{name}?fieldManager=kubectl-edit", change)
+            self.model = self.read()
+
+    @rule()
+    def back_up_or_restore(self):
+        """A restore into a cluster is not atomic, and becomes another owner of the fields."""
+        self.is_tidy &= self.saved is None
+        super().back_up_or_restore()
+
+    def restored(self, model):
+        return self.model | model
+
+
+@pytest.fixture
+def explore(request):
+    is_thorough = request.config.getoption("--hypothesis-profile") == "thorough"
+
+    def run(machine, examples, steps):
+        options = settings(
+            max_examples=examples * (8 if is_thorough else 1),
+            stateful_step_count=steps,
+            derandomize=not is_thorough,
+            database=None,
+            # Each attempt to shrink an example starts a control plane.
+            phases=[Phase.generate],
+            report_multiple_bugs=False,
+            suppress_health_check=list(HealthCheck),
+        )
+        run_state_machine_as_test(machine, settings=options)
+
+    return run
+
+
+@pytest.mark.slow
+@pytest.mark.hypothesis
+def test_a_directory(explore):
+    explore(Directory, 12, 30)
+
+
+@pytest.mark.slow
+@pytest.mark.hypothesis
+@needs_etcd
+def test_etcd(explore, tmp_path):
+    with Etcd(tmp_path) as server:
+        explore(partial(EtcdKeys, server), 4, 12)
+
+
+@pytest.mark.long
+@needs_kubernetes
+def test_kubernetes(explore, tmp_path):
+    with kubernetes(tmp_path) as cluster:
+        cluster.define_kinds("networking.istio.io")
+        cluster.create("/api/v1/namespaces", "shop")
+        with started(ClusterObjects(cluster)) as store:
+            store.apply({"a": "x", "b": "x"}, failure=0)
+            store.apply({"a": "y", "b": "y", "c": "y"}, failure=0)
+            store.delete({"a", "b"}, failure=0)
+            store.rollback(1, failure=0)
+        explore(partial(ClusterObjects, cluster), 3, 12)
+
+
+@contextmanager
+def started(machine):
+    try:
+        machine.start()
+        yield machine
+    finally:
+        machine.teardown()
+
+
+@pytest.fixture
+def store():
+    with started(Directory()) as machine:
+        yield machine
+
+
+@pytest.mark.parametrize("namespace", NAMESPACES[2:4])
+def test_an_empty_namespace_is_that_of_the_command(store, namespace):
+    store.apply({"a": "x", "b": "x"}, namespace, failure=0)
+    assert store.model == {"a": "x", "b": "x"}
+
+
+def test_rollbacks_follow_renamed_linked_and_broken_files(store):
+    store.edit("a.yaml", {"a": "x"})
+    store.link({"b": "x"}, "file")
+    store.rename(0, "z.yaml")
+    for index in (0, 2, 1, 0, 1):
+        store.rollback(index)
+        assert len(store.model) == index
+    store.append(0, "  a: [")
+    store.rollback(0)
+    assert store.model == {}
+
+
+def test_a_command_fails_if_a_broken_file_keeps_another_definition_in_force(store):
+    store.apply({"a": "x"})
+    store.edit("z.yaml", {"a": "y"})
+    store.append(1, "  a: [")
+    store.apply({"a": "z"})
+    store.delete({"a"})
+    assert store.model == {"a": "y"}
+
+
+def test_a_version_with_a_broken_file_is_not_reported_as_restored(store):
+    store.edit("a.yaml", {"a": "x"})
+    store.append(0, "  a: [")
+    store.edit("z.yaml", {"b": "x"})
+    store.edit("a.yaml", {"a": "y"})
+    store.rollback(2)
+    assert store.model == {"a": "y", "b": "x"}
