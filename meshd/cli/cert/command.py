@@ -247,7 +247,8 @@ def explain(
 BanTargetArgument = Annotated[
     str,
     typer.Argument(
-        metavar="IDENTITY|SERIAL", help="spiffe://..., NAMESPACE/ACCOUNT, or the serial number of a certificate."
+        metavar="IDENTITY|SERIAL",
+        help="spiffe://..., NAMESPACE/ACCOUNT, a name from proxy-status, or the serial number of a certificate.",
     ),
 ]
 NodeOption = Annotated[

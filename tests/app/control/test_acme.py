@@ -19,6 +19,8 @@ from meshd.app.settings import AcmeSettings
 from meshd.certs.acme.records import CertificateRecord, IssuedCertificate
 from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import StateFiles
+from meshd.control.api.operator.serving import serving_proxies
+from meshd.control.api.served_certs import CertificateJudge
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.protocol.snapshot.formats import FORMAT
@@ -153,8 +155,9 @@ async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -
     await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
     await mesh.apply(SITE, ROUTE)
     await mesh.gateway(namespace="dev")
-    await mesh.sleep(5)
-    assert "may not have its key" in str(await mesh.control.components.api_context.health.answer(""))
+    context = mesh.control.components.api_context
+    (status,) = CertificateJudge().statuses(serving_proxies(context, context.nodes), mesh.wall_clock())
+    assert (status.state, "may not have its key" in status.problem) == ("error", True)
 
 
 def lease(state: Path, name: str) -> StoredLease:

@@ -107,7 +107,7 @@ class Control:
         self._nursery.start_soon(run)
         await wait_until(lambda: self.program.started)
         self.api = self.program.components.api.operator_handlers.changes
-        await self.api.changer.wait_ready()
+        await wait_until(lambda: self.api.changer.history.version)
 
     async def stop(self):
         self._scope.cancel()
@@ -402,6 +402,7 @@ def test_etcd(explore, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)
 @needs_kubernetes
 def test_kubernetes(explore, tmp_path):
     with kubernetes(tmp_path) as cluster:
