@@ -17,6 +17,7 @@
 #     MESHD_HTTP_PORT, MESHD_HTTPS_PORT  the ports of the gateway, if 80 and 443 are not free
 #     MESHD_ADDRESS                    the IP address at which other machines of the mesh reach this one
 #     MESHD_CONTROL, MESHD_CA_HASH, MESHD_TOKEN  join the mesh of another machine
+#     MESHD_HTTPS_PROXY, MESHD_NO_PROXY  the forward proxy for meshd's own calls, and its exceptions
 #     MESHD_IMAGE                      another image of meshd
 #     MESHD_OPEN_NETWORK               true: containers can reach each other before the agent runs
 
@@ -47,6 +48,8 @@ services:
       MESHD_CONTROL_ACME_DNS_ZONES: ${MESHD_ACME_DNS_ZONES:-}
       MESHD_CONTROL_ACME_DNS_CHECK: ${MESHD_ACME_DNS_CHECK:-}
       MESHD_CONTROL_ACME_DNS_WAIT: ${MESHD_ACME_DNS_WAIT:-}
+      HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
+      NO_PROXY: ${MESHD_NO_PROXY:-}
       # The proxies run in other containers.
       MESHD_TAP_MESH: "true"
       MESHD_WHY_MESH: "true"
@@ -89,6 +92,8 @@ services:
       MESHD_AGENT_HTTP_PORT: ${MESHD_HTTP_PORT:-80}
       MESHD_AGENT_HTTPS_PORT: ${MESHD_HTTPS_PORT:-443}
       MESHD_AGENT_STATE: /agent/state
+      HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
+      NO_PROXY: ${MESHD_NO_PROXY:-}
     labels: {meshd.dev/role: agent, com.centurylinklabs.watchtower.enable: "false"}
     volumes: ["/var/run/docker.sock:/var/run/docker.sock", "mesh-state:/control:ro", "mesh-agent:/agent"]
     tmpfs: [/run/meshd-agent, /var/lib/meshd]

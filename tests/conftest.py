@@ -60,6 +60,10 @@ settings.load_profile(THOROUGH)
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# meshd, curl and urllib would send the requests of tests to the developer's forward proxy.
+for _variable in [name for name in os.environ if re.fullmatch(r"(https?|all|no|grpc)_proxy", name.lower())]:
+    del os.environ[_variable]
+
 # Who is started in the background ignores Ctrl-C, and all that it starts does, too; tests end programs by it.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN and threading.current_thread() is threading.main_thread():
     signal.signal(signal.SIGINT, signal.default_int_handler)

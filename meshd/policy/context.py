@@ -14,6 +14,7 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.net.abc import Network, Resolver
+    from meshd.net.forward_proxy import ForwardProxy
     from meshd.net.http.headers import ResponseHead
     from meshd.net.timers import Timers
     from meshd.policy.limits.leases.ledger import LeaseStore
@@ -59,6 +60,8 @@ class ServiceClientContext(Protocol):
     def resolver(self) -> Resolver: ...
     @property
     def timers(self) -> Timers: ...
+    @property
+    def forward_proxy(self) -> ForwardProxy: ...
     @property
     def rng(self) -> Randomness: ...
     @property

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.net.abc import Network, Resolver
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.log_limit import LogLimit
 from meshd.net.tcp import Pipes
@@ -82,6 +83,8 @@ class ProxyDependencies:
     on_ejection: Callable[[str, str, Ejection | None], None] = ignore_ejection
     """Called with the cluster, the address and the ejection when a host is ejected; with None when it was removed before
     the end of its ejection."""
+    forward_proxy: ForwardProxy = ForwardProxy()
+    """For the calls of filters, not for the traffic of applications."""
     redis_logins: str = ""
     """The file with the passwords for Redis servers on this machine, or ""."""
     own_connections: OwnConnections = attrs.field(factory=OwnConnections)

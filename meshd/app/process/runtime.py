@@ -38,8 +38,9 @@ from meshd.internals.bytecode import BYTECODE
 from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
 from meshd.net.abc import Listener, Network, Resolver, Work
-from meshd.net.address import Address
+from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.dns.resolver import SystemResolver
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.handover import TransferableResources
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
@@ -95,6 +96,7 @@ class ProcessDependencies:
     reload_checks: list[ReloadCheck] = attrs.field(factory=list)
     """The program adds the functions that find the result of a reload."""
     max_open_files: int = open_files.UNLIMITED
+    forward_proxy: ForwardProxy = ForwardProxy()
 
 
 class Program(Protocol):
@@ -218,10 +220,18 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
                 on_loaded=_collect_loaded,
                 listens=linux.is_listening,
                 max_open_files=open_files.current_limit(),
+                forward_proxy=ForwardProxy.read(os.environ, lambda address: _is_own_listener(resources, address)),
             )
         finally:
             resources.close()
         timers_nursery.cancel_scope.cancel()
+
+
+def _is_own_listener(resources: TransferableResources, address: Address) -> bool:
+    hosts = {each.sock.getsockname()[0] for each in resources.sockets if each.address.port == address.port}
+    if any(map(is_wildcard_host, hosts)) and (is_loopback(address.host) or address.host in linux.own_addresses()):
+        return True
+    return address.host in hosts
 
 
 async def _watch_signals(

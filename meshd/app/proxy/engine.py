@@ -44,6 +44,7 @@ def make_engine(
             network=ReservedNetwork(network, reserved, own_connections),
             own_connections=own_connections,
             resolver=deps.resolver,
+            forward_proxy=deps.forward_proxy,
             timers=deps.timers,
             rng=deps.rng,
             tls=MeshTls(partial(_make_keys, deps, identity, secrets)),

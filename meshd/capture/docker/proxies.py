@@ -8,6 +8,7 @@ first connections and DNS queries wait in the kernel until the sidecar is ready.
 from __future__ import annotations
 
 import math
+import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, closing, suppress
@@ -27,6 +28,7 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.internals import switch
 from meshd.net.abc import Connection
 from meshd.net.address import Address
+from meshd.net.forward_proxy import PROXY_VARIABLES
 from meshd.net.handover import BoundSocket, Channel, send_sockets
 from meshd.net.network import SocketNetwork, open_listener
 from meshd.net.tcp import Pipes, relay_until_end
@@ -76,10 +78,11 @@ async def create_proxy(
     """
     ports = range(messages.FIRST_CONTROL_PORT, messages.FIRST_CONTROL_PORT + context.control_planes)
     plan = attrs.evolve(await context.authorize(plan), control=",".join(f"https://127.0.0.1:{each}" for each in ports))
+    inherited = [f"{variable}={value}" for variable in PROXY_VARIABLES if (value := os.environ.get(variable))]
     body = {
         **settings,
         "Entrypoint": [*LAUNCHER, "meshd.app.docker.program"],
-        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *switch.as_assignments()],
+        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *switch.as_assignments(), *inherited],
         "User": f"{user}:{user}",
         "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
         "HostConfig": {

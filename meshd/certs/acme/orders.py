@@ -82,14 +82,12 @@ class Authority:
         url: The URL of the directory.
         context: The network, the clock and the random numbers.
         trust: The root certificates for the connections to the authority.
-        agent: The name and version of this program (RFC 8555, section 6.1, requires it).
     """
 
-    def __init__(self, url: str, context: ClientContext, trust: Trust, agent: str) -> None:
+    def __init__(self, url: str, context: ClientContext, trust: Trust) -> None:
         self.url = url
         self._context = context
         self._trust = trust
-        self._agent = agent
         self._clients: dict[Origin, ServiceClient] = {}
         self._directory: Directory | None = None
         self._nonces: list[str] = []
@@ -171,9 +169,7 @@ class Authority:
         client = self._clients.get(origin)
         if client is None:
             client = self._clients[origin] = self._client(origin)
-        headers = [("user-agent", self._agent)]
-        if body:
-            headers.append(("content-type", "application/jose+json"))
+        headers = [("content-type", "application/jose+json")] if body else []
         _, slash, path = url.partition("//")[2].partition("/")
         try:
             return await client.request(method, slash + path, headers=headers, body=body)
@@ -190,6 +186,7 @@ class Authority:
             trust=self._trust,
             limits=LIMITS,
             temporary=frozenset(),
+            external=True,
         )
         return ServiceClient(service, self._context)
 

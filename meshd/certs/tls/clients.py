@@ -14,6 +14,7 @@ from meshd.errors import ConfigError
 from meshd.net.abc import Network, Resolver
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Trust
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.http.client import ClientTls
 from meshd.net.timers import Timers
 
@@ -31,6 +32,8 @@ class Dependencies(Protocol):
     @property
     def timers(self) -> Timers: ...
     @property
+    def forward_proxy(self) -> ForwardProxy: ...
+    @property
     def rng(self) -> object:
         """A ``Random``. The filters of a proxy know it by a smaller protocol."""
         ...
@@ -42,7 +45,7 @@ class Dependencies(Protocol):
 def client_context(deps: Dependencies) -> ClientContext:
     """Return the context for clients of external services."""
     rng = cast("Random", deps.rng)
-    return ClientContext(deps.network, deps.resolver, deps.timers, rng, deps.wall_clock, client_tls)
+    return ClientContext(deps.network, deps.resolver, deps.timers, rng, deps.wall_clock, client_tls, deps.forward_proxy)
 
 
 def client_tls(trust: Trust, alpn: tuple[str, ...], wall_clock: Callable[[], float]) -> Callable[[], ClientTls]:

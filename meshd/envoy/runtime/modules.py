@@ -19,6 +19,7 @@ from meshd.net.abc import Connection
 from meshd.net.clients.dialer import Dialer
 from meshd.net.clients.http import ALPN, ClientContext
 from meshd.net.clients.service import REDIRECTS, Trust, origin_of
+from meshd.net.clients.tunnel import USER_AGENT
 from meshd.net.http.client import ClientResponse, HttpClient, Origin
 from meshd.text import json_object
 
@@ -50,7 +51,8 @@ async def load(module: WasmModule, context: ClientContext) -> bytes:
         OSError: its file cannot be read.
     """
     scheme, _, location = module.url.partition("://") if "://" in module.url else ("oci", "", module.url)
-    dialer, tls = Dialer(context.network, context.resolver), context.tls(Trust(), ALPN, context.wall_clock)
+    dialer = context.external_dialer(Dialer(context.network, context.resolver))
+    tls = context.tls(Trust(), ALPN, context.wall_clock)
 
     async def connect(origin: Origin) -> Connection:
         protocol, host, port = origin
@@ -110,7 +112,7 @@ async def _get(client: HttpClient, url: str, max_size: int, token: str = "") -> 
         origin = origin_of(url)
         if first.scheme == "https" and origin.scheme != "https":
             raise ConfigError("the server redirects from HTTPS to HTTP")
-        headers = [("accept", f"{_MANIFESTS}, */*")]
+        headers = [("accept", f"{_MANIFESTS}, */*"), ("user-agent", USER_AGENT)]
         headers += [("authorization", f"Bearer {token}")] if token and origin == first else []
         response = await client.request("GET", url, timeout=REQUEST_TIMEOUT, headers=headers, max_body=max_size)
         location = response.headers.get(b"location")

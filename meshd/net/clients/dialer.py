@@ -24,6 +24,9 @@ class NotConnected(ConnectionLost):
 class AddressBlocked(MeshdError):
     """A name has only addresses to which meshd does not connect."""
 
+    def __init__(self, host: str, literal: str, reason: str) -> None:
+        super().__init__(f"{host} has the address {literal}, to which meshd never connects ({reason})")
+
 
 @attrs.frozen
 class Dialer:
@@ -57,7 +60,7 @@ class Dialer:
         refusal: MeshdError | None = None
         for literal in await self._resolve(host):
             if reason := blocked_address_reason(literal):
-                failure = AddressBlocked(f"{host} has the address {literal}, to which meshd never connects ({reason})")
+                failure = AddressBlocked(host, literal, reason)
                 continue
             address = Address(literal, port)
             try:
@@ -88,8 +91,11 @@ class Dialer:
 
     async def _open(self, address: Address, host: str, tls: ClientTls | None) -> Connection:
         connection = await self.network.connect(address, source=self.source)
-        if tls is None:
-            return connection
-        return await wrap_client(
-            connection, tls.context, server_hostname=tls.server_name or host.rstrip("."), verify=tls.verify
-        )
+        return connection if tls is None else await start_tls(connection, host, tls)
+
+
+async def start_tls(connection: Connection, host: str, tls: ClientTls) -> Connection:
+    """Run the handshake with a host. A failure closes the connection."""
+    return await wrap_client(
+        connection, tls.context, server_hostname=tls.server_name or host.rstrip("."), verify=tls.verify
+    )

@@ -34,6 +34,8 @@ from meshd.net.clients.service import (
     next_url,
     to_service_error,
 )
+from meshd.net.clients.tunnel import USER_AGENT, TunnelDialer
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.http.client import ClientResponse, ClientTls, HttpClient, Origin, StreamingResponse
 from meshd.net.timers import Timers
 
@@ -56,6 +58,11 @@ class ClientContext:
     rng: Random
     wall_clock: Callable[[], float]
     tls: TlsFactory
+    forward_proxy: ForwardProxy = ForwardProxy()
+
+    def external_dialer(self, dialer: Dialer) -> TunnelDialer:
+        """Add the forward proxy to a dialer."""
+        return TunnelDialer(dialer, self.forward_proxy, self.tls(Trust(), ALPN, self.wall_clock))
 
 
 @attrs.frozen
@@ -76,7 +83,8 @@ class ServiceClient:
         limits = service.limits
         self._service = service
         self._context = context
-        self._dialer = Dialer(context.network, context.resolver, limits.connect)
+        dialer = Dialer(context.network, context.resolver, limits.connect)
+        self._dialer = context.external_dialer(dialer) if service.external else dialer
         self._tls = context.tls(service.trust, ALPN, context.wall_clock)
         self._last_peer: tuple[str, str] | None = None
         """The host name and the address of the newest connection."""
@@ -164,7 +172,7 @@ class ServiceClient:
         """
         service = self._service
         may_repeat = method in IDEMPOTENT_METHODS if repeatable is None else repeatable
-        all_headers = (("accept-encoding", "identity"), *service.headers, *headers)
+        all_headers = _with_defaults(*service.headers, *headers)
         started = trio.current_time()
         with trio.move_on_after(service.limits.total) as scope:
             return await self._retry(_ServiceRequest(method, path, body, all_headers, may_repeat), scope.deadline)
@@ -257,7 +265,7 @@ class StreamingServiceClient(ServiceClient):
         service = self._service
         url = f"{service.url.rstrip('/')}/{path.lstrip('/')}"
         method = "GET" if body is None else "POST"
-        all_headers = (("accept-encoding", "identity"), ("accept", "application/json"), *service.headers, *headers)
+        all_headers = _with_defaults(("accept", "application/json"), *service.headers, *headers)
         started = trio.current_time()
         try:
             with trio.move_on_after(service.limits.answer) as until_head:
@@ -281,6 +289,12 @@ class StreamingServiceClient(ServiceClient):
         self, method: str, url: str, headers: Iterable[tuple[str, str]], body: bytes, duration: float
     ) -> AbstractAsyncContextManager[StreamingResponse]:
         return self._http.stream(method, url, timeout=duration, headers=headers, body=body)
+
+
+def _with_defaults(*headers: tuple[str, str]) -> tuple[tuple[str, str], ...]:
+    # Web application firewalls refuse requests without a User-Agent, and ACME requires one (RFC 8555, section 6.1).
+    has_agent = any(name.lower() == "user-agent" for name, _ in headers)
+    return (("accept-encoding", "identity"), *(() if has_agent else (("user-agent", USER_AGENT),)), *headers)
 
 
 async def _split_lines(response: StreamingResponse, on_line: Callable[[bytes], None], max_line_size: int) -> None:

@@ -15,6 +15,7 @@ import attrs
 from meshd.errors import ConfigError, DeadlineExceeded, IdentityError, MeshdError, ProtocolError, TlsAlert
 from meshd.net.backoff import Backoff
 from meshd.net.clients.dialer import AddressBlocked, NotConnected
+from meshd.net.clients.tunnel import TunnelFailed
 from meshd.net.http.client import ClientResponse, Origin
 from meshd.net.http.retry_after import retry_after
 from meshd.text import mask_unprintable
@@ -107,6 +108,7 @@ class Service:
     - ``url``: the beginning of all URLs; paths are appended to it.
     - ``headers``: mostly credentials. Every request has them, but only requests to this origin.
     - ``temporary``: the status codes of temporary errors.
+    - ``external``: whether it may be outside the company's network, so that ``HTTPS_PROXY`` applies.
     """
 
     name: str
@@ -115,6 +117,7 @@ class Service:
     trust: Trust = Trust()
     limits: Limits = Limits()
     temporary: frozenset[int] = TEMPORARY_STATUSES
+    external: bool = False
 
 
 class ServiceError(MeshdError):
@@ -251,6 +254,9 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
             problem, hint = f"has a forbidden address: {error}", "configure the real address of the service"
         case (TlsAlert() as alert, _) | (_, TlsAlert() as alert):
             problem, hint = f"refused the TLS handshake: {alert}", "check which client certificate it expects"
+        case TunnelFailed(), _:
+            hint = "check HTTPS_PROXY and the rules of that proxy, or add the host to NO_PROXY"
+            return ServiceError(service.name, f"is unreachable: {error}", hint=hint, temporary=True, unsent=True)
         case IdentityError(), _:
             problem = f"did not prove its identity: {error}"
             hint = "check its certificate, and the certificate authorities that are configured for it"

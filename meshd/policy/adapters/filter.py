@@ -88,7 +88,7 @@ class AdapterServices:
             raise ConfigError("requests to servers are not possible here")
         scheme, host, port = origin
         url = f"{scheme}://{Address(host, port)}"
-        return ServiceClient(Service(f"the server at {url}", url), client_context(deps))
+        return ServiceClient(Service(f"the server at {url}", url, external=True), client_context(deps))
 
 
 # The filters that call adapters: one for plain functions, and one for ``async`` functions, which may wait.

@@ -211,7 +211,8 @@ class KeySource:
             return await self._fetch_from_cluster(exchange, url)
         limits = Limits(answer=time_limit, total=time_limit, body=MAX_JWKS_SIZE, connections=1)
         client = ServiceClient(
-            Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._deps)
+            Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits, external=True),
+            client_context(self._deps),
         )
         started = trio.current_time()
         try:

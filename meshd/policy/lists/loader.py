@@ -51,7 +51,7 @@ class UrlOrigin:
     def __init__(self, url: str, deps: ServiceClientContext) -> None:
         self._deps = client_context(deps)
         # The query may be a credential.
-        self._service = Service(f"the server of {url.partition('?')[0]}", url, limits=LIMITS)
+        self._service = Service(f"the server of {url.partition('?')[0]}", url, limits=LIMITS, external=True)
         self._conditions: tuple[tuple[str, str], ...] = ()
 
     async def read(self) -> bytes | None:

@@ -349,7 +349,7 @@ class AcmeSetup:
         self, email: str = "you@example.com", external: ExternalAccount | None = None
     ) -> AutomaticCertificates:
         """A process that starts with the files of the last one."""
-        client = Authority(f"{URL}/directory", self.context, Trust(), "meshd/test")
+        client = Authority(f"{URL}/directory", self.context, Trust())
         files = StateFiles(self.state, client.url)
         made = AutomaticCertificates(
             client, files, AccountSettings(email, external), self.context, lambda: AcmeMetrics(Registry())

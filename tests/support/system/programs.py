@@ -122,7 +122,6 @@ class ServerProcess:
 def environment(home: Path) -> dict[str, str]:
     """Nothing of the user's own meshd."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("MESHD_", "XDG_"))}
-    kept = {key: value for key, value in kept.items() if not key.lower().endswith("_proxy")}
     # Nor of this machine's agent: only one that the test has set up is asked. What is named over TCP never is.
     agent = home / "run" / "agent.sock"
     kept["SPIFFE_ENDPOINT_SOCKET"] = f"unix://{agent}" if agent.exists() else "tcp://127.0.0.1:0"

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from meshd import __version__
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import AcmeSettings, GatewaySettings
 from meshd.certs.acme.jws import ExternalAccount
@@ -80,7 +79,7 @@ def create_certificates(
         lease: The right to order, if several processes share the state.
     """
     context = client_context(deps)
-    authority = Authority(settings.directory, context, Trust(roots=settings.roots), f"meshd/{__version__}")
+    authority = Authority(settings.directory, context, Trust(roots=settings.roots))
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)
     account_settings = AccountSettings(settings.email, external)

@@ -119,7 +119,7 @@ class Cloudflare:
             raise AcmeError(DNS_PROVIDER, "the credentials are not an API token of Cloudflare: give only the token")
         # The order has its own pauses, and the client would wait within the lock of all records.
         headers, temporary = (("authorization", f"Bearer {token}"),), frozenset({502, 503, 504})
-        service = Service("Cloudflare", self._url, headers, temporary=temporary)
+        service = Service("Cloudflare", self._url, headers, temporary=temporary, external=True)
         try:
             with closing(ServiceClient(service, self._context)) as client:
                 yield client

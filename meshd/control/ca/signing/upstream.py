@@ -420,7 +420,8 @@ class Vault:
         trust = Trust(settings.roots, credential=credential)
         url = f"{settings.url.rstrip('/')}/v1/"
         return ServiceClient(
-            Service(f"Vault at {settings.url}", url, headers, trust, limits, VAULT_RETRY_STATUSES), self._context
+            Service(f"Vault at {settings.url}", url, headers, trust, limits, VAULT_RETRY_STATUSES, external=True),
+            self._context,
         )
 
     async def _token(self, client: ServiceClient) -> str:
