@@ -59,22 +59,10 @@ def started_project(engine, name, *, with_mesh):
         shutil.rmtree(directory)
 
 
-def forget_services(engine):
-    """The last step of the manual for a project that is removed for good."""
-    for _ in range(MAX_CHECKS):
-        output = engine.attempt(f"{MESHD} check").stdout
-        if names := set(re.findall(r"[\w.-]+\.svc\.cluster\.local", output)):
-            engine.attempt(f"{MESHD} forget {' '.join(names)}")
-        elif "1 proxy" in output:
-            return
-
-
 @contextmanager
 def started_stack(engine, stack, *, with_mesh):
     with ExitStack() as projects:
         projects.callback(engine.attempt, "docker network prune --force")
-        if with_mesh:
-            projects.callback(forget_services, engine)
         engine.run(f"NETWORK_FLAGS='{NETWORK_FLAGS if with_mesh else ''}'; {stack.preparation}")
         for name in stack.projects or (stack.name,):
             projects.enter_context(started_project(engine, name, with_mesh=with_mesh))

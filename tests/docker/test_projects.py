@@ -163,6 +163,7 @@ def test_down_of_one_project_leaves_the_others_running(engine):
     engine.until("curl --silent --write-out '%{http_code}' http://blog.localhost/", "404$|503$")
     # An overloaded machine can delay the gateway, and Compose then leaves the network.
     engine.until("cd blog; docker compose down; ! docker network inspect blog_default")
+    engine.until(f"{CHECK} | grep -c 'web.blog\\|blog/web' || true", "^0")
     assert engine.run("docker inspect --format '{{.Id}}' meshd-mesh-gateway") == gateway
 
 

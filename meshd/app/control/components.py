@@ -61,6 +61,7 @@ from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.registry.proxies import NodeFile, Nodes
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.replicas.agreement import Agreement
+from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import refusal_of
 from meshd.control.sources.tombstone_file import ServiceMemory
@@ -130,6 +131,7 @@ class Components:
             self.calls.run,
             self.rotation.run,
             self.domains.run,
+            *((claims.run,) if (claims := self.node_agents.docker.claims) else ()),
         )
 
     def load(self) -> None:
@@ -139,6 +141,8 @@ class Components:
         self.nodes.silent.load()
         self.node_agents.workloads.load()
         self.calls.load()
+        if claims := self.node_agents.docker.claims:
+            claims.load()
         self.disconnect_banned()
         self.on_trust.insert(0, self.disconnect_banned)
 
@@ -219,8 +223,7 @@ def open_components(
     publisher = Publisher(compiler.compile, compiler.write)
     nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
     node_agents = _open_node_agents(settings, deps, ca, publisher, nodes)
-    services = ServiceMemory(state / "services.json", callbacks.on_forgotten)
-    nodes.service_refusal = services.refusal_of
+    services = _open_services(nodes, node_agents.docker, publisher, callbacks, deps.wall_clock)
     registry = Registry()
     context = _api_context(
         settings,
@@ -302,6 +305,31 @@ def _open_nodes(
     if settings.docker_nodes:
         sites = PublishedSites(SitePermits(state / SITES_DIRECTORY).allows, has_acme=settings.acme is not None)
     return Nodes(clock, on_scope_gone=publisher.forget, silent=SilentNodes(state / "silent.json", clock), sites=sites)
+
+
+def _open_services(
+    nodes: Nodes,
+    docker: DockerApi,
+    publisher: Publisher[Any, ProxyAttributes],
+    callbacks: Callbacks,
+    clock: Callable[[], float],
+) -> ServiceMemory:
+    def on_forgotten() -> None:
+        callbacks.on_forgotten()
+        if nodes.sites.claims:
+            nodes.set_claims(nodes.sites.claims)
+
+    def on_removed(hosts: frozenset[str]) -> None:
+        services.removed = hosts
+        if publisher.mesh is not None:
+            callbacks.on_forgotten()
+
+    state = docker.authority.state
+    services = ServiceMemory(state / "services.json", on_forgotten)
+    nodes.service_refusal, nodes.sites.is_remembered = services.refusal_of, services.has_service
+    if docker.allowed:
+        docker.claims = ClaimFiles(state / SITES_DIRECTORY, clock, nodes.set_claims, on_removed)
+    return services
 
 
 def _api_context(

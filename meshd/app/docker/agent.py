@@ -21,13 +21,16 @@ from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.systemd import Service
 from meshd.app.settings import AgentSettings
+from meshd.app.state import state_home
 from meshd.capture.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.capture.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.messages import ProxyPlan
+from meshd.capture.docker.names import NameHistory
 from meshd.capture.docker.proxies import ProxyContext
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.watcher import EngineWatcher
+from meshd.certs import files
 from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork
@@ -90,7 +93,14 @@ class DockerAgent:
             if container is not None and project:
                 socket = str(self.docker.socket)
                 self._cleaner = CleanerContainer(context, project, container.mounts.get(socket, socket))
-            watcher = self._watcher = EngineWatcher(context, self.docker, project, deps.wall_clock)
+            watcher = self._watcher = EngineWatcher(
+                context,
+                self.docker,
+                project,
+                deps.wall_clock,
+                history=self._load_history(),
+                save_history=self._save_history,
+            )
             # The watcher reports a refusal. The agent continues, so that `meshd check` shows it, too.
             if not await _is_refused(engine, ENGINE_TIMEOUT if container is None else REQUEST_TIMEOUT):
                 await watcher.hold()
@@ -100,6 +110,21 @@ class DockerAgent:
                 nursery.start_soon(self._watch, watcher)
                 nursery.start_soon(self._send_reports, watcher)
                 await self._run_node_agent(network, attrs.evolve(deps, on_ready=lambda: None))
+
+    @property
+    def _history_file(self) -> Path:
+        return (self.settings.state or state_home(os.environ) / "agent") / "docker-names.json"
+
+    def _load_history(self) -> NameHistory:
+        try:
+            return read(NameHistory, files.read(self._history_file) or b"{}", limit=files.MAX_FILE_SIZE, lenient=True)
+        except (MeshdError, OSError) as error:
+            logger.warning("the stored owners of names cannot be read, and are ignored", extra={"error": str(error)})
+            return NameHistory()
+
+    def _save_history(self, history: NameHistory) -> None:
+        files.ensure_directory(self._history_file.parent)
+        files.write(self._history_file, write(history))
 
     async def _watch(self, watcher: EngineWatcher) -> None:
         with self._watching:

@@ -28,13 +28,15 @@ class ContainerNames:
     find_containers: Callable[[str], tuple[str, ...]]
     """Returns the addresses that replace a virtual one, if any."""
     is_absent: Callable[[str, str], bool]
-    """Takes a short name and its virtual address. Docker's name server answers for an absent service."""
+    """Takes a name and its virtual address. Docker's name server answers for an absent service."""
 
     def find(self, name: str) -> tuple[str, ...] | None:
         addresses = self.names.find(name)
-        if not addresses or "." in name:
+        if not addresses:
             return addresses
-        return None if self.is_absent(name, addresses[0]) else self.find_containers(addresses[0]) or addresses
+        if self.is_absent(name, addresses[0]):
+            return None
+        return addresses if "." in name else self.find_containers(addresses[0]) or addresses
 
     def owner(self, address: str) -> str:
         return self.names.owner(address)

@@ -34,7 +34,7 @@ from meshd.protocol.messages.docker import service_address
 from meshd.protocol.snapshot.names import MESH_ALPN, outbound_cluster
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dns.records import Names
-from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination
+from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination, OutsideDestination
 from meshd.units import SECONDS
 
 PEER_TIMEOUT: Final = 15 * SECONDS
@@ -179,6 +179,8 @@ class ContainerNetwork:
     _connections: dict[str, PeerConnections] = attrs.field(factory=dict, init=False)
     """By ``Peer.run``."""
     _subnets: tuple[IPv4Network | IPv6Network, ...] = attrs.field(default=(), init=False)
+    _outside_names: frozenset[str] = attrs.field(factory=frozenset, init=False)
+    """The names ``SERVICE.PROJECT`` that may mean a real host."""
     _outsiders: set[str] = attrs.field(factory=set, init=False)
     _passed_through: dict[str, PeerConnections] = attrs.field(factory=dict, init=False)
     """The connections for other addresses of the subnets, by address."""
@@ -198,6 +200,7 @@ class ContainerNetwork:
             self._connections.pop(run).abort()
         self._subnets = tuple(ip_network(each, strict=False) for each in state.subnets)
         self._outsiders = set(state.outsiders)
+        self._outside_names = frozenset(each for each in (*state.unrelated_names, *state.docker_names) if "." in each)
         # A labelled container has got the address of an outsider. The agent releases it only after this state.
         for host in self._passed_through.keys() & self._peers.by_address.keys():
             self._passed_through.pop(host).abort()
@@ -214,8 +217,10 @@ class ContainerNetwork:
         if name in self._state.docker_names:
             return True
         config = self.current_config()
-        if config is not None and virtual_address not in self._peers.by_service:
-            with suppress(Denied, ConfigError):
+        with suppress(Denied, ConfigError):
+            if config is not None and name in self._outside_names:
+                return not has_destination(config, name, virtual_address, self._is_local)
+            if config is not None and "." not in name and virtual_address not in self._peers.by_service:
                 return not has_destination(config, name, virtual_address, has_ended)
         return False
 
@@ -278,11 +283,17 @@ class ContainerNetwork:
         elif peers := self._peers.by_service.get(wanted.host):
             if found := self._find_service(peers[0].service, wanted.port):
                 connection.destination = Address(found, wanted.port)
-        elif self._is_in_subnet(wanted.host):
+        else:
+            self._prepare_outside(connection, wanted)
+        return True
+
+    def _prepare_outside(self, connection: SocketConnection, wanted: Address) -> None:
+        if self._outside_names and wanted.port not in PROXY_PORTS and not ip_address(wanted.host).is_reserved:
+            connection.destination = OutsideDestination(wanted.host, wanted.port, self._outside_names)
+        if self._is_in_subnet(wanted.host):
             # Not every address belongs to a container. Further connections to it need not wait.
             self._outsiders.add(wanted.host)
             self._passed_through.setdefault(wanted.host, PeerConnections()).add(connection)
-        return True
 
     def _instance(self, peer: Peer, wanted: Address) -> Instance:
         if wanted not in self._instances:

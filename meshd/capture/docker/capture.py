@@ -17,6 +17,8 @@ DOCKER_DNS: Final = "127.0.0.11"
 VIRTUAL_RANGE: Final = "240.0.0.0/4"
 """It has the virtual addresses of all services."""
 OUTPUT_FILTER: Final = "ISTIO_FILTER_OUTPUT"
+LOST_CHAIN: Final = "ISTIO_FILTER_LOST"
+"""Drops the UDP packets that ``meshd check`` reports."""
 CAPTURED_MARK: Final = 1 << 24
 """The bit of a connection that began after the rules were installed."""
 NEIGHBOUR_DISCOVERY: Final = (133, 134, 135, 136)
@@ -84,10 +86,11 @@ def _filter_rules(workload: ContainerWorkload, *, ipv6: bool) -> Iterator[Rule]:
     for hook, chain, allowed in (("INPUT", "ISTIO_FILTER_INPUT", incoming), ("OUTPUT", OUTPUT_FILTER, outgoing)):
         yield Rule("filter", hook, f"-j {chain}", 1)
         yield from (Rule("filter", chain, f"{each} -j RETURN") for each in (*common, *allowed))
-        # A separate rule counts the lost packets. Broadcasts of others and late DNS responses are no loss.
+        # A separate chain counts the lost packets. Broadcasts of others and late DNS responses are no loss.
         counted = "-p udp ! --sport 53 -m addrtype --dst-type LOCAL" if hook == "INPUT" else "-p udp"
-        yield Rule("filter", chain, f"{counted} -j DROP")
+        yield Rule("filter", chain, f"{counted} -j {LOST_CHAIN}")
         yield Rule("filter", chain, "-j DROP")
+    yield Rule("filter", LOST_CHAIN, "-p udp -j DROP")
 
 
 @attrs.frozen

@@ -14,7 +14,7 @@ from meshd.capture.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
-from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS, permissive_label
+from meshd.protocol.messages.docker import ALL_PERMISSIVE, MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS, permissive_label
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, Registration
 
 INJECT: Final = "sidecar.istio.io/inject"
@@ -270,6 +270,11 @@ class ContainerWorkload:
         """The full name of its service."""
         return service_host(self.service, self.namespace)
 
+    @property
+    def qualified_name(self) -> str:
+        """The name of its service for other projects."""
+        return f"{self.service}.{self.namespace}"
+
     def with_listening(self, listening: Iterable[int]) -> tuple[ServicePort, ...]:
         """All ports of the service. The first one gets the requests of ``sites``.
 
@@ -405,6 +410,17 @@ def docker_names(
     return tuple(sorted(names & services))
 
 
+def shadowed_names(
+    caller: Container, members: Iterable[tuple[Container, ContainerWorkload]], bridges: Iterable[Bridge]
+) -> set[str]:
+    """The names with a dot that Docker knows in the networks of a caller. No service of another container gets them."""
+    names = {*caller.links, *(name for each in bridges for name in each.outsider_names)}
+    for container, workload in members:
+        for network in container.networks.keys() & caller.networks.keys():
+            names |= {container.name.lower(), *container.aliases.get(network, ())} - {workload.qualified_name}
+    return {each for each in names if "." in each}
+
+
 def _name(labels: Mapping[str, str], label: str, default: str) -> str:
     name = labels.get(label) or default_name(default)
     if not _DNS_LABEL.fullmatch(name):
@@ -461,6 +477,8 @@ def _excluded_ports(labels: Mapping[str, str], label: str) -> tuple[tuple[int, .
 
 
 def _permissive_labels(labels: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    if labels.get(PERMISSIVE_PORTS, "").strip() == "*":
+        return iter((ALL_PERMISSIVE,))
     ranges = {_port_range(each, PERMISSIVE_PORTS) for each in _items(labels.get(PERMISSIVE_PORTS, ""))}
     if (count := sum(map(len, ranges))) > MAX_PERMISSIVE_PORTS:
         raise ConfigError(f"{PERMISSIVE_PORTS}: {count} ports are too many: use at most {MAX_PERMISSIVE_PORTS}")

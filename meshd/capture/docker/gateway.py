@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import ExitStack, suppress
 from typing import Final
 from urllib.parse import quote
@@ -13,8 +13,9 @@ import attrs
 import trio
 
 from meshd.capture.docker import proxies
+from meshd.capture.docker.addresses import address_choices
 from meshd.capture.docker.containers import AGENT_LABEL, OWNER, Container, Summary
-from meshd.capture.docker.engine import DockerEngine
+from meshd.capture.docker.engine import DockerEngine, EngineError
 from meshd.capture.docker.messages import GATEWAY_PORTS, ContainerState, ProxyPlan
 from meshd.capture.docker.proxies import ProxyContext, ProxyLink
 from meshd.capture.docker.settings import DockerSettings
@@ -87,16 +88,27 @@ class DockerGateway:
     _container: Container | None = attrs.field(default=None, init=False)
     _networks: frozenset[str] | None = attrs.field(default=None, init=False)
     """The networks of the published containers that run. None: no container is published."""
+    _fixed_addresses: frozenset[str] = attrs.field(factory=frozenset, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
         self._link = ProxyLink(self.context)
 
-    def update(self, containers: Iterable[CapturedContainer], *, is_needed: bool) -> None:
+    def avoid(self, addresses: frozenset[str]) -> None:
+        """Leave these addresses to the containers that ask for them."""
+        if addresses != self._fixed_addresses:
+            self._fixed_addresses = addresses
+            self._changed.set()
+
+    def update(
+        self, containers: Iterable[CapturedContainer], bridges: Collection[str] = (), *, is_needed: bool
+    ) -> None:
         """Follow the captured containers. ``is_needed``: a container is published, even if it does not run now."""
         captured = list(containers)
         published = (each.container.networks for each in captured if each.workload.sites and not each.has_exited)
-        networks = frozenset(name for each in published for name in each) if is_needed else None
+        # In a macvlan network, the gateway takes an address of the LAN.
+        needed = (name for each in published for name in each.keys() & bridges or each)
+        networks = frozenset(needed) if is_needed else None
         if networks != self._networks:
             self._networks = networks
             self._changed.set()
@@ -210,11 +222,31 @@ class DockerGateway:
 
     async def _connect(self, identifier: str, wanted: frozenset[str]) -> None:
         """The gateway is only in the networks that it needs. Docker cannot remove a network that it still uses."""
-        present = set((await self._inspect(identifier)).networks) - {_public_network(self.name)}
-        # A network with IPv6 would otherwise take over the published ports. Docker before 28 ignores the priority.
-        body = {"Container": identifier, "EndpointConfig": {"GwPriority": -1}}
-        for action, names in (("connect", wanted - present), ("disconnect", present - wanted)):
-            for name in sorted(names):
-                await self.context.engine.attempt("POST", f"/networks/{quote(name)}/{action}", body)
-        self._container, self.problem = await self._inspect(identifier), self._ipv6_problem
+        present = dict((await self._inspect(identifier)).networks)
+        present.pop(_public_network(self.name), None)
+        kept = {name for name in wanted & present.keys() if self._fixed_addresses.isdisjoint(present[name])}
+        for name in sorted(present.keys() - kept):
+            await self.context.engine.attempt("POST", f"/networks/{quote(name)}/disconnect", {"Container": identifier})
+        problem = self._ipv6_problem
+        for name in sorted(wanted - kept):
+            try:
+                await self._join(identifier, name)
+            except MeshdError as error:
+                # The other projects stay published, and the next full pass tries it again.
+                problem = f"the gateway cannot join the network {name}: {error}"
+        self._container, self.problem = await self._inspect(identifier), problem
         self.on_change()
+
+    async def _join(self, identifier: str, name: str) -> None:
+        engine, path = self.context.engine, f"/networks/{quote(name)}"
+        network = await engine.attempt("GET", path)
+        for addresses in address_choices(network, self._fixed_addresses) if network else ():
+            # A network with IPv6 would otherwise take over the published ports. Docker before 28 ignores the priority.
+            settings = {"GwPriority": -1, "IPAMConfig": addresses or None}
+            try:
+                await engine.attempt("POST", f"{path}/connect", {"Container": identifier, "EndpointConfig": settings})
+            except EngineError:
+                if not addresses:
+                    raise
+            else:
+                return

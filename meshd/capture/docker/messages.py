@@ -184,4 +184,6 @@ class ContainerState:
     outsiders: tuple[str, ...] = ()
     """The addresses in these ranges that are not in the mesh. All unknown ones may belong to a new peer."""
     docker_names: tuple[str, ...] = ()
-    """The short names of services with which this container means other containers. Docker answers for them."""
+    """The names of services with which this container means other containers. Docker answers for them."""
+    unrelated_names: tuple[str, ...] = ()
+    """``SERVICE.PROJECT`` of the services that it cannot reach on this machine. A real host may have such a name."""

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.capture.docker import containers, rules
+from meshd.capture.docker import containers, names, rules
 from meshd.capture.docker.containers import (
     AGENT_LABEL,
     COMPOSE_NUMBER,
@@ -26,8 +26,10 @@ from meshd.capture.docker.containers import (
     Summary,
     name_of,
 )
+from meshd.capture.docker.names import NameHistory
 from meshd.capture.docker.rules import Hold
 from meshd.errors import ConfigError
+from meshd.protocol.messages.docker import ContainerService
 from meshd.units import SECONDS
 
 SERVER_PROJECT: Final = "meshd"
@@ -108,6 +110,9 @@ class Plan:
     """The networks that this agent opens."""
     agents: frozenset[str] = frozenset()
     """The main chains of the agents whose rules and gateways stay."""
+    history: NameHistory = NameHistory()
+    services: tuple[ContainerService, ...] | None = None
+    """None while a container is undecided."""
 
     def holds_others(self, project: str | None) -> bool:
         """Whether a member uses a network that outlasts this Compose project."""
@@ -157,17 +162,21 @@ class RenameProxy:
 Repair = RemoveProxy | RemoveGateway | UnpauseProxy | RenameProxy
 
 
-def make_plan(state: EngineState) -> Plan:
-    """The wanted sidecars and gateway."""
+def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
+    """The wanted sidecars and gateway. ``history`` is that of the last plan."""
     members = {each.id: each for each in _find_members(state)}
     undecided = [each for each in state.candidates if each["Id"] not in state.details]
-    sidecars, refused = {}, {}
+    owners = names.find_owners(history, [each for each in state.candidates if containers.is_labelled(each["Labels"])])
+    accepted, refused = [], {}
     for container in members.values():
-        if container.pid:
-            try:
-                sidecars[container.id] = containers.workload_of(container)
-            except ConfigError as error:
+        try:
+            names.check_namespace(container, owners)
+            accepted.append((container, containers.workload_of(container)))
+        except ConfigError as error:
+            if container.pid:
                 refused[container.id] = str(error)
+    serving = [(container, each) for container, each in accepted if not container.is_one_off]
+    services = {ContainerService(each.namespace, each.service, each.sites, bool(it.pid)) for it, each in serving}
     inside = {*members, *(each["Id"] for each in undecided)}
     outsiders = [each for each in state.summaries if each["Id"] not in inside]
     found = {each["Name"]: Bridge.of(each, outsiders) for each in state.networks if each["Driver"] == "bridge"}
@@ -175,13 +184,15 @@ def make_plan(state: EngineState) -> Plan:
     managed = {name: each for name, each in bridges.items() if state.is_responsible(each.labels)}
     return Plan(
         members=members,
-        sidecars=sidecars,
+        sidecars={container.id: each for container, each in accepted if container.pid},
         refused=refused,
         undecided=undecided,
         needs_gateway=any(each["Labels"].get(HOST) for each in state.candidates),
         bridges=bridges,
         opened=frozenset(name for name, each in managed.items() if OPENED_BY_AGENT in each.labels),
         agents=frozenset(map(rules.chain_of, (None, state.project, *state.agents))),
+        history=NameHistory(tuple(owners.values()), names.find_networks(history, serving)),
+        services=None if undecided else tuple(sorted(services)),
     )
 
 
@@ -208,11 +219,11 @@ def wanted_hold(plan: Plan, interfaces: Sequence[Interface], failures: Sequence[
     """The rules after the members were captured. ``interfaces`` must be read before the plan."""
 
     def bridges_of(networks: Iterable[str]) -> frozenset[str]:
-        names = set(networks)
+        wanted = set(networks)
         # Before its first start, a container has a network as the user wrote it, which may be the beginning of an ID.
-        ids = tuple(names - plan.bridges.keys())
+        ids = tuple(wanted - plan.bridges.keys())
         return frozenset(
-            each.interface for name, each in plan.bridges.items() if name in names or each.id.startswith(ids)
+            each.interface for name, each in plan.bridges.items() if name in wanted or each.id.startswith(ids)
         )
 
     uncertain = bridges_of(name for each in plan.undecided for name in containers.networks_of(each))

@@ -16,8 +16,6 @@ from meshd.capture.docker import containers, problems, proxies
 from meshd.capture.docker.capture import CaptureStatus, has_original_source
 from meshd.capture.docker.closed_ports import ClosedPorts
 from meshd.capture.docker.containers import (
-    EXCLUDED_INBOUND,
-    EXCLUDED_OUTBOUND,
     OWNER,
     Bridge,
     Container,
@@ -33,14 +31,16 @@ from meshd.capture.docker.messages import (
     Policies,
     ProxyPlan,
 )
+from meshd.capture.docker.names import NameHistory, unrelated_names
 from meshd.capture.docker.pings import Pings, ping_destinations
 from meshd.capture.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
 from meshd.capture.docker.syn_queue import Verdict
+from meshd.capture.docker.udp_log import UdpLog
 from meshd.children import RestartBackoff
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.timers import next_tick
-from meshd.protocol.messages.problems import NEVER_LISTENED
+from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
 
@@ -58,7 +58,6 @@ SIDECAR_TIMEOUT: Final = 60 * SECONDS
 """After this time without a sidecar, its connections fail. The kernel has accepted them, so TCP has no limit."""
 ORIGINAL_SOURCE_LABEL: Final = "meshd.dev/original-source"
 HEALTH_PROBLEMS: Final = {
-    "starting": "its health check has not succeeded yet",
     "unhealthy": "its health check fails",
     "paused": "it is paused",
 }
@@ -82,6 +81,7 @@ class CapturedContainer:
     _link: ProxyLink = attrs.field(init=False)
     _closed_ports: ClosedPorts = attrs.field(init=False)
     _pings: Pings = attrs.field(init=False)
+    _udp_log: UdpLog = attrs.field(init=False)
     _sidecar: str = attrs.field(default="", init=False)
     """The ID of the sidecar's container."""
     _tunnel_port: int = attrs.field(default=0, init=False)
@@ -104,6 +104,7 @@ class CapturedContainer:
     def __attrs_post_init__(self) -> None:
         self._link = ProxyLink(self.context, self._note_ready, user=self.workload.sidecar_user)
         self._pings = Pings(self.context.kernel)
+        self._udp_log = UdpLog(self.context.kernel)
         self._closed_ports = ClosedPorts(self.context.kernel)
 
     def _note_ready(self) -> None:
@@ -140,9 +141,7 @@ class CapturedContainer:
         elif self.workload.sidecar_user == ISTIO_USER:
             yield f"its sidecar is of an earlier release, so the user {ISTIO_USER} bypasses it: restart the container"
         if self._status.has_dropped_udp:
-            hint = f"add their port to {EXCLUDED_OUTBOUND} of the sender, and to {EXCLUDED_INBOUND} of the receiver"
-            hint += ", as in 8125/udp or 1024-65535/udp"
-            yield f"UDP packets were dropped, because a sidecar handles only TCP: {hint}"
+            yield f"UDP packets were dropped, because a sidecar handles only TCP: {self._udp_log.hint}"
         yield from filter(None, (self._closed_ports.problem, self._pings.problem))
         yield from problems.find_port_problems(self.container, self.workload)
         site_problem = problems.find_site_problem(self.workload, self._known_ports, self._listening)
@@ -167,6 +166,7 @@ class CapturedContainer:
                 self.context.kernel.capture(container, self.workload, iptables, is_retry=is_retry)
                 self._closed_ports.install(iptables, self.workload.sidecar_user)
                 self._pings.install(iptables, has_ipv6=container.has_ipv6)
+                self._udp_log.install(iptables, has_ipv6=container.has_ipv6)
                 return self._read_status(container, iptables)
 
         self._rules_hash = (await trio.to_thread.run_sync(install)).rules_hash
@@ -186,6 +186,7 @@ class CapturedContainer:
             version = self._read_version(self.container, iptables)
         if version is None or version != self._status_version:
             await trio.to_thread.run_sync(read)
+            self._udp_log.read()
         return self._status.rules_hash == self._rules_hash
 
     def _read_version(self, container: Container, iptables: Iptables) -> object:
@@ -221,6 +222,7 @@ class CapturedContainer:
     def close(self) -> None:
         """Close the agent's copies of the sidecar's sockets."""
         self._pings.close()
+        self._udp_log.close()
         for each in self._link.sockets:
             each.sock.close()
         self._link.sockets = ()
@@ -388,7 +390,9 @@ class CapturedContainer:
         """It changes with each value of this container that ``publish`` uses, also that of another container."""
         return self.container, self._listening, self.policies, self.as_peer(self.container)
 
-    def publish(self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge]) -> None:
+    def publish(
+        self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge], history: NameHistory = NameHistory()
+    ) -> None:
         """Send the present state to the sidecar."""
         ports = self.workload.with_listening(self._known_ports)
         problem = HEALTH_PROBLEMS.get(self.container.health, "")
@@ -396,12 +400,15 @@ class CapturedContainer:
             problem = "it is stopping"
         elif ports and self._listening.isdisjoint(self._known_ports):
             # Workers and jobs often share the image of a server. Only the labels promise a port.
-            is_expected = self._has_listened or self.workload.sites or not self.workload.finds_ports
+            is_promised = self.workload.sites or not self.workload.finds_ports
+            is_expected = self._has_listened or (is_promised and self.container.health != "starting")
             problem = problem or ("no program listens at its ports" if is_expected else NEVER_LISTENED)
+        elif self.container.health == "starting":
+            problem = HEALTH_PENDING
         joined = [bridges[name] for name in self.container.networks if name in bridges]
-        neighbours = (
-            (each.container, each.workload) for each in others if each.workload.namespace == self.workload.namespace
-        )
+        members = [(each.container, each.workload) for each in others]
+        neighbours = (each for each in members if each[1].namespace == self.workload.namespace)
+        shadowed = containers.shadowed_names(self.container, members, joined) & {each.name for each in history.services}
         state = ContainerState(
             address=self.container.address,
             registered_host=self._registered_host,
@@ -412,7 +419,8 @@ class CapturedContainer:
             peers=tuple(each.as_peer(self.container) for each in others),
             subnets=tuple(subnet for each in joined for subnet in each.subnets),
             outsiders=tuple(address for each in joined for address in each.outsiders),
-            docker_names=containers.docker_names(self.container, neighbours, joined),
+            docker_names=(*containers.docker_names(self.container, neighbours, joined), *sorted(shadowed)),
+            unrelated_names=unrelated_names(history, self.container, self.workload.namespace),
         )
         self._link.publish(state)
         peers = {host: each for each, peer in zip(others, state.peers, strict=True) for host in peer.addresses}

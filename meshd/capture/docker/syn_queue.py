@@ -130,9 +130,9 @@ def _answer(message: bytes, decide: Callable[[Address], Verdict]) -> bytes:
     return _message(_VERDICT, {_NFQA_VERDICT_HDR: header, **mark})
 
 
-def destination_of(packet: bytes) -> Address | None:
-    """The destination of a TCP packet; None if it is too short, or has extension headers."""
-    if len(packet) >= 44 and packet[0] >> 4 == 6 and packet[6] == socket.IPPROTO_TCP:
+def destination_of(packet: bytes, protocol: int = socket.IPPROTO_TCP) -> Address | None:
+    """The destination of a TCP or UDP packet; None if it is too short, or has extension headers."""
+    if len(packet) >= 44 and packet[0] >> 4 == 6 and packet[6] == protocol:
         return Address(socket.inet_ntop(socket.AF_INET6, packet[24:40]), int.from_bytes(packet[42:44]))
     if len(packet) >= 24 and packet[0] >> 4 == 4:
         start = 4 * (packet[0] & 15)

@@ -31,12 +31,14 @@ import attrs
 import trio
 
 from meshd.capture.docker import plan, problems, rules
+from meshd.capture.docker.addresses import fixed_addresses
 from meshd.capture.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of
 from meshd.capture.docker.engine import refusal_of
 from meshd.capture.docker.firewall import Firewall
 from meshd.capture.docker.gateway import DockerGateway, gateway_name, remove_gateway
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.lookups import LookupGate
+from meshd.capture.docker.names import NameHistory
 from meshd.capture.docker.plan import EngineState, Failure, Interface, Plan, Repair
 from meshd.capture.docker.problems import MachineState
 from meshd.capture.docker.project import find_control_errors, find_missing_dependencies, find_other_meshes
@@ -47,6 +49,7 @@ from meshd.capture.docker.sidecar import SCAN_INTERVAL, CapturedContainer
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import MAX_REPORTED_CONTAINERS, MAX_REPORTED_PROBLEMS, EngineReport
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -77,6 +80,9 @@ class EngineWatcher:
     """The Compose project of the agent's own container; None if it does not run in one."""
     wall_clock: Callable[[], float]
     health_file: Path = HEALTH_FILE
+    history: NameHistory = NameHistory()
+    save_history: Callable[[NameHistory], None] = lambda _history: None
+    """Gets each new value for the next agent, in a thread."""
     report: EngineReport = attrs.field(factory=EngineReport, init=False)
     reported: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set and replaced when ``report`` has changed."""
@@ -94,7 +100,7 @@ class EngineWatcher:
     _interfaces: list[Interface] | None = attrs.field(default=None, init=False)
     """None if they may have changed."""
     _machine: MachineState = attrs.field(factory=MachineState, init=False)
-    _plan: Plan = attrs.field(factory=Plan, init=False)
+    _plan: Plan = attrs.field(init=False)
     _hold: Hold = attrs.field(factory=Hold, init=False)
     _captured: dict[str, CapturedContainer] = attrs.field(factory=dict, init=False)
     _failures: dict[str, Failure] = attrs.field(factory=dict, init=False)
@@ -118,7 +124,7 @@ class EngineWatcher:
 
     def __attrs_post_init__(self) -> None:
         name = gateway_name(self.project)
-        self._state = EngineState(project=self.project)
+        self._state, self._plan = EngineState(project=self.project), Plan(history=self.history)
         self._firewall = Firewall(rules.chain_of(self.project), self.wall_clock, self._kernel)
         self._lookups = LookupGate(self._kernel)
         self._gateway = DockerGateway(name, self._firewall.chain, self.context, self.settings, self._publish)
@@ -151,6 +157,10 @@ class EngineWatcher:
                 self._publish()
                 if (self._hold, *self._find_health_errors()) != before:
                     await self._apply_hold()
+                if self._plan.history != self.history:
+                    with _log_failure("save the owners of names"):
+                        await trio.to_thread.run_sync(self.save_history, self._plan.history)
+                        self.history = self._plan.history
                 is_unfinished = self._engine_problem or self._plan.undecided
                 with trio.move_on_at(trio.current_time() + RETRY_INTERVAL if is_unfinished else self._next_full_pass):
                     await self._wake.wait()
@@ -287,7 +297,8 @@ class EngineWatcher:
         if self._refusal:
             return
         state = self._state = await self._read_engine()
-        wanted = self._plan = plan.make_plan(state)
+        wanted = self._plan = plan.make_plan(state, self._plan.history)
+        self._gateway.avoid(fixed_addresses(state.summaries))
         for identifier in state.details.keys() - wanted.members.keys():
             self._lookups.release(identifier)
         await self._capture_members(nursery, is_full=is_full)
@@ -459,11 +470,12 @@ class EngineWatcher:
                 self._lookups.release(each.container.id)
         # A running proxy would end its connections to the containers that a new agent has not found yet.
         if self._has_read_engine:
-            before, self._published = self._published, ([(each, each.version) for each in captured], self._plan.bridges)
+            version = [(each, each.version) for each in captured], self._plan.bridges, self._plan.history
+            before, self._published = self._published, version
             # Each sidecar gets all containers, so this work grows with the square of their number.
             for each in captured if self._published != before else ():
-                each.publish(captured, self._plan.bridges)
-            self._gateway.update(captured, is_needed=self._plan.needs_gateway)
+                each.publish(captured, self._plan.bridges, self._plan.history)
+            self._gateway.update(captured, self._plan.bridges, is_needed=self._plan.needs_gateway)
         self._update_report()
 
     def _update_report(self) -> None:
@@ -474,6 +486,9 @@ class EngineWatcher:
         names += [self._gateway.name] if self._plan.needs_gateway else []
         if self._has_read_engine and len(names) <= MAX_REPORTED_CONTAINERS:
             report = attrs.evolve(report, containers=tuple(names), is_complete=True)
+        complete = attrs.evolve(report, services=self._plan.services)
+        if complete == self.report or len(write(complete)) <= MAX_MESSAGE_SIZE:
+            report = complete
         if report != self.report:
             for problem in sorted({*errors, *warnings} - {*self.report.errors, *self.report.warnings}):
                 logger.warning("%s", problem)

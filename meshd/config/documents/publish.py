@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from http import HTTPStatus
 from typing import Any, Final
 
 import attrs
@@ -125,7 +126,7 @@ def is_public_name(host: str) -> bool:
 
 
 def route_resources(
-    routes: Mapping[Site, Destination],
+    routes: Mapping[Site, Destination | HTTPStatus],
     *,
     name: str = "published",
     namespace: str = "",
@@ -135,7 +136,7 @@ def route_resources(
     """A Gateway for all exact hosts, and a VirtualService for each one. The HTTPS server needs ``--acme``.
 
     Args:
-        routes: The service of the mesh for each site.
+        routes: The service of the mesh for each site, or the status of a fixed response.
         name: The name of the Gateway, and the prefix of the other names.
         namespace: The namespace of the resources; "" to name none.
         selector: The labels of the gateway.
@@ -210,8 +211,12 @@ def _server(port: int, name: str, hosts: Sequence[str]) -> dict[str, Any]:
     return {"port": {"number": port, "name": name, "protocol": protocol}, "hosts": list(hosts)}
 
 
-def _rule(site: Site, destination: Destination) -> dict[str, Any]:
-    route = {"route": [{"destination": {"host": destination.host, "port": {"number": destination.port}}}]}
+def _rule(site: Site, destination: Destination | HTTPStatus) -> dict[str, Any]:
+    route: dict[str, Any] = (
+        {"route": [{"destination": {"host": destination.host, "port": {"number": destination.port}}}]}
+        if isinstance(destination, Destination)
+        else {"directResponse": {"status": destination.value}}
+    )
     # The prefix "/api" alone would also match "/apiary".
     matches = [{"uri": {"exact": site.path}}, {"uri": {"prefix": f"{site.path}/"}}] if site.path else []
     if _is_short_name(site.host):

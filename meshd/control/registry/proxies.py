@@ -29,6 +29,7 @@ from meshd.control.autosave import load_json, save_json, save_on_change
 from meshd.control.registry.pods import PodIndex
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, has_failed, scope_of, status_row
+from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import RegisteredEntries, Workload
 from meshd.errors import MeshdError
@@ -310,6 +311,11 @@ class Nodes:
                 extra={"address": address, "nodes": len(local)},
             )
             self._notify()
+
+    def set_claims(self, claims: Sequence[Claim]) -> None:
+        """Decide again which services get the published hosts."""
+        self.sites.claims = claims
+        self._notify()
 
     def set_packs(self, node: Node, *, packs: bool) -> None:
         """Record whether a proxy wants the services of a large mesh in packs."""

@@ -69,23 +69,29 @@ class ServiceMemory:
         self._declared = DeclaredServices()
         self._json_cache = ListMapper()
         self._changed = trio.Event()
+        self.removed: frozenset[str] = frozenset()
+        """The hosts of the services that were removed on purpose. They stay closed, but are no problem."""
         self.sidecars = SidecarHistory(self._notify)
 
     @property
     def gone(self) -> tuple[KnownService, ...]:
-        """The services that nothing else declares now, or only silent sidecars."""
-        return tuple(self._gone)
+        """The services that nothing else declares now, or only silent sidecars, except the ``removed`` ones."""
+        return tuple(each for each in self._gone if each.host not in self.removed or each.key in self._silent)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
         """The findings about services and instances that lack their sidecars."""
-        gone = (service.finding(silent=service.key in self._silent) for service in self._gone)
+        gone = (service.finding(silent=service.key in self._silent) for service in self.gone)
         full = (Finding(LIMIT_REACHED, Level.ERROR, problem),) if (problem := self._limit_problem()) else ()
         return (*full, *gone, *self.sidecars.findings)
 
+    def has_service(self, host: str) -> bool:
+        """Whether the service of sidecars with this host is remembered."""
+        return (host, namespace_of(host)) in self._known
+
     def refusal_of(self, host: str) -> str:
         """Why no sidecar may register for this service; "" if it may."""
-        return "" if (host, namespace_of(host)) in self._known else self._limit_problem()
+        return "" if self.has_service(host) else self._limit_problem()
 
     def _limit_problem(self) -> str:
         if max(len(self._known), len(self.sidecars.hosts), len(self.sidecars.written)) < MAX_SERVICES:

@@ -21,6 +21,8 @@ MAX_PERMISSIVE_PORTS = 128
 """Of one workload. Each port has filter chains of its own."""
 PERMISSIVE_PORTS = "meshd.dev/permissive-ports"
 """The label of a container with the ports that also accept callers without mutual TLS."""
+ALL_PERMISSIVE = f"{PERMISSIVE_PORTS}.all", "true"
+"""The label of a proxy for the value ``*``."""
 _PERMISSIVE_RANGE = re.compile(rf"{re.escape(PERMISSIVE_PORTS)}\.([0-9]{{1,5}})-([0-9]{{1,5}})")
 
 
@@ -34,6 +36,16 @@ class ProxyTokenRequest:
     """Its name, for the audit log."""
     sites: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_SITES))
     """The hosts that its label publishes."""
+
+
+@attrs.frozen(order=True)
+class ContainerService:
+    """A service that has a container, also a stopped one."""
+
+    namespace: str = attrs.field(validator=at_most(63))
+    name: str = attrs.field(validator=at_most(63))
+    sites: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_SITES))
+    is_running: bool = True
 
 
 @attrs.frozen
@@ -51,6 +63,8 @@ class EngineReport:
     is_complete: bool = False
     notes: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     """Limits on which no policy depends."""
+    services: tuple[ContainerService, ...] | None = None
+    """None if the agent does not know all of them, or they do not fit into a message."""
 
 
 def service_address(host: str) -> str:

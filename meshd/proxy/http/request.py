@@ -26,6 +26,7 @@ from meshd.proxy.http.body import WHOLE, RequestBody
 from meshd.proxy.http.replies import ClientGone, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
+from meshd.proxy.upstream.instances import OutsideDestination
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, SpoolSpace, Subrequest, SubrequestResult
 
 
@@ -116,7 +117,11 @@ class ProxyExchange(Exchange):
 
     def find_route(self) -> None:
         """Find the route of the request, or record why there is none."""
-        found = self.manager.select(self.request)
+        head, called = self.request, self.connection.local
+        if isinstance(called, OutsideDestination) and called.is_meant(head.authority):
+            head = head.copy()
+            head.authority = str(called).encode()
+        found = self.manager.select(head)
         if isinstance(found, RouteEntry):
             self.entry = found
             self.route = found.route

@@ -117,3 +117,15 @@ class InstanceDestination(Address):
     """The destination of a captured connection to an instance. ``host`` and ``port`` select the listener."""
 
     instance: Instance
+
+
+@attrs.frozen
+class OutsideDestination(Address):
+    """The destination of a captured connection to a host outside the mesh."""
+
+    names: frozenset[str]
+    """The hosts in requests that mean this address, although a service has the same name."""
+
+    def is_meant(self, authority: bytes) -> bool:
+        """Whether the address selects the route of a request, and not its host."""
+        return host_of(authority).decode("ascii", "replace").removesuffix(".") in self.names

@@ -286,6 +286,22 @@ async def test_docker_answers_for_a_name_that_means_another_container(caller, au
     assert (caller.resolve("web"), bool(caller.resolve("web.default"))) == (None, True)
 
 
+@pytest.mark.parametrize(("hosts", "addresses"), [((FIRST,), None), ((FIRST, "10.0.0.13"), (VIRTUAL,))])
+async def test_an_unreachable_service_hides_no_real_host(caller, autojump_clock, hosts, addresses):
+    caller.register(hosts, protocol="http")
+    caller.network.adopt(attrs.evolve(KNOWN, peers=(web_peer(FIRST),), unrelated_names=("web.default",)))
+    assert (caller.resolve("web.default"), caller.resolve(WEB)) == (addresses, (VIRTUAL,))
+    listener = caller.harness.network.listen(Address("192.0.2.1", 80))
+
+    async def respond():
+        connection = await listener.accept()
+        await connection.receive()
+        await connection.send(b"HTTP/1.1 204 No Content\r\nx: <real>\r\n\r\n")
+
+    caller.harness.nursery.start_soon(respond)
+    assert await caller.reached("192.0.2.1", authority="web.default", calls=1) == {"real"}
+
+
 async def test_only_the_first_call_waits_for_a_port_that_the_service_does_not_get(caller, autojump_clock):
     for _ in range(2):
         await caller.destination(FIRST, 81)

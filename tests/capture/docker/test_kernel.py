@@ -18,8 +18,10 @@ pytestmark = [
 
 SCRIPT = """
 import socket, subprocess
+from contextlib import suppress
 from meshd.capture.docker.kernel import Iptables, Kernel
-from meshd.capture.docker.containers import Container, ContainerWorkload
+from meshd.capture.docker.containers import EXCLUDED_OUTBOUND, Container, ContainerWorkload
+from meshd.capture.docker.udp_log import MAX_REPORTED_PORTS, UdpLog
 
 subprocess.run('''ip link set lo up; ip link add eth0 type veth peer name other; ip addr add 10.9.0.2/24 dev eth0
     echo 1 >/proc/sys/net/ipv6/conf/eth0/disable_ipv6; echo 1 >/proc/sys/net/ipv6/conf/other/disable_ipv6
@@ -46,10 +48,20 @@ workload = ContainerWorkload(namespace="a", service="b", service_account="b")
 kernel.capture(Container(id="id", name="name", networks={"a": ("10.9.0.2",)}), workload, Iptables(kernel))
 SO_ORIGINAL_DST = 80
 print(sorted(sidecar.accept()[0].getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16)[3] for _ in clients))
+
+log = UdpLog(kernel)
+log.install(Iptables(kernel), has_ipv6=False)
+# These packets overflow the buffer.
+for port in [53, *range(161, 2000)]:
+    with socket.socket(type=socket.SOCK_DGRAM) as sender, suppress(PermissionError):
+        sender.sendto(b"x", ("10.9.0.3", port))
+log.read()
+expected = ",".join(f"{161 + each}/udp" for each in range(MAX_REPORTED_PORTS))
+assert log.hint == f"add {expected} to its label {EXCLUDED_OUTBOUND}", log.hint
 """
 
 
-def test_calls_before_and_during_the_capture_reach_the_sidecar_with_their_destination():
+def test_calls_before_and_during_the_capture_reach_the_sidecar_and_dropped_udp_has_its_port():
     command = ["unshare", "--net", sys.executable, "-c", SCRIPT]
     done = subprocess.run(command, env=os.environ | {"PATH": PATH}, capture_output=True, text=True, check=False)
-    assert done.stdout == "[1, 2]\n", done.stderr
+    assert (done.stdout, done.returncode) == ("[1, 2]\n", 0), done.stderr

@@ -213,6 +213,7 @@ async def engine(machine, nursery, monkeypatch):
         monkeypatch.setattr(f"meshd.capture.docker.watcher.{name}", staticmethod(partial(record, name)))
     monkeypatch.setattr("meshd.capture.docker.closed_ports.ClosedPorts.install", lambda *_: None)
     monkeypatch.setattr("meshd.capture.docker.pings.Pings.install", lambda *_, **__: None)
+    monkeypatch.setattr("meshd.capture.docker.udp_log.UdpLog.install", lambda *_, **__: None)
     # Each of these rules costs time, and they open nothing.
     monkeypatch.setattr("meshd.capture.docker.capture.has_original_source", lambda _: False)
     monkeypatch.setattr(trio.to_thread, "run_sync", run_now)

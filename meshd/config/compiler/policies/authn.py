@@ -22,7 +22,7 @@ from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.settings import ROOT_NAMESPACE
-from meshd.protocol.messages.docker import PERMISSIVE_PORTS, permissive_ports
+from meshd.protocol.messages.docker import ALL_PERMISSIVE, PERMISSIVE_PORTS, permissive_ports
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.text import json_object
 
@@ -130,7 +130,7 @@ def effective_mtls_mode(
         port_mtls = workload.resource.portLevelMtls.get(str(port))
         if port_mtls is not None and port_mtls.mode is not MutualTLSMode.UNSET:
             return EffectiveMtlsMode(port_mtls.mode, workload, f'spec.portLevelMtls["{port}"].mode')
-    if mode.mode is MutualTLSMode.STRICT and port in permissive_ports(labels):
+    if mode.mode is MutualTLSMode.STRICT and (ALL_PERMISSIVE in labels or port in permissive_ports(labels)):
         return EffectiveMtlsMode(path=PERMISSIVE_PORTS)
     return mode
 

@@ -6,6 +6,7 @@ must allow this for it.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable, Iterator
 
@@ -20,14 +21,17 @@ from meshd.control.ca.attestation import PRUNE_INTERVAL
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
-from meshd.errors import IdentityError
+from meshd.control.sources.sidecars.claim_files import ClaimFiles
+from meshd.errors import IdentityError, MeshdError
 from meshd.net.token_bucket import Buckets, Rate
-from meshd.protocol.messages.docker import REPORT_INTERVAL, EngineReport, ProxyTokenRequest
+from meshd.protocol.messages.docker import REPORT_INTERVAL, ContainerService, EngineReport, ProxyTokenRequest
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Line, report
 from meshd.protocol.messages.node import JoinToken
 from meshd.protocol.messages.proxy import CONTROL_PATH, read, write
 from meshd.text import format_count
 from meshd.units import MINUTES
+
+log = logging.getLogger(__name__)
 
 TOKEN_TTL = 5 * MINUTES
 """A busy engine may need minutes to start many containers."""
@@ -49,6 +53,7 @@ class DockerApi:
     """The patterns of ``--docker-nodes``."""
     on_containers: Callable[[str, tuple[str, ...]], None] = lambda _machine, _containers: None
     """Gets all containers of a machine that should have a proxy."""
+    claims: ClaimFiles | None = None
     _reports: dict[str, tuple[float, EngineReport]] = attrs.field(factory=dict, init=False)
     _rates: Buckets = attrs.field(factory=lambda: Buckets(TOKEN_RATE), init=False)
     _pruned_at: float = attrs.field(default=-math.inf, init=False)
@@ -102,7 +107,18 @@ class DockerApi:
         self._reports[node] = trio.current_time(), message
         if message.is_complete and self._is_allowed(node):
             self.on_containers(node, message.containers)
+        if self.claims is not None and message.services is not None and self._is_allowed(node):
+            await self._save_claims(self.claims, node, message.services)
         return Response(204, headers=())
+
+    async def _save_claims(self, files: ClaimFiles, node: str, services: tuple[ContainerService, ...]) -> None:
+        if (claims := files.changed_claims(node, services)) is not None:
+            try:
+                await self.authority.agreement.settle(lambda: files.save(node, claims))
+            except (MeshdError, OSError) as error:
+                # The next report repeats this. An error response would make the agent unhealthy at its start.
+                log.warning("the hosts of a Docker machine cannot be saved", extra={"node": node, "error": str(error)})
+            files.load()
 
     def check(self) -> Iterator[Line]:
         """The lines of ``meshd check``. Another check reports the agents that are not connected."""

@@ -1,9 +1,14 @@
-"""Converts the hosts that containers publish to a Gateway and VirtualServices. Pure."""
+"""Converts the hosts that containers publish to a Gateway and VirtualServices. Pure.
+
+All projects share the Gateway. So each label is checked alone, and a newer one never changes the host of an older one.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from http import HTTPStatus
 from typing import Final
 
 import attrs
@@ -12,83 +17,168 @@ from meshd.config.documents.publish import (
     Destination,
     Site,
     is_public_name,
-    parse_site,
     resources_text,
     route_resources,
 )
 from meshd.config.documents.source import Entry, read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
-from meshd.config.model.hosts import service_host
+from meshd.config.model.hosts import is_ip, service_host
 from meshd.config.yaml.loader import Loader
+from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.errors import ConfigError
-from meshd.protocol.messages.health import PROXIES, WARNING, Line, report
+from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line, report
 
 ORIGIN: Final = "the label meshd.dev/host"
 NAME: Final = "docker"
 
 
-@attrs.define(eq=False)
+@attrs.frozen
+class _Label:
+    """One host in the label of one service."""
+
+    site: Site
+    namespace: str
+    service: str
+    port: int = 0
+    """0 while the service does not run."""
+
+    @property
+    def location(self) -> str:
+        return f"{self.site.host}{self.site.path}"
+
+
+@attrs.define(eq=False, slots=False)
 class PublishedSites:
     """The resources for published hosts. The last result is kept, because most changes of workloads do not concern it."""
 
     allows: Callable[[str, str, str], bool] = lambda _namespace, _service_account, _site: False
     """Whether a node agent has seen a host in the label of a container with this identity."""
     has_acme: bool = False
-    _routes: dict[Site, Destination] = attrs.field(factory=dict, init=False)
-    _conflicts: tuple[str, ...] = attrs.field(default=(), init=False)
-    _without_https: tuple[str, ...] = attrs.field(default=(), init=False)
+    claims: Sequence[Claim] = ()
+    """The result of ``valid_claims``."""
+    is_remembered: Callable[[str], bool] = lambda _service: True
+    """A service that ``meshd forget`` has removed keeps no host."""
+    _owners: dict[str, _Label] = attrs.field(factory=dict, init=False)
+    _routes: dict[Site, Destination | HTTPStatus] = attrs.field(factory=dict, init=False)
+    _problems: dict[Site, str] = attrs.field(factory=dict, init=False)
+    _conflicts: set[str] = attrs.field(factory=set, init=False)
+    _refusals: set[str] = attrs.field(factory=set, init=False)
+    _without_https: set[str] = attrs.field(factory=set, init=False)
     _entries: tuple[Entry, ...] = attrs.field(default=(), init=False)
 
     def entries(self, workloads: Iterable[Workload]) -> tuple[Entry, ...]:
         """The resources for these workloads."""
-        routes: dict[Site, Destination] = {}
-        schemes: dict[str, bool] = {}
-        conflicts, without_https = set(), set()
-        for site, destination in sorted(_wanted_routes(workloads, self.allows), key=_order):
-            wanted = self.has_acme and is_public_name(site.host) if site.https is None else site.https
-            if not self.has_acme and site.https is not False and is_public_name(site.host):
-                without_https.add(site.host)
-            # A host has one scheme for all its paths.
-            https = schemes.setdefault(site.host, wanted)
-            first = routes.setdefault(attrs.evolve(site, https=https), destination)
-            if first.host != destination.host:
-                conflicts.add(f"{site.host}{site.path}: {first.host} gets the requests, and not {destination.host}")
-        self._conflicts, self._without_https = tuple(sorted(conflicts)), tuple(sorted(without_https))
+        containers = [each for each in workloads if each.registration.ports and each.registration.service]
+        labels = self._ordered_labels(containers)
+        known, sites = self._problems, {each.site for each in labels}
+        self._problems = {each: known[each] if each in known else self._find_problem(each) for each in sites}
+        routes = self._make_routes(labels, {_service_of(each) for each in containers})
         if routes != self._routes:
-            text = resources_text(route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True))
-            loader = Loader(without_certificate=None if self.has_acme else Level.ERROR)
-            self._routes, self._entries = routes, read_entries(loader, text, ORIGIN)
+            self._routes, self._entries = routes, self._read(routes)
         return self._entries
 
     def check(self) -> Iterator[Line]:
         """The lines of ``meshd check``, which are also logged."""
+        hint = "correct the label meshd.dev/host"
+        yield from report(PROXIES, ERROR, "some hosts are not published", sorted(self._refusals), hint)
         hint = "give each service its own host or path in the label meshd.dev/host"
-        yield from report(PROXIES, WARNING, "several services publish the same host", self._conflicts, hint)
+        yield from report(PROXIES, WARNING, "several services publish the same host", sorted(self._conflicts), hint)
         hint = (
             "add MESHD_ACME=you@example.com to .env and run `docker compose up --detach`, which accepts the terms of "
             "Let's Encrypt (with systemd: MESHD_CONTROL_ACME in /etc/meshd/control.env)"
         )
-        yield from report(PROXIES, WARNING, "some public hosts have no HTTPS", self._without_https, hint)
+        yield from report(PROXIES, WARNING, "some public hosts have no HTTPS", sorted(self._without_https), hint)
+
+    def _ordered_labels(self, containers: Iterable[Workload]) -> list[_Label]:
+        """The labels of running and stopped services, the oldest project first."""
+        labels = {label for each in containers for label in _labels_of(each, self.allows)}
+        running = {(each.service, each.location) for each in labels}
+        ages: dict[tuple[str, str], tuple[float, float]] = {}
+        for claim in self.claims:
+            key, age = (claim.service, claim.location), (claim.project_since, claim.since)
+            ages[key] = min(ages.get(key, age), age)
+            if claim.site and key not in running and self.is_remembered(claim.service):
+                labels.add(_Label(claim.site, claim.namespace, claim.service))
+
+        def order(label: _Label) -> tuple[object, ...]:
+            project_since, since = ages.get((label.service, label.location), (math.inf, math.inf))
+            # Projects have the same age after an upgrade, and none with the agent of an earlier release.
+            owner = self._owners.get(label.location, label)
+            project = project_since, label.site.path, owner.namespace != label.namespace, f"{label.namespace}."
+            service = not label.port, since, owner.service != label.service, label.service
+            return *project, *service, not self._wants_https(label.site), label.port
+
+        return sorted(labels, key=order)
+
+    def _make_routes(self, labels: Sequence[_Label], running: set[str]) -> dict[Site, Destination | HTTPStatus]:
+        before, self._owners = self._owners, {}
+        self._conflicts, self._refusals, self._without_https = set(), set(), set()
+        # A host has one scheme for all its paths.
+        first_labels: dict[str, _Label] = {}
+        routes: dict[Site, Destination | HTTPStatus] = {}
+        refused = []
+        for label in labels:
+            site, first = label.site, first_labels.get(label.site.host, label)
+            if problem := self._problems[site] or self._scheme_problem(label, first):
+                refused.append(label)
+                if label.port:
+                    self._refusals.add(f"{label.location} of {label.service}: {problem}")
+            elif owner := self._owners.get(label.location):
+                if label.port and owner.service != label.service:
+                    self._conflicts.add(f"{label.location}: {owner.service} gets the requests, and not {label.service}")
+            else:
+                # The route stays during a restart, but must not lead to a container without this label.
+                last = before.get(label.location, label)
+                owner = last if last.service == label.service and label.service not in running else label
+                first_labels[site.host], self._owners[label.location] = first, owner
+                route = Destination(owner.service, owner.port) if owner.port else HTTPStatus.SERVICE_UNAVAILABLE
+                routes[attrs.evolve(site, https=self._wants_https(first.site))] = route
+                if label.port and not self.has_acme and site.https is None and is_public_name(site.host):
+                    self._without_https.add(site.host)
+        return dict.fromkeys(self._closed_paths(refused, routes), HTTPStatus.NOT_FOUND) | routes
+
+    def _closed_paths(self, refused: Iterable[_Label], published: Iterable[Site]) -> Iterator[Site]:
+        """The paths for HTTPS that a shorter path of the same project would publish in plaintext."""
+        plain = {(each.host, self._owners[each.host + each.path].namespace) for each in published if not each.https}
+        for label in refused:
+            site = attrs.evolve(label.site, https=False)
+            if (site.host, label.namespace) in plain and not self._find_problem(site):
+                yield site
+
+    def _wants_https(self, site: Site) -> bool:
+        return self.has_acme and is_public_name(site.host) if site.https is None else site.https
+
+    def _scheme_problem(self, label: _Label, first: _Label) -> str:
+        is_inherited = label.site.https is None and label.namespace == first.namespace
+        if self._wants_https(label.site) and not self._wants_https(first.site) and not is_inherited:
+            return f"{first.service} publishes this host without HTTPS: write the same scheme for all its paths"
+        return ""
+
+    def _find_problem(self, site: Site) -> str:
+        """Why a host cannot be published, whatever the other labels are; "" if it can."""
+        if site.https and not self.has_acme:
+            return "https:// needs a certificate: set MESHD_ACME, or write http://"
+        if site.https and ("." not in site.host or is_ip(site.host)):
+            return "only a DNS name with a dot can get a certificate: write http://"
+        entries = self._read({attrs.evolve(site, https=self._wants_https(site)): HTTPStatus.NOT_FOUND})
+        return next((each.message for entry in entries for each in entry.findings if each.level is Level.ERROR), "")
+
+    def _read(self, routes: Mapping[Site, Destination | HTTPStatus]) -> tuple[Entry, ...]:
+        text = resources_text(route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True))
+        return read_entries(self._loader, text, ORIGIN)
+
+    @cached_property
+    def _loader(self) -> Loader:
+        return Loader(without_certificate=None)
 
 
-def _wanted_routes(
-    workloads: Iterable[Workload], allows: Callable[[str, str, str], bool]
-) -> Iterator[tuple[Site, Destination]]:
-    for workload in workloads:
-        registration = workload.registration
-        if registration.sites and registration.ports and registration.service and not workload.refused:
-            destination = Destination(
-                service_host(registration.service, workload.namespace), registration.ports[0].number
-            )
-            for text in registration.sites:
-                if allows(workload.namespace, workload.service_account, text):
-                    # The node agent reports an invalid label.
-                    with suppress(ConfigError):
-                        yield parse_site(text), destination
+def _service_of(workload: Workload) -> str:
+    return service_host(workload.registration.service, workload.namespace)
 
 
-def _order(route: tuple[Site, Destination]) -> tuple[str, str, str, int]:
-    site, destination = route
-    return site.host, site.path, destination.host, destination.port
+def _labels_of(workload: Workload, allows: Callable[[str, str, str], bool]) -> Iterator[_Label]:
+    registration = workload.registration
+    texts = (each for each in registration.sites if allows(workload.namespace, workload.service_account, each))
+    for site in () if workload.refused else parse_sites(texts):
+        yield _Label(site, workload.namespace, _service_of(workload), registration.ports[0].number)

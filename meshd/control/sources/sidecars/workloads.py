@@ -43,6 +43,7 @@ from meshd.config.yaml.document import Document, Origin
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.docker import service_address
+from meshd.protocol.messages.problems import HEALTH_PENDING
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
 
 ORIGIN = Origin("registration")
@@ -193,7 +194,8 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
     namespace = members[0].namespace
     address = service_address(service_host(service, namespace)) if _has_container(described) else ""
     annotations = {} if connected else {LAST_CHOICE: "true"}
-    if connected and all(member.registration.ports and member.registration.problem for member in connected):
+    registrations = (member.registration for member in connected)
+    if connected and all(each.ports and each.problem not in {"", HEALTH_PENDING} for each in registrations):
         annotations[UNREADY] = "true"
     return (*entries, _generated_service(namespace, service, ports, address, Map(annotations)))
 

@@ -19,7 +19,7 @@ from meshd.config.compiler.policies.authn import (
 from meshd.config.compiler.policies.authz import principal_match
 from meshd.config.kinds.security import JWTRule
 from meshd.config.model.mesh import Mesh
-from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, permissive_label
+from meshd.protocol.messages.docker import ALL_PERMISSIVE, MAX_PERMISSIVE_PORTS, permissive_label
 from meshd.protocol.snapshot.claims import principal
 from meshd.protocol.snapshot.filters import TokenRule
 from meshd.protocol.snapshot.matching import compile_string
@@ -237,4 +237,8 @@ spec: {{selector: {{matchLabels: {{a: b}}}}, mtls: {{mode: {mode}}}, portLevelMt
         mode,
     ]
     assert ports_with_mode(policies, "shop", labels) == (80, 81)
+    assert [mode_at(policies, "shop", (*labels, ALL_PERMISSIVE), port).value for port in (0, 81)] == [
+        expected,
+        "STRICT",
+    ]
     assert ports_with_mode((), "shop", (permissive_label(range(99999)),)) == (*range(1, MAX_PERMISSIVE_PORTS + 1),)

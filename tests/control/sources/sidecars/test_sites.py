@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import attrs
+import pytest
 
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import documents
@@ -61,3 +64,39 @@ def test_two_services_with_one_host_are_reported():
 def test_nothing_is_published_without_the_label_or_without_docker_nodes():
     assert PublishedSites(allow_all).entries([container()]) == ()
     assert PublishedSites().entries([container("shop", "shop.example.com")]) == ()
+
+
+def plain_receiver(entries, host, path):
+    """The service that gets a request without TLS."""
+    resources = [each.document.resource for each in entries]
+    if any(
+        host in server.hosts and server.tls is None for each in resources for server in getattr(each, "servers", ())
+    ):
+        rules = (rule for each in resources if getattr(each, "hosts", ()) == (host,) for rule in each.http)
+        rule = next(each for each in rules if not each.match or each.match[0].uri.exact == path)
+        return rule.route[0].destination.host.partition(".")[0] if rule.route else None
+    return None
+
+
+@pytest.mark.parametrize("has_acme", [False, True])
+@pytest.mark.parametrize("service", ["shop", "admin"])
+def test_a_path_for_https_is_never_published_in_plaintext(has_acme, service):
+    sites = PublishedSites(allow_all, has_acme=has_acme)
+    entries = sites.entries(
+        [container("shop", "http://a.example.com"), container(service, "https://a.example.com/admin")]
+    )
+    assert [plain_receiver(entries, "a.example.com", path) for path in ("/", "/admin")] == ["shop", None]
+    (line,) = sites.check()
+    assert (line.state, line.details[0].split()[0]) == ("error", "a.example.com/admin")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_acme", [False, True])
+def test_no_label_of_another_project_affects_a_published_host(has_acme):
+    shop, sites = container("shop", "shop.test", "intranet"), PublishedSites(allow_all, has_acme=has_acme)
+    hosts = ("shop.test", "a.example.com", "*.test", "*", "localhost", "10.0.0.1", "::1", f"{'a' * 60}." * 4 + "com")
+    sites.entries([shop])
+    for parts in product(("", "http://", "https://"), hosts, ("", "/admin", "/%zz")):
+        entries = sites.entries([attrs.evolve(container("other", "".join(parts)), namespace="a"), shop])
+        assert all(each.document for each in entries), parts
+        assert plain_receiver(entries, "shop.test", "/") == "shop", parts

@@ -1,0 +1,98 @@
+"""Decides which Compose project owns a published host, and which services were removed on purpose. Pure.
+
+A sidecar unregisters at each restart, so only the node agent's list of all containers tells a restart from a removal.
+The project that ran first with a host owns it. While it is stopped, a project that asks for the first time gets the
+host, as it would get a port. One that has been waiting, such as a copy, gets it only after the owner's removal.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+import attrs
+
+from meshd.config.documents.publish import Site, parse_site
+from meshd.config.model.hosts import service_host
+from meshd.errors import ConfigError
+from meshd.protocol.messages.docker import ContainerService
+from meshd.units import SECONDS
+
+HANDOVER_DELAY: Final = 60 * SECONDS
+"""How long a removed project keeps its hosts, because ``docker compose down`` and ``up`` is a usual restart."""
+MAX_REMOVED_SERVICES: Final = 1000
+"""Of one Docker machine. ``meshd check`` reports earlier ones again, until ``meshd forget``."""
+
+
+@attrs.frozen
+class Claim:
+    """A service that has run on a machine, or one of its hosts. Times are seconds since the epoch; 0 is never."""
+
+    namespace: str
+    name: str
+    site: Site | None = None
+    since: float = 0.0
+    project_since: float = 0.0
+    """When the first service of its project has asked for the host."""
+    stopped_at: float = 0.0
+    removed_at: float = 0.0
+
+    @property
+    def service(self) -> str:
+        """The full name of the service."""
+        return service_host(self.name, self.namespace)
+
+    @property
+    def location(self) -> str:
+        """The host and path, which have one owner for all schemes."""
+        return f"{self.site.host}{self.site.path}" if self.site else ""
+
+
+def valid_claims(claims: Iterable[Claim], now: float) -> tuple[Claim, ...]:
+    """The claims to hosts that still count."""
+    groups: defaultdict[str, list[Claim]] = defaultdict(list)
+    for claim in claims:
+        if claim.site and not (claim.removed_at and now >= claim.removed_at + HANDOVER_DELAY):
+            groups[claim.location].append(claim)
+    newest = {location: max(each.project_since for each in group) for location, group in groups.items()}
+    return tuple(each for key, group in groups.items() for each in group if not 0 < each.stopped_at <= newest[key])
+
+
+def removed_services(claims: Sequence[Claim]) -> frozenset[str]:
+    """The services that no longer have a container on any machine."""
+    return frozenset(each.service for each in claims) - {each.service for each in claims if not each.removed_at}
+
+
+def updated_claims(
+    before: Sequence[Claim], reported: Sequence[ContainerService], others: Iterable[Claim], now: float
+) -> tuple[Claim, ...]:
+    """The claims of a machine after its report. ``others``: those of the other machines."""
+    valid = frozenset(valid_claims((*before, *others), now))
+    projects = {(each.namespace, each.location): each.project_since for each in valid}
+    old = {(each.service, each.location): each for each in before if each.site is None or each in valid}
+    new: dict[tuple[str, str], Claim] = {}
+    for service in sorted(reported, key=lambda each: each.is_running):
+        for site in (None, *parse_sites(service.sites)):
+            claim = Claim(service.namespace, service.name, site, now)
+            key = claim.service, claim.location
+            if known := old.get(key):
+                stopped_at = 0.0 if service.is_running else known.stopped_at or now
+                new[key] = attrs.evolve(known, site=site, stopped_at=stopped_at, removed_at=0.0)
+            elif service.is_running or site is None:
+                new[key] = attrs.evolve(claim, project_since=projects.get((claim.namespace, claim.location), now))
+    # A service that still exists has given up the hosts that its label no longer has.
+    removed = (
+        attrs.evolve(each, stopped_at=each.stopped_at or now, removed_at=each.removed_at or now)
+        for each in old.values()
+        if (each.service, "") not in new
+    )
+    return (*new.values(), *sorted(removed, key=lambda each: -each.removed_at)[:MAX_REMOVED_SERVICES])
+
+
+def parse_sites(texts: Iterable[str]) -> Iterator[Site]:
+    """The valid items of a label. The node agent reports the others."""
+    for text in texts:
+        with suppress(ConfigError):
+            yield parse_site(text)

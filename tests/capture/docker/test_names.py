@@ -1,0 +1,66 @@
+"""The name of a directory merges no projects, grants no rights and hides no host."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, shadowed_names, workload_of
+from meshd.capture.docker.names import NameHistory, unrelated_names
+from meshd.capture.docker.plan import make_plan
+from meshd.protocol.messages.docker import ContainerService
+from meshd.protocol.messages.proxy import read, write
+from tests.support.builders.containers import LABELLED, container, state_of
+
+
+def member(name, project, labels=(), **fields):
+    return container(name, LABELLED | {COMPOSE_PROJECT: project, COMPOSE_SERVICE: "nas"} | dict(labels), **fields)
+
+
+def last_plan(*states):
+    history = NameHistory()
+    for each in states:
+        plan = make_plan(state_of(*each), history)
+        history = read(NameHistory, write(plan.history))
+    return plan
+
+
+FIRST, SECOND = member("first", "my_app"), member("second", "my-app")
+
+
+@pytest.mark.parametrize(
+    ("later", "accepted"),
+    [
+        ([], {"first"}),
+        ([[SECOND, member("first", "my_app", pid=0)]], set()),
+        ([[SECOND]], set()),
+        ([[SECOND], [SECOND, member("new", "my_app")]], {"new"}),
+        ([[SECOND], [member("new", "my-app")]], {"new"}),
+        ([[FIRST, member("new", "my-app", {NAMESPACE: "my-app"})]], {"first", "new"}),
+    ],
+)
+def test_a_namespace_stays_with_its_first_project(later, accepted):
+    plan = last_plan([FIRST, SECOND], *later)
+    assert plan.sidecars.keys() == accepted
+    assert all("my-app" in each and "my_app" in each for each in plan.refused.values())
+
+
+@pytest.mark.parametrize("project", ["istio-system", "istio_system", "meshd-system"])
+def test_only_a_label_selects_a_system_namespace(project):
+    plan = last_plan([member("a", project), member("b", project, {NAMESPACE: "istio-system"})])
+    assert (set(plan.refused), set(plan.sidecars)) == ({"a"}, {"b"})
+
+
+def test_only_the_names_of_unrelated_projects_may_be_real_hosts_also_after_their_removal():
+    others = [member("a", "lan", network="other"), member("b", "blog"), member("c", "shop", network="back")]
+    for plan in (last_plan(others), last_plan(others, [])):
+        assert unrelated_names(plan.history, container("caller"), "shop") == ("nas.lan",)
+
+
+def test_an_alias_with_a_dot_belongs_to_its_container():
+    device = member("a", "shop", aliases={"default": ("nas.lan", "nas.shop"), "other": ("nas.blog",)})
+    assert shadowed_names(container("caller"), [(device, workload_of(device))], []) == {"nas.lan"}
+
+
+def test_the_services_include_stopped_ones_and_are_complete_or_unknown():
+    assert last_plan([member("a", "lan", pid=0)]).services == (ContainerService("lan", "nas", is_running=False),)
+    assert make_plan(state_of(undecided=[FIRST])).services is None

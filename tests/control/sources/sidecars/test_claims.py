@@ -1,0 +1,106 @@
+"""A published host stays with its project, whatever restarts."""
+
+from __future__ import annotations
+
+from random import Random
+
+import attrs
+import pytest
+
+from meshd.control.sources.sidecars import claims
+from meshd.control.sources.sidecars.claim_files import ClaimFiles
+from meshd.control.sources.sidecars.claims import HANDOVER_DELAY
+from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.protocol.messages.docker import ContainerService
+from tests.support.builders.workloads import container
+
+
+class Server:
+    """A control plane, with one machine for each project."""
+
+    def __init__(self, directory):
+        self.directory, self.now, self.services = directory, 1.0, {}
+        self.restart()
+
+    def restart(self):
+        self.sites, self.removed = PublishedSites(lambda *_: True), frozenset()
+        self.files = ClaimFiles(self.directory, lambda: self.now)
+        self.files.on_valid = lambda valid: setattr(self.sites, "claims", valid)
+        self.files.on_removed = lambda removed: setattr(self, "removed", removed)
+
+    def run(self, steps):
+        """Returns the receiver of the requests for a.test after the last step."""
+        for step in steps.split(","):
+            self.now += 1
+            match step.split():
+                case ["restart"]:
+                    self.restart()
+                case ["wait"]:
+                    self.now += HANDOVER_DELAY
+                case ["forget"]:
+                    self.sites.is_remembered = lambda _: False
+                case action, name:
+                    self._change(action, name)
+            self.files.load()
+            running = (each for each in self.services.values() if each.is_running)
+            entries = self.sites.entries(
+                attrs.evolve(container(each.name, *each.sites), namespace=each.namespace) for each in running
+            )
+        for entry in entries[1:]:
+            (rule,) = entry.document.resource.http
+            return rule.route[0].destination.host.partition(".svc")[0] if rule.route else rule.directResponse.status
+        return None
+
+    def _change(self, action, name):
+        service, project = name.split(".")
+        self.services[name] = ContainerService(project, service, ("a.test",) * (action != "unlabel"), action != "stop")
+        if action == "down":
+            del self.services[name]
+        reported = [each for each in self.services.values() if each.namespace == project]
+        if (changed := self.files.changed_claims(project, reported)) is not None:
+            self.files.save(project, changed)
+        self.files.load()
+        assert self.files.changed_claims(project, reported) is None, "an idle machine writes nothing"
+
+
+@pytest.fixture
+def server(tmp_path):
+    return Server(tmp_path / "sites")
+
+
+@pytest.mark.parametrize(
+    ("steps", "receiver"),
+    [
+        ("up web.copy, stop web.shop, wait", "web.shop"),
+        ("up web.copy, stop web.shop, restart", 503),
+        ("up web.copy, down web.shop, up web.shop, wait", "web.shop"),
+        ("up web.copy, down web.shop, wait, up web.shop", "web.copy"),
+        ("up web.copy, down web.shop, forget", "web.copy"),
+        ("up web.copy, unlabel web.shop", "web.copy"),
+        ("stop web.shop, up web.new, up web.shop, restart", "web.new"),
+        ("up app.shop, restart", "web.shop"),
+        ("up web.copy, up app.shop, down web.shop", "app.shop"),
+        ("up web.copy, up app.shop, down web.shop, wait, restart", "app.shop"),
+        ("unlabel web.shop", None),
+        ("down web.shop, wait", None),
+    ],
+)
+def test_who_gets_a_host(server, steps, receiver):
+    assert server.run(f"up web.shop, {steps}") == receiver
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(5))
+def test_no_order_of_restarts_gives_a_copy_the_visitors(server, seed):
+    server.run("up web.shop, up web.a, up web.z")
+    steps = [f"{action} web.{project}" for action in ("up", "stop") for project in ("shop", "a", "z")]
+    for step in Random(seed).choices([*steps, "restart", "wait", "down web.shop, up web.shop"], k=30):
+        assert server.run(step) in ({"web.shop"} if server.services["web.shop"].is_running else {"web.shop", 503})
+
+
+def test_only_a_service_without_containers_counts_as_removed(server, monkeypatch):
+    monkeypatch.setattr(claims, "MAX_REMOVED_SERVICES", 1)
+    server.run("unlabel a.shop, unlabel b.shop, up c.shop, down a.shop, down b.shop, stop c.shop, wait, restart")
+    assert server.removed == {"b.shop.svc.cluster.local"}
+    server.run("up b.shop")
+    assert not server.removed
