@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 import attrs
 
 from meshd.app.compose.project import Network, PortRange, Project, Service, join_ranges, parse_ports
-from meshd.app.compose.udp import DNS, find_flows, udp_ports
+from meshd.app.compose.tcp import ALL_PORTS, find_calls
+from meshd.app.compose.udp import DNS, find_flows, services_by_host, udp_ports
 from meshd.capture.docker import containers
 from meshd.capture.docker.containers import (
     EXCLUDED_INBOUND,
@@ -74,6 +75,9 @@ def make_override(project: Project) -> Override:
     for service, exemption in _find_exemptions(project):
         if owner := owners[service.name]:
             exemptions[owner.name].append(exemption)
+    calls = [each for each in _find_outside_calls(project, outside, owners) if each[0] in members]
+    for name, exemption in calls:
+        exemptions[name].append(exemption)
     names = _distinct_names(members.values())
 
     lines = [*HEADER, *([f'version: "{project.version}"'] if project.version else [])]
@@ -90,6 +94,10 @@ def make_override(project: Project) -> Override:
     lines += _network_lines(project.networks, sorted({name for each in members.values() for name in each.networks}))
     warnings = [f"{name} stays outside the mesh: {reason}" for name, reason in outside.items()]
     warnings += [f"{name} {TOO_MANY_PORTS}" for name, each in members.items() if _has_too_many_ports(each)]
+    warnings += [
+        f"{name} accepts callers without mutual TLS at {'all ports' if each.ports == ALL_PORTS else each.ports}: {each.reason}"
+        for name, each in calls
+    ]
     return Override("\n".join(lines) + "\n", tuple(map(printable, warnings)))
 
 
@@ -130,7 +138,7 @@ def _reason_outside(service: Service, owner: Service | None) -> str:
         and any(each.first <= PROXY_PORTS[-1] and each.last >= PROXY_PORTS[0] for each in ports),
     }
     reason = next((reason for reason, applies in reasons.items() if applies), "")
-    return reason and f"{reason}. Under STRICT, it reaches only the published ports of the others"
+    return reason and f"{reason}. Under STRICT, it reaches only published ports and the services that its settings name"
 
 
 def _find_exemptions(project: Project) -> Iterator[tuple[Service, Exemption]]:
@@ -150,6 +158,16 @@ def _find_exemptions(project: Project) -> Iterator[tuple[Service, Exemption]]:
             yield receiver, Exemption(EXCLUDED_INBOUND, ports, "another service of the project sends to it")
 
 
+def _find_outside_calls(
+    project: Project, outside: Iterable[str], owners: Mapping[str, Service | None]
+) -> Iterator[tuple[str, Exemption]]:
+    by_host = services_by_host(project)
+    for name in outside:
+        for receiver, ports in find_calls(project.services[name], owner, by_host) if (owner := owners[name]) else ():
+            hint = ". To open only one port, name it in `expose`" if ports == ALL_PORTS else ""
+            yield receiver.name, Exemption(PERMISSIVE_PORTS, ports, f"{name} calls it from outside the mesh{hint}")
+
+
 def _published_exemptions(service: Service) -> Iterator[Exemption]:
     for ports in udp_ports(service.published):
         yield Exemption(EXCLUDED_INBOUND, ports, "it is published, and a sidecar handles only TCP")
@@ -163,7 +181,11 @@ def _published_tcp(service: Service) -> list[PortRange]:
 
 
 def _has_too_many_ports(service: Service) -> bool:
-    return sum(each.last - each.first + 1 for each in _published_tcp(service)) > MAX_PERMISSIVE_PORTS
+    return _count_ports(_published_tcp(service)) > MAX_PERMISSIVE_PORTS
+
+
+def _count_ports(ranges: Iterable[PortRange]) -> int:
+    return sum(each.last - each.first + 1 for each in ranges)
 
 
 def _distinct_names(members: Iterable[Service]) -> dict[str, str]:
@@ -201,7 +223,10 @@ def _port_label_lines(service: Service, label: str, exemptions: Sequence[Exempti
         reasons.setdefault(each.ports, each.reason)
     needed = join_ranges(reasons)
     items = service.labels.get(label, "").replace(",", " ").split()
-    labelled = join_ranges(parse_ports(each, f"services.{service.name}.labels.{label}") for each in items)
+    path, is_permissive = f"services.{service.name}.labels.{label}", label == PERMISSIVE_PORTS
+    labelled = join_ranges(ALL_PORTS if is_permissive and each == "*" else parse_ports(each, path) for each in items)
+    if is_permissive and _count_ports(needed) > MAX_PERMISSIVE_PORTS:
+        needed = [ALL_PORTS]
     wanted = join_ranges((*needed, *labelled))
     by_reason: defaultdict[str, list[PortRange]] = defaultdict(list)
     for ports, reason in reasons.items():
@@ -210,7 +235,8 @@ def _port_label_lines(service: Service, label: str, exemptions: Sequence[Exempti
         by_reason["the project already has it in this label"] = list(further)
     for reason, ranges in by_reason.items():
         yield _comment(3, f"{first_names(map(str, join_ranges(ranges)), limit=8)}: {reason}.")
-    yield f'      {label}: "{",".join(map(str, wanted))}"'
+    value = "*" if is_permissive and wanted == [ALL_PORTS] else ",".join(map(str, wanted))
+    yield f'      {label}: "{value}"'
 
 
 def _network_lines(networks: Mapping[str, Network], used: Sequence[str]) -> Iterator[str]:

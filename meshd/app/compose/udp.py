@@ -46,7 +46,7 @@ class Flow(NamedTuple):
     """The setting of the sender that shows it, as in ``the variable STATSD_HOST``."""
 
 
-class _Mention(NamedTuple):
+class Mention(NamedTuple):
     """A word of a setting that may be a host."""
 
     setting: str
@@ -54,6 +54,8 @@ class _Mention(NamedTuple):
     port: int
     is_udp: bool = False
     is_address: bool = False
+    scheme: str = ""
+    """That of a URL for TCP."""
 
 
 def udp_ports(ports: Sequence[PortRange]) -> list[PortRange]:
@@ -61,16 +63,22 @@ def udp_ports(ports: Sequence[PortRange]) -> list[PortRange]:
     return join_ranges(each for each in ports if each.protocol == "udp")
 
 
-def find_flows(project: Project) -> Iterator[Flow]:
-    """The flows of all services, possibly several times."""
+def services_by_host(project: Project) -> dict[str, list[Service]]:
+    """The services with each name and fixed address."""
     by_host: defaultdict[str, list[Service]] = defaultdict(list)
     for service in project.services.values():
         for host in service.hosts:
             by_host[host].append(service)
+    return by_host
+
+
+def find_flows(project: Project) -> Iterator[Flow]:
+    """The flows of all services, possibly several times."""
+    by_host = services_by_host(project)
     declared = {name: udp_ports((*each.exposed, *each.published)) for name, each in project.services.items()}
     exposed = {name: udp_ports(each.exposed) for name, each in project.services.items()}
     for sender in project.services.values():
-        for mention in dict.fromkeys(_find_mentions(sender)):
+        for mention in dict.fromkeys(each for each in find_mentions(sender) if not each.scheme):
             receivers = by_host.get(mention.host, [])
             if mention.is_udp:
                 yield from _stated_flows(sender, mention, receivers)
@@ -81,7 +89,7 @@ def find_flows(project: Project) -> Iterator[Flow]:
                 )
 
 
-def _stated_flows(sender: Service, mention: _Mention, receivers: Sequence[Service]) -> Iterator[Flow]:
+def _stated_flows(sender: Service, mention: Mention, receivers: Sequence[Service]) -> Iterator[Flow]:
     ports = PortRange(mention.port, mention.port, "udp")
     if mention.host in {"", "0.0.0.0"}:  # noqa: S104
         yield Flow(sender, sender, ports, mention.setting)
@@ -92,7 +100,7 @@ def _stated_flows(sender: Service, mention: _Mention, receivers: Sequence[Servic
 
 
 def _implied_flows(
-    sender: Service, mention: _Mention, receivers: Sequence[Service], udp: Mapping[str, Sequence[PortRange]]
+    sender: Service, mention: Mention, receivers: Sequence[Service], udp: Mapping[str, Sequence[PortRange]]
 ) -> Iterator[Flow]:
     for receiver in (each for each in receivers if each is not sender):
         for ports in udp[receiver.name]:
@@ -102,9 +110,10 @@ def _implied_flows(
                 yield Flow(sender, receiver, PortRange(mention.port, mention.port, "udp"), mention.setting)
 
 
-def _find_mentions(service: Service) -> Iterator[_Mention]:
-    yield from (_Mention("the field dns", each.lower(), DNS.first, is_udp=True) for each in service.name_servers)
-    yield from (_Mention("a dependency", each.lower(), 0) for each in sorted(service.dependencies))
+def find_mentions(service: Service) -> Iterator[Mention]:
+    """The words in the settings of a service that may be hosts."""
+    yield from (Mention("the field dns", each.lower(), DNS.first, is_udp=True) for each in service.name_servers)
+    yield from (Mention("a dependency", each.lower(), 0) for each in sorted(service.dependencies))
     yield from _read_addresses("the command", service.command)
     for name, text in sorted(service.environment.items()):
         words = re.findall(r"[A-Z]+", name.upper()) or [""]
@@ -114,15 +123,17 @@ def _find_mentions(service: Service) -> Iterator[_Mention]:
         for mention in _read_addresses(f"the variable {name}", text):
             number = mention.port or _port_number(port) or usual or 0
             is_udp = (mention.is_udp or usual is not None) and bool(number)
-            yield mention._replace(port=number, is_udp=is_udp, is_address=is_address)
+            yield mention if mention.scheme else mention._replace(port=number, is_udp=is_udp, is_address=is_address)
 
 
-def _read_addresses(setting: str, text: str) -> Iterator[_Mention]:
+def _read_addresses(setting: str, text: str) -> Iterator[Mention]:
     # Bash has files for UDP sockets.
     for found in _ADDRESS.finditer(re.sub(r"/dev/udp/([\w.-]+)/", r" udp://\1:", text.lower())):
         scheme, port = found["scheme"] or "", _port_number(found["port"] or "")
         if not scheme or "udp" in scheme or scheme.upper() in USUAL_PORTS:
-            yield _Mention(setting, found["host"], port, is_udp=bool(scheme and port))
+            yield Mention(setting, found["host"], port, is_udp=bool(scheme and port))
+        else:
+            yield Mention(setting, found["host"], port, scheme=scheme)
 
 
 def _port_number(text: str) -> int:

@@ -1,0 +1,36 @@
+"""A service that stays outside the mesh keeps the calls that its settings show."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.protocol.messages.docker import PERMISSIVE_PORTS
+from tests.app.compose.projects import override_of, values_of
+
+VPN = {"devices": ["/dev/net/tun"]}
+FIXED = {"networks": {"default": {"ipv4_address": "10.0.0.2"}}}
+
+
+@pytest.mark.parametrize(
+    ("caller", "db", "ports"),
+    [
+        ({"environment": {"URL": "postgresql+asyncpg://a:b@db/x"}, "depends_on": ["db"]}, {}, "5432"),
+        ({"environment": {"DB_HOST": "db", "DB_PORT": 7}}, {"expose": [8]}, "7"),
+        ({"command": "run --server db:9"}, {"ports": ["1:80"]}, "9,80"),
+        ({"depends_on": ["db"]}, {"expose": [8]}, "8"),
+        ({"depends_on": ["db"]}, {"expose": ["1-200"]}, "*"),
+        ({"links": ["db:other"]}, {}, "*"),
+        ({"environment": {"USER": "db"}}, {}, None),
+        ({"environment": {"STATSD_HOST": "db"}, "depends_on": ["db"]}, {}, None),
+        ({"depends_on": ["db"]}, {"networks": ["back"]}, None),
+        ({"depends_on": ["db"], "network_mode": ""}, {}, None),
+        ({"depends_on": ["db"], "network_mode": "host"}, FIXED, None),
+        ({"environment": {"URL": "redis://10.0.0.2"}, "network_mode": "host"}, FIXED, "6379"),
+    ],
+)
+def test_only_the_called_ports_are_opened_with_a_warning(caller, db, ports):
+    services = {"vpn": VPN, "app": {"network_mode": "service:vpn"} | caller, "db": db, "other": {}}
+    assert values_of(PERMISSIVE_PORTS, services) == ({"db": ports} if ports else {})
+    override = override_of(services)
+    assert any(each.startswith("db accepts callers without") for each in override.warnings) == bool(ports)
+    assert override_of(services | {"db": db | {"labels": {PERMISSIVE_PORTS: ports or ""}}}) == override
