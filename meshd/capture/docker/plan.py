@@ -179,6 +179,7 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
     services = {ContainerService(each.namespace, each.service, each.sites, bool(it.pid)) for it, each in serving}
     inside = {*members, *(each["Id"] for each in undecided)}
     outsiders = [each for each in state.summaries if each["Id"] not in inside]
+    services.update(_former_members(outsiders, history))
     found = {each["Name"]: Bridge.of(each, outsiders) for each in state.networks if each["Driver"] == "bridge"}
     bridges = {name: each for name, each in found.items() if rules.is_plain_name(each.interface)}
     managed = {name: each for name, each in bridges.items() if state.is_responsible(each.labels)}
@@ -194,6 +195,15 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
         history=NameHistory(tuple(owners.values()), names.find_networks(history, serving)),
         services=None if undecided else tuple(sorted(services)),
     )
+
+
+def _former_members(outsiders: Iterable[Summary], history: NameHistory) -> Iterator[ContainerService]:
+    """A service that has only lost its label is not removed: calls to its names in the mesh fail until it is forgotten."""
+    known = {each.name for each in history.services}
+    for labels in (each["Labels"] for each in outsiders if COMPOSE_NUMBER in each["Labels"]):
+        namespace, name = (containers.default_name(labels.get(each, "")) for each in (COMPOSE_PROJECT, COMPOSE_SERVICE))
+        if f"{name}.{namespace}" in known:
+            yield ContainerService(namespace, name, is_running=False)
 
 
 def _service_of(labels: Mapping[str, str]) -> str:

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, shadowed_names, workload_of
+from meshd.capture.docker.containers import (
+    COMPOSE_NUMBER,
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    INJECT,
+    NAMESPACE,
+    shadowed_names,
+    workload_of,
+)
 from meshd.capture.docker.names import NameHistory, unrelated_names
 from meshd.capture.docker.plan import make_plan
 from meshd.protocol.messages.docker import ContainerService
@@ -64,3 +72,9 @@ def test_an_alias_with_a_dot_belongs_to_its_container():
 def test_the_services_include_stopped_ones_and_are_complete_or_unknown():
     assert last_plan([member("a", "lan", pid=0)]).services == (ContainerService("lan", "nas", is_running=False),)
     assert make_plan(state_of(undecided=[FIRST])).services is None
+
+
+def test_a_service_that_loses_its_label_is_not_removed():
+    plain = member("b", "lan", {INJECT: "false", COMPOSE_NUMBER: "1"})
+    assert last_plan([plain]).services == ()
+    assert last_plan([member("a", "lan")], [plain]).services == (ContainerService("lan", "nas", is_running=False),)

@@ -7,10 +7,13 @@ from random import Random
 import attrs
 import pytest
 
+from meshd.config.model.mesh import Mesh
 from meshd.control.sources.sidecars import claims
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.sidecars.claims import HANDOVER_DELAY
 from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.control.sources.sidecars.workloads import documents
+from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.protocol.messages.docker import ContainerService
 from tests.support.builders.workloads import container
 
@@ -104,3 +107,12 @@ def test_only_a_service_without_containers_counts_as_removed(server, monkeypatch
     assert server.removed == {"b.shop.svc.cluster.local"}
     server.run("up b.shop")
     assert not server.removed
+
+
+def test_a_removed_service_stays_closed_without_a_warning(tmp_path):
+    memory = ServiceMemory(tmp_path / "services.json")
+    memory.learn(Mesh.of(memory.complete(documents([container("a"), container("b")]))))
+    memory.removed = frozenset({"a.default.svc.cluster.local"})
+    assert [each.name for each in memory.complete(())] == ["a", "b"]
+    assert [each.resource for each in memory.findings] == ["Service default/b"]
+    assert memory.forget("a", "default")
