@@ -22,6 +22,7 @@ import attrs
 import trio
 
 from meshd.app.docker.names import ContainerNames, container_addresses, has_destination, registered_address
+from meshd.app.docker.replacements import Replacements
 from meshd.caches import put_or_reset
 from meshd.capture.docker.messages import INBOUND_PORT, OUTBOUND_PORT, PROXY_PORTS, TUNNEL_PORT, ContainerState, Peer
 from meshd.errors import ConfigError, ConnectionLost, Denied
@@ -35,6 +36,7 @@ from meshd.protocol.snapshot.names import MESH_ALPN, outbound_cluster
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dns.records import Names
 from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination, OutsideDestination
+from meshd.proxy.upstream.waiting import can_be_replaced
 from meshd.units import SECONDS
 
 PEER_TIMEOUT: Final = 15 * SECONDS
@@ -46,6 +48,8 @@ POLL_INTERVAL: Final = 0.02 * SECONDS
 HELLO_TIMEOUT: Final = 5 * SECONDS
 MAX_WAITING_CONNECTIONS: Final = 1024
 """For each listening socket. Further connections wait in the kernel."""
+LAST_RESPONSE_TIMEOUT: Final = 1 * SECONDS
+"""How long the sidecar of a replaced container can still send the last responses of its application."""
 ENDED: Final = "its container has ended"
 _SERVER_NAME: Final = re.compile(r"outbound_\.([0-9]{1,5})_\.")
 """Source: Istio's ``outbound_.PORT_.SUBSET_.HOST``."""
@@ -118,6 +122,13 @@ class PeerConnections:
             self._prune_at = 2 * len(self._open)
         self._open.append(connection)
 
+    async def abort_later(self) -> None:
+        """End all connections after ``LAST_RESPONSE_TIMEOUT``."""
+        for scope in self._connecting:
+            scope.cancel()
+        await trio.sleep(LAST_RESPONSE_TIMEOUT)
+        self.abort()
+
     def abort(self) -> None:
         """End all connections."""
         for scope in self._connecting:
@@ -178,6 +189,7 @@ class ContainerNetwork:
     _peers: PeerIndex = attrs.field(factory=PeerIndex, init=False)
     _connections: dict[str, PeerConnections] = attrs.field(factory=dict, init=False)
     """By ``Peer.run``."""
+    _replacements: Replacements = attrs.field(factory=Replacements, init=False)
     _subnets: tuple[IPv4Network | IPv6Network, ...] = attrs.field(default=(), init=False)
     _outside_names: frozenset[str] = attrs.field(factory=frozenset, init=False)
     """The names ``SERVICE.PROJECT`` that may mean a real host."""
@@ -196,14 +208,39 @@ class ContainerNetwork:
         self._state, self._peers = state, PeerIndex.of(state.peers)
         self._instances.clear()
         self._addresses_by_service.clear()
+        replaced = self._replacements.update(state.peers, trio.current_time())
+        self._reconnect({each.service for each in replaced})
         for run in self._connections.keys() - {each.run for each in state.peers}:
-            self._connections.pop(run).abort()
+            if any(each.run == run for each in replaced):
+                self.nursery.start_soon(self._connections.pop(run).abort_later)
+            else:
+                self._connections.pop(run).abort()
         self._subnets = tuple(ip_network(each, strict=False) for each in state.subnets)
         self._outsiders = set(state.outsiders)
         self._outside_names = frozenset(each for each in (*state.unrelated_names, *state.docker_names) if "." in each)
         # A labelled container has got the address of an outsider. The agent releases it only after this state.
         for host in self._passed_through.keys() & self._peers.by_address.keys():
             self._passed_through.pop(host).abort()
+
+    def _reconnect(self, services: set[str]) -> None:
+        """Let ``connect`` decide about the next requests to these services."""
+        if services and (config := self.current_config()) is not None:
+            for upstream in config.upstreams.values():
+                if upstream.cluster.service in services and can_be_replaced(upstream):
+                    upstream.reconnect()
+
+    def _awaits_successor(self, virtual_address: str) -> bool:
+        """Whether all containers of another service are being replaced. Its name then has the virtual address."""
+        peers = self._peers.by_service.get(virtual_address, ())
+        are_replaced = all(each.is_replaced and self._state.address not in each.addresses for each in peers)
+        return are_replaced and self._replacements.has_service(virtual_address, trio.current_time())
+
+    def _find_replaced(self, host: str) -> Peer | None:
+        """See ``Replacements.find_sole``. None if another container has the address by now."""
+        replaced, present = self._replacements.find_sole(host, trio.current_time()), self._peers.by_address.get(host)
+        if replaced is None or host in self._state.outsiders or self._state.address in replaced.addresses:
+            return None
+        return replaced if present is None or present.run == replaced.run else None
 
     def with_local_names(self, names: Names) -> Names:
         """See ``NamingNetwork``."""
@@ -221,12 +258,14 @@ class ContainerNetwork:
             if config is not None and name in self._outside_names:
                 return not has_destination(config, name, virtual_address, self._is_local)
             if config is not None and "." not in name and virtual_address not in self._peers.by_service:
-                return not has_destination(config, name, virtual_address, has_ended)
+                return not (
+                    self._awaits_successor(virtual_address) or has_destination(config, name, virtual_address, has_ended)
+                )
         return False
 
     def _find_containers(self, virtual_address: str) -> tuple[str, ...]:
         config, peers = self.current_config(), self._peers.by_service.get(virtual_address)
-        if config is None or peers is None:
+        if config is None or peers is None or self._awaits_successor(virtual_address):
             return ()
         if config.snapshot.version != self._addresses_version:
             self._addresses_by_service, self._addresses_version = {}, config.snapshot.version
@@ -252,8 +291,12 @@ class ContainerNetwork:
             return await self._connections.setdefault(peer.run, PeerConnections()).connect(self.network, address)
         # Only the connections to the application have a source.
         if not source and (peer := self._peers.find_endpoint(address)) is not None:
+            if self._replacements.is_paused(peer, trio.current_time()):
+                raise ConnectionLost("its container is being replaced")
             route = self._peers.route(peer, address.port)
             return await self._connections.setdefault(peer.run, PeerConnections()).connect(self.network, route)
+        if not source and self._find_replaced(address.host) is not None:
+            raise ConnectionLost(ENDED)
         if not source and (passed := self._passed_through.get(address.host)) is not None:
             return await passed.connect(self.network, address)
         return await self.network.connect(address, source=source)
@@ -271,6 +314,11 @@ class ContainerNetwork:
         wanted = connection.original_destination()
         if wanted is None:
             return True
+        if (replaced := self._find_replaced(wanted.host)) is not None:
+            if wanted.port in replaced.service_ports:
+                wanted = connection.destination = Address(service_address(replaced.service), wanted.port)
+            elif wanted.host not in self._peers.by_address:
+                return False
         started = trio.current_time()
         while (limit := self._wait_limit(wanted)) > trio.current_time() - started:  # noqa: ASYNC110 - two sources
             await trio.sleep(POLL_INTERVAL)

@@ -17,6 +17,7 @@ import trio
 
 from meshd.app.docker.network import ContainerNetwork
 from meshd.app.docker.visitors import GatewayNetwork
+from meshd.app.limits import Setting
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.program import Proxy
@@ -44,6 +45,7 @@ RECONNECT_INTERVAL: Final = 0.2 * SECONDS
 EXPIRY_CHECK_INTERVAL: Final = 5 * SECONDS
 REPORT_INTERVAL: Final = 5 * SECONDS
 MAX_STATE_SIZE: Final = 16 * MIB
+LIMITS: Final = (Setting("endpoint_wait", messages.REPLACEMENT_WAIT),)
 ACCESS_FILTERS: Final = (
     filters.Authorization,
     filters.ExternalAuthorization,
@@ -240,6 +242,7 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> Proxy:
         workload=_workload(plan),
         state=STATE,
         captured=True,
+        limits=LIMITS,
         advertise=Address(state.registered_host, 0),
         inbound=fixed("", messages.INBOUND_PORT),
         outbound=fixed("127.0.0.1", messages.OUTBOUND_PORT),
@@ -259,6 +262,7 @@ def _gateway(plan: ProxyPlan) -> Proxy:
         control=ControlAccess(plan.control, plan.token, plan.trust_bundle),
         workload=_workload(plan),
         state=STATE,
+        limits=LIMITS,
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
     )
     return Proxy(settings, GatewayRole(settings))

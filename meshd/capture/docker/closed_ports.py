@@ -8,6 +8,7 @@ asks the kernel, because an application may open a port and name it to its clien
 from __future__ import annotations
 
 import json
+import math
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
@@ -19,6 +20,7 @@ import trio
 from meshd.caches import put_or_reset
 from meshd.capture.docker.containers import Container
 from meshd.capture.docker.kernel import Iptables, Kernel
+from meshd.capture.docker.messages import REPLACEMENT_WAIT
 from meshd.capture.docker.syn_queue import Verdict, change_sets, create_sets, open_queue, queue_rules, serve_queue
 from meshd.capture.iptables import render
 from meshd.errors import StartError
@@ -49,6 +51,7 @@ class Neighbours:
     _outsiders: frozenset[str] = frozenset()
     _ended: set[str] = attrs.field(factory=set)
     _unknown: dict[str, _Attempts] = attrs.field(factory=dict)
+    _replaced_until: dict[str, float] = attrs.field(factory=dict)
 
     def update(self, peers: Mapping[str, PortCheck], outsiders: Iterable[str]) -> None:
         """Use the present addresses of labelled containers, and of all others."""
@@ -57,9 +60,18 @@ class Neighbours:
         self._peers = peers
         self._unknown = {host: each for host, each in self._unknown.items() if host not in peers}
 
+    def set_replaced(self, hosts: Iterable[str], now: float) -> None:
+        """Accept calls to these containers, also for a while after their end: the sidecar waits for their successors."""
+        ended = {
+            host: min(end, now + REPLACEMENT_WAIT) for host, end in self._replaced_until.items() if host in self._ended
+        }
+        self._replaced_until = ended | dict.fromkeys(hosts, math.inf)
+
     def decide(self, destination: Address, now: float) -> Verdict:
         """The verdict for a new connection."""
         host = destination.host
+        if now < self._replaced_until.get(host, now):
+            return Verdict.ACCEPT
         if (check := self._peers.get(host)) is not None:
             return check(destination.port)
         if host in self._outsiders or not self._peers:

@@ -43,6 +43,7 @@ COMPOSE_SERVICE: Final = "com.docker.compose.service"
 COMPOSE_ONE_OFF: Final = "com.docker.compose.oneoff"
 COMPOSE_HOOK: Final = "com.docker.compose.hook"
 COMPOSE_NUMBER: Final = "com.docker.compose.container-number"
+COMPOSE_REPLACE: Final = "com.docker.compose.replace"
 COMPOSE_DEPENDENCIES: Final = "com.docker.compose.depends_on"
 
 DEFAULT_STOP_TIMEOUT: Final = 10
@@ -525,3 +526,9 @@ def is_owner(project: str, agent_projects: Iterable[str], agent_project: str | N
     if project in projects:
         return project == agent_project
     return agent_project is None or not projects or projects[0] == agent_project
+
+
+def is_successor(labels: Mapping[str, str], container: Container) -> bool:
+    """Whether Compose creates a container with these labels to replace a running one."""
+    keys = (COMPOSE_PROJECT, COMPOSE_SERVICE, COMPOSE_NUMBER, COMPOSE_ONE_OFF)
+    return COMPOSE_REPLACE in labels and all(labels.get(each) == container.labels.get(each) for each in keys)

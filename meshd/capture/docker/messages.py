@@ -8,12 +8,15 @@ A proxy may be older than its agent, so it ignores unknown members.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
 from meshd.protocol.messages.proxy import ContainerPort
 
+REPLACEMENT_WAIT: Final = 15.0
+"""Seconds for which calls wait for the next container of a service, as for the sidecar of a new one."""
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
 MAX_INBOUND_PORTS_SIZE: Final = 2 * 7 * 65536
@@ -155,6 +158,8 @@ class Peer:
     is_starting: bool = False
     """Whether it may soon have more ports."""
     is_stopping: bool = False
+    is_replaced: bool = False
+    """Whether Compose has created its successor."""
     has_closed_ports: bool = False
     """Whether its program has listened, and has then closed all ports of the service, as after a crash."""
     has_sidecar: bool = True
@@ -164,6 +169,12 @@ class Peer:
         """Whether a port belongs to its service, or will as soon as the agent sees that a program listens at it."""
         is_found = self.finds_ports and is_findable(port) and port not in self.excluded_ports
         return is_found or port in self.service_ports
+
+
+def find_sole_replaced(peers: Sequence[Peer]) -> list[Peer]:
+    """The replaced containers that are the only ones of their services."""
+    replaced = (each for each in peers if each.is_replaced)
+    return [each for each in replaced if sum(other.service == each.service for other in peers) == 1]
 
 
 @attrs.frozen(kw_only=True)

@@ -25,11 +25,13 @@ from meshd.capture.docker.kernel import Iptables
 from meshd.capture.docker.messages import (
     ISTIO_USER,
     PROXY_PORTS,
+    REPLACEMENT_WAIT,
     SIDECAR_USER,
     ContainerState,
     Peer,
     Policies,
     ProxyPlan,
+    find_sole_replaced,
 )
 from meshd.capture.docker.names import NameHistory, unrelated_names
 from meshd.capture.docker.pings import Pings, ping_destinations
@@ -96,6 +98,7 @@ class CapturedContainer:
     _installed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _is_outdated: bool = attrs.field(default=False, init=False)
     """Whether its sidecar is too old to use the address of a caller."""
+    _replacement_deadline: float = attrs.field(default=-math.inf, init=False)
     _stop_deadline: float = attrs.field(default=-math.inf, init=False)
     _is_new: bool = attrs.field(default=True, init=False)
     _has_listened: bool = attrs.field(default=False, init=False)
@@ -120,6 +123,17 @@ class CapturedContainer:
     def policies(self) -> Policies:
         """What its sidecar forbids."""
         return self._link.policies
+
+    @property
+    def _is_replaced(self) -> bool:
+        return trio.current_time() < self._replacement_deadline
+
+    def note_creation(self, labels: Mapping[str, str]) -> None:
+        """The engine has created another container. If it is the successor, this one is about to stop."""
+        if containers.is_successor(labels, self.container):
+            stop_duration = min(self.container.stop_timeout, MAX_STOP_DURATION)
+            self._replacement_deadline = trio.current_time() + stop_duration + REPLACEMENT_WAIT
+            self.on_change()
 
     def note_signal(self, number: str) -> None:
         """The engine has no state for a container that stops. One that outlives its time to stop was only signalled."""
@@ -365,7 +379,7 @@ class CapturedContainer:
     async def scan(self) -> None:
         """Report a change of its ports, and the end of its start or its stop."""
         await self._read_ports()
-        before, self._scanned = self._scanned, (self._listening, self._is_new, self.is_stopping)
+        before, self._scanned = self._scanned, (self._listening, self._is_new, self.is_stopping, self._is_replaced)
         if self._scanned != before:
             self.on_change()
 
@@ -425,6 +439,10 @@ class CapturedContainer:
         self._link.publish(state)
         peers = {host: each for each, peer in zip(others, state.peers, strict=True) for host in peer.addresses}
         self._closed_ports.neighbours.update({host: each.check_port for host, each in peers.items()}, state.outsiders)
+        replaced = (each for each in find_sole_replaced(state.peers) if each.run != self.container.run)
+        self._closed_ports.neighbours.set_replaced(
+            {host for each in replaced for host in each.addresses}, trio.current_time()
+        )
         self._pings.allow(ping_destinations(self.policies, peers))
         listening = (Address(host, port) for host, each in peers.items() for port in each.open_ports())
         self._closed_ports.set_open(frozenset((*listening, *(Address(each, 0) for each in state.outsiders))))
@@ -463,6 +481,7 @@ class CapturedContainer:
             inbound=self._link.inbound,
             is_starting=self._is_new and self.workload.finds_ports and not self._known_ports,
             is_stopping=self.is_stopping,
+            is_replaced=self._is_replaced,
             has_closed_ports=self._has_listened and self._listening.isdisjoint(ports),
             has_sidecar=self.is_ready,
         )

@@ -223,6 +223,10 @@ class EngineWatcher:
             self._lookups.hold(identifier, is_new=action == "create")
         elif action == "destroy":
             self._lookups.release(identifier)
+        if action == "create":
+            for other, each in self._captured.items():
+                if other != identifier:
+                    each.note_creation(attributes)
         if action == "kill" and identifier in self._captured:
             self._captured[identifier].note_signal(attributes.get("signal", ""))
         if attributes.get(ROLE) != "sidecar":

@@ -405,3 +405,21 @@ async def test_a_connection_to_the_application_keeps_its_source(caller, autojump
     caller.network.network = SimpleNamespace(connect=connect)
     for address in (Address(FIRST, 80), Address("172.18.0.1", 80)):
         assert await caller.network.connect(address, source=SECOND) == (address, SECOND)
+
+
+async def test_the_name_and_address_of_a_replaced_container_lead_to_its_service_for_a_while(caller, autojump_clock):
+    for peers, reason in (((web_peer(FIRST, is_replaced=True),), "being replaced"), ((), "has ended")):
+        caller.see(*peers)
+        assert (caller.resolve("web"), await caller.destination(FIRST)) == ((VIRTUAL,), Address(VIRTUAL, 80))
+        with pytest.raises(ConnectionLost, match=reason):
+            await caller.network.connect(Address(FIRST, 80))
+    await trio.sleep(16)
+    assert caller.resolve("web") is None
+
+
+async def test_a_replacement_redirects_no_call_to_another_instance(caller, autojump_clock):
+    caller.see(web_peer(FIRST, is_replaced=True), web_peer(SECOND))
+    assert await caller.reached(FIRST) == {FIRST}
+    caller.see(web_peer(SECOND, is_replaced=True))
+    caller.see(attrs.evolve(web_peer(SECOND), run="next"))
+    assert (caller.resolve("web"), await caller.reached(SECOND)) == ((SECOND,), {SECOND})

@@ -155,3 +155,14 @@ def test_the_verdict_for_a_packet(packet, passes, is_marked):
     response = syn_queue._answer(syn_queue._message(0x300, {1: b"1234567", 10: packet}), verdicts.__getitem__)
     mark = {3: syn_queue.REFUSED_MARK.to_bytes(4)} if is_marked else {}
     assert response == syn_queue._message(0x301, {2: passes.to_bytes(4) + b"1234", **mark})
+
+
+def test_a_replaced_container_accepts_calls_for_a_while_after_its_end():
+    neighbours, own = Neighbours(), {"own": lambda _port: Verdict.REFUSE}
+    neighbours.update(own | {"old": own["own"]}, ())
+    neighbours.set_replaced({"old"}, 0)
+    assert neighbours.decide(Address("old", 80), 50) is Verdict.ACCEPT
+    neighbours.update(own, ())
+    neighbours.set_replaced((), 100)
+    verdicts = [neighbours.decide(Address("old", 80), now) for now in (114, 116, 120)]
+    assert verdicts == [Verdict.ACCEPT, Verdict.WAIT, Verdict.REFUSE]
