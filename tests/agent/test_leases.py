@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
-from meshd.agent.leases import REQUEST_INTERVAL
+from meshd.agent.client import ControlError
+from meshd.agent.leases import REQUEST_INTERVAL, ControlPool
 from meshd.errors import MeshdError
+from meshd.protocol.messages.proxy import ErrorBody
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
 from tests.support.builders.snapshots import forward, inbound, route
@@ -91,3 +95,19 @@ async def test_one_who_gives_up_spoils_it_for_nobody(control: RunningControl, ag
 async def test_what_is_not_ours_is_refused_with_a_reason(control: RunningControl, agent: RunningAgent) -> None:
     with pytest.raises(MeshdError, match="has no shared limit 'Quota other/plans'"):
         await agent.agent.pool.request_leases(Allowance("Quota other/plans", 1, period="day"), [LeaseReport("a", "1")])
+
+
+async def test_an_older_control_plane_gets_no_sequence_numbers(autojump_clock):
+    numbered = []
+
+    async def request(message):
+        numbered.append(b"sequence" in message.body)
+        if numbered[-1]:
+            raise ControlError(400, ErrorBody("bad_request", "unknown field"))
+        return SimpleNamespace(body=b'{"replies": [{"leases": [{"granted": 5}]}]}')
+
+    pool = ControlPool(SimpleNamespace(request=request))
+    for pause in (0, 1, 60):
+        await trio.sleep(pause)
+        assert (await pool.request_leases(PLANS, [LeaseReport("a", "1", sequence=1)]))[0].granted == 5
+    assert numbered == [True, False, False, True, False]

@@ -116,10 +116,11 @@ def test_a_full_table_keeps_a_reached_limit_and_reports_lost_counts(monkeypatch,
 
 def test_a_forgotten_share_with_unreported_use_is_reported(monkeypatch):
     monkeypatch.setattr("meshd.policy.limits.leases.ledger.MAX_SHARES", 1)
+    monkeypatch.setattr("meshd.policy.limits.leases.ledger.MAX_EVICTED_SHARES", 1)
     context = FilterContext(Random(1))
     shares = open_lease_client(PLANS, "", context).shares
     shares.touch("a", 0.0).take(0.0)
-    shares.touch("b", 0.0)
+    shares.touch("b", 0.0).take(0.0)
     shares.touch("c", 0.0)
     assert evictions(context.registry) == 1
 

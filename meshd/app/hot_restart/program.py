@@ -108,7 +108,7 @@ class Handover:
                 greeting = Greeting(
                     self._identity, PROTOCOL, __version__, pid, self._has_successor, admin, node, unregisters=True
                 )
-                await channel.send(greeting.write())
+                await channel.send(attrs.evolve(greeting, replaced=self.taken.is_set()).write())
                 request = await channel.receive()
             if request is not None and request.data == TAKE and not self._has_successor:
                 await self._hand_over(channel)

@@ -73,6 +73,8 @@ class Greeting:
     """Its name in `meshd proxy-status`, without the namespace."""
     unregisters: bool = False
     """Whether it understands ``RENAMED``."""
+    replaced: bool = False
+    """Whether its successor serves, and it only finishes its requests."""
 
     def write(self) -> bytes:
         """Encode for the channel."""

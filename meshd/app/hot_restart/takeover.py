@@ -83,10 +83,16 @@ async def find(directory: Path, identity: ProcessIdentity) -> Takeover | None:
     for sock in connect_running_processes(directory):
         channel = Channel(sock)
         greeting = await read_greeting(channel)
-        if greeting is not None and greeting.who == identity:
+        if greeting is not None and greeting.who == identity and not greeting.replaced:
             takeovers.append(Takeover(greeting, channel))
         else:
             channel.close()
+    if serving := [each for each in takeovers if not each.greeting.successor]:
+        # Releases up to 0.2.0 do not say that they are replaced.
+        for takeover in takeovers:
+            if takeover not in serving:
+                takeover.channel.close()
+        takeovers = serving
     problem = _takeover_problem(takeovers, identity)
     if problem:
         for takeover in takeovers:
@@ -109,7 +115,7 @@ async def read_greeting(channel: Channel) -> Greeting | None:
 def _takeover_problem(takeovers: list[Takeover], identity: ProcessIdentity) -> str:
     if not takeovers:
         return ""
-    if len(takeovers) > 1:
+    if len(takeovers) > 1 and not takeovers[0].greeting.successor:
         pids = ", ".join(str(takeover.greeting.pid) for takeover in takeovers)
         return f"several processes run as {identity} ({pids}): stop all but one, or give each one its own name"
     greeting = takeovers[0].greeting

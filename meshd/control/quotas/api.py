@@ -154,7 +154,8 @@ class QuotaLeaseApi:
 
     async def lease(self, request: Request) -> Response:
         """``POST /v1/leases``."""
-        node = self.polling.node_of(request)
+        # A proxy unregisters before it drains.
+        node = self.polling.node_of(request, left=True)
         message = read(LeaseRequest, request.body)
         replies = tuple([await self._reply(node, allowance_request) for allowance_request in message.requests])
         return uncached_response(write(LeaseResponse(replies)))

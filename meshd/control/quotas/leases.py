@@ -43,6 +43,8 @@ RECHECK_INTERVAL: Final = 60 * SECONDS
 """A holder requests a used-up budget again after this time, because an operator may have reset it."""
 BUDGET_HOLDER_TIMEOUT: Final = 3600 * SECONDS
 """A budget's holder is removed after this time without a request. Its stock counts as used."""
+STORED_LEASE_TIMEOUT: Final = 20 * SECONDS
+"""The time for which a lease that another process has granted stays reserved. A running holder reports sooner."""
 
 MAX_KEYS: Final = 100_000
 """Keys of one shared limit: 64 MB if one proxy uses each key, 115 MB if four do."""
@@ -67,6 +69,37 @@ class Holder:
     recent_use: float = 0.0
     """Its recent use. Older use counts less."""
     last_request: float = 0.0
+    sequence: int = 0
+    """The number of its last report."""
+    is_stored: bool = False
+    """Whether that report went to another process, which has written it to the file."""
+
+    def count(self, report: LeaseReport, *, replicated: bool) -> int:
+        """Take the total of a report, and return the part that is not counted yet. A refund is negative.
+
+        ``replicated``: what other control planes have confirmed arrives from them, so it must not count here.
+        """
+        if report.sequence:
+            known_since = max(report.since, report.answered) if replicated else report.since
+            counted = self.used if self.sequence > known_since else report.confirmed
+            self.used = report.used
+        else:
+            counted = max(self.used, report.confirmed) if replicated else self.used
+            self.used = max(counted, report.used)
+        self.sequence, self.is_stored = report.sequence, False
+        return self.used - counted
+
+
+@attrs.frozen
+class HolderRow:
+    """The stored state of a budget's holder. The next process needs it to count a repeated report once."""
+
+    name: str
+    key: str
+    holder: str
+    sequence: int
+    used: int
+    holds: int
 
 
 @attrs.define
@@ -86,6 +119,9 @@ class Account:
     """The time of the last update."""
     holders: dict[str, Holder] = attrs.field(factory=dict)
     """The holders, the longest silent first."""
+    stored: int = 0
+    """The value of ``spent`` in the file."""
+    stored_leases_end: float = math.inf
 
     def advance(self, allowance: Allowance, now: float, wall: float) -> int:
         """Advance to the present time. Return when the period ends (seconds since the epoch), 0 for a bucket."""
@@ -100,11 +136,30 @@ class Account:
         begun, end = period_at(allowance.period, allowance.time_zone, wall)
         if not begun <= self.begun <= end:
             # If the clock is set back a little, this must not give all consumers a new budget.
-            self.begun, self.spent, self.lent = begun, 0.0, 0
+            self.begin_period(begun)
+        if now >= self.stored_leases_end:
+            self.stored_leases_end = math.inf
             for holder in self.holders.values():
-                holder.holds = 0
+                if holder.is_stored:
+                    self._hold(holder, 0)
         self._expire_holders(now - BUDGET_HOLDER_TIMEOUT, used=True)
         return end
+
+    def begin_period(self, begun: int) -> None:
+        """Begin at zero, without leases."""
+        self.begun, self.spent, self.stored, self.lent = begun, 0.0, 0, 0
+        for holder in self.holders.values():
+            holder.holds = 0
+
+    def restore_holder(self, row: HolderRow, now: float) -> None:
+        """Take over what another process knows about a holder, unless a later report has arrived here."""
+        holder = self.holders.get(row.holder) or Holder()
+        if row.sequence > holder.sequence:
+            self.holders.pop(row.holder, None)
+            self.holders[row.holder] = holder
+            holder.sequence, holder.used, holder.last_request, holder.is_stored = row.sequence, row.used, now, True
+            self._hold(holder, row.holds)
+            self.stored_leases_end = now + STORED_LEASE_TIMEOUT
 
     def _expire_holders(self, before: float, *, used: bool) -> None:
         while self.holders:
@@ -114,7 +169,7 @@ class Account:
             del self.holders[name]
             self.lent -= holder.holds
             self.recent_use -= holder.recent_use
-            self.spent += holder.holds if used else 0
+            self.spent += holder.holds if used and not holder.is_stored else 0
 
     def _bucket_timeout(self) -> float:
         return max(BUCKET_HOLDER_TIMEOUT, MAX_SILENT_INTERVALS * self._request_interval(BUCKET_INTERVAL))
@@ -122,24 +177,30 @@ class Account:
     def _request_interval(self, min_interval: float) -> float:
         return max(min_interval, len(self.holders) / MAX_REQUESTS_PER_SECOND)
 
-    def answer(self, allowance: Allowance, report: LeaseReport, now: float, wall: float) -> Lease:
-        """Record a holder's report, and lend it the available amount."""
+    def answer(
+        self, allowance: Allowance, report: LeaseReport, now: float, wall: float, *, replicated: bool = False
+    ) -> Lease:
+        """Record a holder's report, and lend it the available amount. ``replicated``: see ``Holder.count``."""
         end = self.advance(allowance, now, wall)
+        if report.holder in self.holders and 0 < report.sequence < self.holders[report.holder].sequence:
+            # A later report has overtaken this one, so nobody waits for the response.
+            return Lease(0)
         holder = self.holders.pop(report.holder, None)
         if holder is None:
             holder = Holder(used=report.confirmed, last_request=now)
         self.holders[report.holder] = holder
-        new_use = max(0, report.used - holder.used)
+        difference = holder.count(report, replicated=replicated)
+        new_use = max(0, difference)
         self._record_use(holder, new_use, now)
         if end:
             # The use just before the start of the period is reported after it.
-            self.spent += new_use if wall - report.ago >= self.begun else 0
+            if wall - report.ago >= self.begun:
+                self.spent = max(0.0, self.spent + difference)
         else:
             recovered = min(self.spare, new_use, allowance.per_second * report.ago)
             self.spare -= recovered
             # Requests that were allowed without a shared counter must not block all callers for a long time.
             self.spent = min(self.spent + new_use - recovered, float(allowance.amount))
-        holder.used = max(holder.used, report.used)
         self._hold(holder, min(report.holds, allowance.amount))
         pace = self._request_interval(BUDGET_INTERVAL if end else BUCKET_INTERVAL)
         free = max(0, math.floor(allowance.amount - self.spent - self.lent + 1e-6))
@@ -221,6 +282,11 @@ class UsageDelta:
         if abs(more) >= threshold:
             self._due[key] = None
 
+    def forget(self, key: tuple[str, str]) -> None:
+        """Drop the small use of a key that has no account any more."""
+        if key not in self._due:
+            self._unreported.pop(key, None)
+
     def take(self, *, every: bool = False) -> tuple[Row, ...]:
         """Return the use that is large enough to report, or all use."""
         due, self._due = self._unreported if every else self._due, {}
@@ -234,17 +300,35 @@ class Accounts:
     def __init__(self, *, max_keys: int = MAX_KEYS) -> None:
         self._max_keys = max_keys
         self._limits: dict[str, SharedLimitAccounts] = {}
-        self._changed: dict[tuple[str, str], None] = {}
+        self._changed: dict[tuple[str, str], set[str]] = {}
+        """The keys that differ from the file, each with the holders that do."""
         self.evicted: Counter[str] = Counter()
         """The number of keys of each limit that were removed because it had too many."""
         self.delta: UsageDelta | None = None
         """The use that other control planes have not received yet; None if there are no others."""
 
-    def restore(self, rows: Iterable[Row]) -> None:
-        """Restore the counters of an earlier process."""
+    def restore(self, rows: Iterable[Row | HolderRow], now: float = 0.0) -> None:
+        """Take over what other processes have written to the file. The use that is not stored yet is added to it."""
+        latest: dict[tuple[str, str], Row] = {}
+        holders: dict[tuple[str, str], dict[str, HolderRow]] = {}
         for row in rows:
-            limit = self._limits.setdefault(row.name, SharedLimitAccounts())
-            limit.accounts[row.key] = Account(spent=float(row.used), begun=row.begun)
+            key = row.name, row.key
+            if isinstance(row, HolderRow):
+                holders.setdefault(key, {})[row.holder] = row
+                continue
+            if latest.get(key, row).begun != row.begun:
+                holders.pop(key, None)
+            latest[key] = row
+        for row in latest.values():
+            account = self._limits.setdefault(row.name, SharedLimitAccounts()).accounts.setdefault(row.key, Account())
+            if account.begun < row.begun:
+                account.begin_period(row.begun)
+            if account.begun == row.begun:
+                account.spent, account.stored = max(0.0, account.spent + row.used - account.stored), row.used
+        for key, found in holders.items():
+            if (known := self._account(*key)) is not None:
+                for holder in found.values():
+                    known.restore_holder(holder, now)
 
     def request_leases(
         self, allowance: Allowance, reports: Sequence[LeaseReport], now: float, wall: float
@@ -270,9 +354,11 @@ class Accounts:
                 self._evict(limit.accounts, allowance.name)
             account = limit.accounts[report.key] = Account(seen=now)
         before, begun = account.spent, account.begun
-        lease = account.answer(allowance, report, now, wall)
-        if allowance.period and account.spent != before:
-            self._changed[allowance.name, report.key] = None
+        lease = account.answer(allowance, report, now, wall, replicated=self.delta is not None)
+        if allowance.period and report.sequence:
+            self._changed.setdefault((allowance.name, report.key), set()).add(report.holder)
+        if allowance.period and account.spent != (before if account.begun == begun else 0.0):
+            self._changed.setdefault((allowance.name, report.key), set())
             if self.delta is not None:
                 more = account.spent - (before if account.begun == begun else 0.0)
                 self.delta.note((allowance.name, report.key), account.begun, more, allowance.amount / SYNC_STEPS)
@@ -281,9 +367,14 @@ class Accounts:
     def _evict(self, accounts: dict[str, Account], name: str) -> None:
         by_usage = sorted(accounts, key=lambda key: (accounts[key].spent + accounts[key].lent, accounts[key].seen))
         for key in by_usage[: max(1, int(self._max_keys * EVICTED_SHARE))]:
-            del accounts[key]
-            self._changed.pop((name, key), None)
+            self._remove(name, key)
             self.evicted[name] += 1
+
+    def _remove(self, name: str, key: str) -> None:
+        del self._limits[name].accounts[key]
+        self._changed.pop((name, key), None)
+        if self.delta is not None:
+            self.delta.forget((name, key))
 
     def prune(self, now: float, wall: float) -> Iterator[None]:
         """Remove budgets of earlier periods and empty buckets. Other tasks may run between two steps."""
@@ -291,7 +382,10 @@ class Accounts:
             for number, key in enumerate(list(limit.accounts)):
                 account = limit.accounts.get(key)
                 if account is not None and self._is_over(limit.allowance, account, now, wall):
-                    del limit.accounts[key]
+                    self._remove(name, key)
+                elif account is not None and account.begun and account.stored != round(account.spent):
+                    # The lease of a silent holder now counts as used.
+                    self._changed.setdefault((name, key), set())
                 if number % KEYS_PER_SLICE == KEYS_PER_SLICE - 1:
                     yield
             if not limit.accounts:
@@ -301,24 +395,24 @@ class Accounts:
         if allowance is None:
             return account.begun < wall - MAX_PERIOD
         account.advance(allowance, now, wall)
-        return not account.spent and not account.holders
+        return not account.spent and not account.stored and not account.holders
 
     def reset(self, name: str, key: str) -> bool:
         """Reset a budget's key. Return False if it has no use."""
-        limit = self._limits.get(name)
-        account = limit.accounts.get(key) if limit is not None else None
+        account = self._account(name, key)
         if account is None or not account.spent:
             return False
         if self.delta is not None:
             self.delta.note((name, key), account.begun, -account.spent, 0.0)
         account.spent = 0.0
-        self._changed[name, key] = None
+        self._changed.setdefault((name, key), set())
         return True
 
-    def merge(self, row: Row, *, whole: bool = False) -> None:
+    def merge(self, row: Row, *, whole: bool = False, lowered: int = 0) -> None:
         """Add the use that another control plane has counted.
 
-        ``whole``: the row is the total, including the use counted here.
+        ``whole``: the row is the total, including the use counted here. It can lack old or small amounts, so a higher
+        count stays, unless the resets and refunds in the total (``lowered``) explain it.
         """
         accounts = self._limits.setdefault(row.name, SharedLimitAccounts()).accounts
         account = accounts.get(row.key)
@@ -327,8 +421,8 @@ class Accounts:
                 self._evict(accounts, row.name)
             account = accounts[row.key] = Account(begun=row.begun)
         if account.begun == row.begun:
-            account.spent = max(account.spent, row.used) if whole else max(0.0, account.spent + row.used)
-            self._changed[row.name, row.key] = None
+            account.spent = max(0.0, max(account.spent - lowered, row.used) if whole else account.spent + row.used)
+            self._changed.setdefault((row.name, row.key), set())
 
     def end_of(self, row: Row) -> int:
         """Return when the period of a row ends."""
@@ -340,23 +434,40 @@ class Accounts:
             else row.begun + round(MAX_PERIOD)
         )
 
-    def take_changes(self) -> tuple[Row, ...]:
-        """Return the budgets that were used since the last call."""
-        changed, self._changed = self._changed, {}
-        return tuple(row for name, key in changed if (row := self._row(name, key)) is not None)
+    def changes(self) -> list[Row | HolderRow]:
+        """Return what has changed in budgets since ``mark_stored``."""
+        return [row for key, holders in self._changed.items() for row in self._rows(*key, sorted(holders))]
 
-    def _row(self, name: str, key: str) -> Row | None:
-        account = self._limits[name].accounts.get(key) if name in self._limits else None
-        return None if account is None else Row(name, key, account.begun, round(account.spent))
+    def mark_stored(self) -> None:
+        """Record that the file has the ``changes``."""
+        for key in self._changed:
+            if (account := self._account(*key)) is not None:
+                account.stored = round(account.spent)
+        self._changed = {}
 
-    def slices(self) -> Iterator[tuple[Row, ...]]:
-        """Yield all used keys of budgets. Other tasks may run between two slices."""
+    def _account(self, name: str, key: str) -> Account | None:
+        return self._limits[name].accounts.get(key) if name in self._limits else None
+
+    def _rows(self, name: str, key: str, holders: Iterable[str]) -> Iterator[Row | HolderRow]:
+        account = self._limits[name].accounts[key]
+        yield Row(name, key, account.begun, round(account.spent))
+        for each in holders:
+            if (holder := account.holders.get(each)) is not None:
+                yield HolderRow(name, key, each, holder.sequence, holder.used, holder.holds)
+
+    def slices(self, now: float = 0.0) -> Iterator[tuple[Row | HolderRow, ...]]:
+        """Yield all keys of budgets with their active holders. Other tasks may run between two slices."""
         for name, limit in list(self._limits.items()):
             if limit.allowance is None or limit.allowance.period:
                 keys = list(limit.accounts)
                 for start in range(0, len(keys), KEYS_PER_SLICE):
-                    rows = (self._row(name, key) for key in keys[start : start + KEYS_PER_SLICE])
-                    yield tuple(row for row in rows if row is not None and row.used)
+                    yield tuple(self._slice(name, keys[start : start + KEYS_PER_SLICE], now - STORED_LEASE_TIMEOUT))
+
+    def _slice(self, name: str, keys: Iterable[str], active_since: float) -> Iterator[Row | HolderRow]:
+        for key in keys:
+            if (account := self._account(name, key)) is not None:
+                holders = (each for each, holder in account.holders.items() if holder.last_request > active_since)
+                yield from self._rows(name, key, holders)
 
     def used(self, allowance: Allowance, wall: float) -> dict[str, int]:
         """Return the use of each key of a budget in the present period."""

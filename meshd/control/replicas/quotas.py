@@ -117,9 +117,11 @@ class QuotaUsageSync:
                 self._add(name, value, self._read_keys)
             return
         sums: defaultdict[tuple[str, str, int], int] = defaultdict(int)
+        lowered = sums.copy()
         for name, value in items.items():
             for row in self._rows(name, value):
                 sums[row.name, row.key, row.begun] += row.used
+                lowered[row.name, row.key, row.begun] += max(0, -row.used)
         for (name, key, begun), used in sums.items():
-            self.accounts.merge(Row(name, key, begun, used), whole=True)
+            self.accounts.merge(Row(name, key, begun, used), whole=True, lowered=lowered[name, key, begun])
         self._read_keys = set(items)

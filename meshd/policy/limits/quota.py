@@ -25,6 +25,8 @@ from meshd.request.exchange import Exchange, Next, Reply, Response
 
 RETRY_AFTER: Final = 5
 """The value of retry-after in seconds if the quota cannot be counted."""
+REFUND_RECHECK_INTERVAL: Final = 5
+"""Seconds after which a proxy asks again for a used-up quota with a cost header, because others may have refunded."""
 UNAVAILABLE: Final = 14
 """The gRPC status."""
 
@@ -51,7 +53,10 @@ class CompiledQuota:
     def demand(self, exchange: Exchange) -> Demand:
         """The cost of a request, with the share of its consumer."""
         lease_client, cost = self._lease_client, self.quota.cost
-        return Demand(lease_client, lease_client.shares.touch(self.consumer(exchange), exchange.started, cost), cost)
+        share = lease_client.shares.touch(self.consumer(exchange), exchange.started, cost)
+        if self._cost_header:
+            share.empty_until = min(share.empty_until, share.reported_at + REFUND_RECHECK_INTERVAL)
+        return Demand(lease_client, share, cost)
 
     def check(self, share: HeldLease, now: float) -> Reply | None:
         """Refuse the request if the quota is used up."""
@@ -98,15 +103,18 @@ class CompiledQuota:
             (b"x-quota-reset", b"%d" % max(0, math.ceil(share.expires - now))),
         )
 
-    def take(self, share: HeldLease, now: float, exchange: Exchange) -> None:
-        """Count the request."""
+    def take(self, share: HeldLease, now: float, exchange: Exchange) -> float:
+        """Count the request. Return the end of the period in which it counts, as far as that is known."""
         self._lease_client.take(share, now, exchange.start_task, self.quota.cost)
+        return share.expires if now < share.expires else math.inf
 
-    def correct_cost(self, share: HeldLease, exchange: Exchange, response: Response) -> None:
-        """Correct the cost of the request with the value in the response."""
+    def correct_cost(self, share: HeldLease, exchange: Exchange, response: Response, period_end: float) -> None:
+        """Correct the cost of the request with the value in the response. The next period gets no refund."""
         value = response.head.headers.get(self._cost_header) if self._cost_header else None
         if value is not None and value.isdigit() and len(value) < 10:
-            self._lease_client.correct(share, int(value) - self.quota.cost, exchange.start_task)
+            difference = int(value) - self.quota.cost
+            if difference > 0 or (difference < 0 and trio.current_time() < period_end):
+                self._lease_client.correct(share, difference, exchange.start_task)
 
     def __str__(self) -> str:
         allowance = self.quota.allowance
@@ -133,6 +141,15 @@ class QuotaFilter:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         demands = [compiled.demand(exchange) for compiled in self._quotas]
+        for demand in demands:
+            demand.share.open_requests += 1
+        try:
+            return await self._count(demands, exchange, next)
+        finally:
+            for demand in demands:
+                demand.share.open_requests -= 1
+
+    async def _count(self, demands: list[Demand], exchange: Exchange, next: Next) -> Response | Reply:
         await wait_for_leases(demands, exchange)
         shares = [(compiled, demand.share) for compiled, demand in zip(self._quotas, demands, strict=True)]
         now = trio.current_time()
@@ -145,11 +162,10 @@ class QuotaFilter:
                 self._refused.labels(name).inc()
                 return reply
             self._dry_run_refused.labels(name).inc()
-        for compiled, share in shares:
-            compiled.take(share, now, exchange)
+        period_ends = [compiled.take(share, now, exchange) for compiled, share in shares]
         response = await next(exchange)
-        for compiled, share in shares:
-            compiled.correct_cost(share, exchange, response)
+        for (compiled, share), period_end in zip(shares, period_ends, strict=True):
+            compiled.correct_cost(share, exchange, response, period_end)
             if compiled.quota.adds_headers:
                 for header, value in compiled.headers(share, trio.current_time()):
                     response.head.headers.set(header, value)

@@ -17,7 +17,7 @@ from meshd.errors import ConfigError
 MAX_AMOUNT: Final = 2**53
 """The largest amount: JSON numbers are exact up to here."""
 MAX_LEASE_KEYS: Final = 48
-"""The maximum number of keys in one request to a pool: 52 KB at most."""
+"""The maximum number of keys in one request to a pool: 56 KB at most."""
 MAX_KEY_LENGTH: Final = 256
 MAX_HOLDER_LENGTH: Final = 64
 
@@ -65,11 +65,17 @@ class LeaseReport:
     holds: int = attrs.field(default=0, validator=_check_count)
     """The unused rest of the leased amount."""
     used: int = attrs.field(default=0, validator=_check_count)
-    """All that the holder has ever admitted for this key, including requests admitted without a lease."""
+    """All that the holder has admitted for this key, also without a lease. A refund lowers it."""
     confirmed: int = attrs.field(default=0, validator=_check_count, metadata={"key": "told"})
-    """The part of ``used`` that the pool has already confirmed."""
+    """The value of ``used`` in the last report that got a response."""
     ago: float = attrs.field(default=0.0, validator=_check_count)
     """The mean age in seconds of the unconfirmed part."""
+    sequence: int = attrs.field(default=0, validator=_check_count)
+    """Increases with each report of the holder. 0 in older releases, whose totals count only if they increase."""
+    since: int = attrs.field(default=0, validator=_check_count)
+    """The sequence number after which ``used`` began at zero. A holder forgets keys when its table is full."""
+    answered: int = attrs.field(default=0, validator=_check_count)
+    """The sequence number of the report with ``confirmed``."""
 
 
 @attrs.frozen

@@ -42,6 +42,7 @@ class Host:
     """When it may say that it is ready."""
     address: Address | None = None
     calls: list[str] = attrs.field(factory=list)
+    has_long_request: bool = False
 
     async def run(self, deps: ProcessDependencies) -> None:
         listener = listen(deps, ListenAddress(Address("127.0.0.1", 0), explicit=True), "door")
@@ -70,6 +71,8 @@ class Host:
 
     async def hand_over(self, *, renamed: bool = False) -> None:
         self.calls.append("hand over to another name" if renamed else "hand over")
+        if self.has_long_request:
+            await trio.sleep_forever()
 
     def reload(self) -> None:
         self.calls.append("reload")
@@ -148,6 +151,16 @@ async def test_systemd_hears_who_the_service_is_now(start: Start, environ: dict[
         await start("new", takeover=True)
         message = [await trio.to_thread.run_sync(systemd.recv, 100) for _ in range(2)]
     assert message == [f"MAINPID={os.getpid()}".encode(), b"READY=1"]
+
+
+async def test_a_process_that_still_drains_does_not_prevent_the_next_takeover(start, environ):
+    first, _ = await start("first")
+    first.has_long_request = True
+    _, ended = await start("second", takeover=True)
+    await eventually(lambda: len(list(handover_socket_directory(environ).glob("*.sock"))) == 2)
+    await start("third", takeover=True)
+    await ended.wait()
+    assert await greet(first.address) == "third"
 
 
 async def test_a_successor_that_ends_before_its_time(start: Start, environ: dict[str, str]) -> None:

@@ -47,6 +47,13 @@ async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
     assert "left" not in await lease(one, used=60)
 
 
+async def test_a_proxy_counts_while_it_drains(control: RunningControl) -> None:
+    client = await registered_client(control)
+    await client.ask("DELETE", "/v1/registration", meshd_node="one")
+    assert not control.nodes
+    assert (await lease(client, used=60))["left"] == 40
+
+
 async def test_a_proxy_gets_only_what_its_own_configuration_names(control: RunningControl) -> None:
     other = await registered_client(control, "ratings")
     body = lease_request({"key": "a", "holder": "1", "wanted": 1})
@@ -88,7 +95,7 @@ async def test_nonsense_is_refused_with_its_place(control: RunningControl, conte
 
 def test_the_largest_question_fits_into_a_request() -> None:
     most = 2**53
-    ask = LeaseReport('"' * 256, "h" * 32, most, most, most, most, most, 1234567.1234567)
+    ask = LeaseReport('"' * 256, "h" * 32, most, most, most, most, most, 1234567.1234567, most, most, most)
     questions = tuple(
         AllowanceRequest(f"RateLimit {'n' * 63}/{'m' * 253} 10 {number}", (ask,)) for number in range(MAX_LEASE_KEYS)
     )

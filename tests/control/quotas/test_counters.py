@@ -40,9 +40,11 @@ async def test_a_killed_process_loses_less_than_a_second(
 def test_a_torn_line_costs_only_itself(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "quotas.jsonl"
     first, second = Row("Quota default/plans", 'a"\\lice', 1, 2), Row("Quota default/plans", "bob", 1, 3)
-    QuotaUsageFile(path).add([first])
-    path.write_bytes(path.read_bytes() + b'["Quota default/plans", "bo')
-    QuotaUsageFile(path).add([second])
+    path.write_bytes(counters.encode_rows([first]) + b'["Quota default/plans", "bo')
+    usage = QuotaUsageFile(path)
+    with usage.locked() as file:
+        assert list(usage.read_from(file)) == [first]
+        usage.add(file, [second])
     assert list(QuotaUsageFile(path).read()) == [first, second]
     assert "invalid lines in the stored use of quotas" in caplog.text
 
@@ -86,3 +88,15 @@ async def test_lost_consumers_are_logged(autojump_clock, nursery, caplog):
     quotas.lend(PLANS, [LeaseReport(key, "a", used=1) for key in "abcde"])
     await trio.sleep(130)
     assert [(each.limit, each.consumers) for each in caplog.records] == [(PLANS.name, 3)]
+
+
+async def test_the_count_continues_while_another_process_keeps_the_lock(tmp_path, monkeypatch):
+    monkeypatch.setattr(counters, "LOCK_ATTEMPTS", 2)
+    path = tmp_path / "quotas.jsonl"
+    one, other = SharedQuotas(path, lambda: NOON), SharedQuotas(path, lambda: NOON)
+    with QuotaUsageFile(path).locked():
+        await one.request_leases(PLANS, [LeaseReport("alice", "a", used=5)])
+        assert not path.read_bytes()
+    await other.request_leases(PLANS, [LeaseReport("alice", "b", used=7)])
+    (lease,) = await one.request_leases(PLANS, [LeaseReport("alice", "a", used=6)])
+    assert lease.left == 100 - 7 - 6

@@ -154,18 +154,19 @@ def test_what_was_kept_is_there_again_also_before_anybody_asks() -> None:
     list(accounts.prune(0.0, NOON + 20 * DAY))
     (lease,) = accounts.request_leases(MONTHLY, [LeaseReport("alice", "a", used=1)], 0.0, NOON + 20 * DAY)
     assert lease.left == 92
-    assert set(accounts.take_changes()) == {Row("Quota default/monthly", "alice", first, 8)}
+    assert set(accounts.changes()) == {Row("Quota default/monthly", "alice", first, 8)}
     assert {row.key for rows in accounts.slices() for row in rows} == {"alice", "bob"}
-    list(accounts.prune(0.0, NOON + 40 * DAY))
+    list(accounts.prune(20 * DAY, NOON + 40 * DAY))
     assert [row for rows in accounts.slices() for row in rows] == []
 
 
 def test_only_changes_are_written_down() -> None:
     accounts = Accounts()
     accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=1), LeaseReport("bob", "a", wanted=1)], 0.0, NOON)
-    assert [row.key for row in accounts.take_changes()] == ["alice"]
+    assert [row.key for row in accounts.changes()] == ["alice"]
+    accounts.mark_stored()
     accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=1)], 0.0, NOON)
-    assert accounts.take_changes() == ()
+    assert accounts.changes() == []
 
 
 def test_a_consumer_can_begin_anew() -> None:

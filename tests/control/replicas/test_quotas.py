@@ -70,6 +70,11 @@ async def test_who_counts_next_knows_what_was_used(
     assert other.accounts.reset(DAILY.name, "alice")
     await trio.sleep(3)
     assert again.accounts.used(DAILY, NOON)["alice"] == 0
+    # The file of a control plane that did not run during the reset does not undo it.
+    late = Counter(etcd, "late")
+    late.accounts.restore(row for rows in one.accounts.slices() for row in rows)
+    await late.quota_sync.catch_up()
+    assert late.accounts.used(DAILY, NOON) == {"alice": 0, "bob": 3}
 
 
 async def test_what_is_told_late_counts_once(autojump_clock: trio.testing.MockClock, nursery: trio.Nursery) -> None:

@@ -84,6 +84,9 @@ class WholeMesh:
     context: ApiContext
     exchange: PeerExchange
 
+    def __attrs_post_init__(self) -> None:
+        self.context.counters.is_relay = lambda: self._counting_link is not None
+
     @property
     def routes(self) -> Routes:
         """The handlers for the other control planes."""

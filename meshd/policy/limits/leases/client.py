@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
@@ -34,7 +34,9 @@ RESPONSE_TIMEOUT: Final = 2 * SECONDS
 REQUEST_INTERVAL: Final = 0.01 * SECONDS
 """The pause between two requests to the pool. Reports of this time are sent together."""
 LAST_REPORT_TIMEOUT: Final = 0.5 * SECONDS
-"""The additional time for the last report when a proxy stops."""
+"""The timeout for each of the last reports when a proxy stops. A failed one is repeated once."""
+STOP_TIMEOUT: Final = 10 * SECONDS
+"""The time for all of them. A control plane takes about 1,500 keys a second from one proxy."""
 MIN_RETRY_DELAY: Final = 0.5 * SECONDS
 MAX_RETRY_DELAY: Final = 5 * SECONDS
 """The maximum pause after failed requests. It doubles with each failure up to this value."""
@@ -43,10 +45,28 @@ StartInBackground = Callable[[Callable[[], Awaitable[None]]], None]
 """The method ``Exchange.start_task``."""
 
 
+class LeaseTasks:
+    """The running tasks of all lease clients of a process."""
+
+    def __init__(self) -> None:
+        self.running: dict[trio.CancelScope, trio.Event] = {}
+
+    async def finish(self) -> None:
+        """Send the last reports, while the connections to Redis and to the supervisor of a worker still exist."""
+        with trio.move_on_after(STOP_TIMEOUT, shield=True):
+            for scope in self.running:
+                scope.cancel()
+            for ended in tuple(self.running.values()):
+                await ended.wait()
+
+
 class LeaseClient:
     """The task for one allowance in one process. It continues to exist when the configuration changes."""
 
-    def __init__(self, shares: HeldLeases, pool: LeaseStore, registry: Registry) -> None:
+    def __init__(
+        self, shares: HeldLeases, pool: LeaseStore, registry: Registry, tasks: LeaseTasks | None = None
+    ) -> None:
+        self._tasks = tasks or LeaseTasks()
         self.shares = shares
         self.pool = pool
         name = shares.allowance.name.split(" ")[1]
@@ -94,35 +114,41 @@ class LeaseClient:
         self._start_task = start_task
         if not self._running:
             self._running = True
-            start_task(self._run)
+            scope = trio.CancelScope()
+            self._tasks.running[scope] = trio.Event()
+            start_task(partial(self._run, scope))
         elif urgent:
             self._wakeup.set()
 
     async def wait(self, share: HeldLease, report: int, start_task: StartInBackground, cost: int) -> None:
         """Wait until it is known whether this cost is allowed, or until the pool counts as unavailable.
 
-        ``report`` is the number of the share's reports when the request arrived.
+        ``report`` is the number of the share's last report when the request arrived.
         """
         while not self.is_unavailable() and not share.can_decide_after(report, trio.current_time(), cost):
             responded = self._responded
             self.prefetch(share, trio.current_time(), start_task)
             await responded.wait()
 
-    async def _run(self) -> None:
+    async def _run(self, scope: trio.CancelScope) -> None:
         pause = 0.0
         try:
-            while not self.shares.is_reported:
-                pause = await self._report_once(pause)
+            with scope:
+                while not self.shares.is_reported:
+                    pause = await self._report_once(pause)
         finally:
-            self._running = False
-            with trio.move_on_after(LAST_REPORT_TIMEOUT, shield=True):
+            with trio.move_on_after(STOP_TIMEOUT, shield=True):
                 await self._return_leases()
+            self._running = False
+            self._tasks.running.pop(scope).set()
 
     async def _return_leases(self) -> None:
-        """Return the unused leases when the proxy stops."""
-        with suppress(MeshdError):
-            while reports := self.shares.release_shares():
-                await self.pool.request_leases(self.shares.allowance, reports)
+        """Report the last use and return the unused leases when the proxy stops."""
+        shares = self.shares.release_shares()
+        for start in range(0, len(shares), MAX_LEASE_KEYS):
+            report = partial(self._request_leases, shares[start : start + MAX_LEASE_KEYS], LAST_REPORT_TIMEOUT)
+            if not await report() and not await report():
+                return
 
     async def _report_once(self, pause: float) -> float:
         """Send one request, or wait for something to report. Return the pause after a failure."""
@@ -139,12 +165,12 @@ class LeaseClient:
         await trio.sleep(pause)
         return pause
 
-    async def _request_leases(self, due: list[HeldLease]) -> bool:
+    async def _request_leases(self, due: list[HeldLease], within: float = RESPONSE_TIMEOUT) -> bool:
         shares, now = self.shares, trio.current_time()
         reports = [shares.next_report(share, now) for share in due]
-        reason = f"no response within {RESPONSE_TIMEOUT:g} s"
+        reason = f"no response within {within:g} s"
         try:
-            with trio.move_on_after(RESPONSE_TIMEOUT):
+            with trio.move_on_after(within):
                 leases = await self.pool.request_leases(shares.allowance, reports)
                 for share, report, lease in zip(due, reports, leases, strict=True):
                     shares.settle(share, report, lease)
@@ -241,13 +267,14 @@ def open_lease_client(allowance: Allowance, redis: str, context: FilterContext) 
         from meshd.policy.limits.leases.redis import RedisLeaseStore, open_redis
 
         client = open_redis(redis, context)
+    tasks = context.kept.find(("lease tasks",), LeaseTasks)
 
     def make() -> LeaseClient:
         holder = f"{int(context.rng.random() * 2**48):012x}"
         pool = (None if redis else context.pool) or NoLeaseStore()
         resource = " ".join(allowance.name.split(" ")[:2])
         shares = HeldLeases(allowance, holder, eviction_counter(resource, context.registry))
-        lease_client = LeaseClient(shares, pool, context.registry)
+        lease_client = LeaseClient(shares, pool, context.registry, tasks)
         if client is not None:
             lease_client.pool = RedisLeaseStore(client, lease_client.start, context.wall_clock)
         return lease_client

@@ -8,7 +8,8 @@ The rules for a pool:
 - For each key, it stores the used amount and the lease of each holder. The sum of both never exceeds the allowance,
   unless holders have used more than their leases.
 - It counts each used amount once. A ``LeaseReport`` has the total amount of a holder, so the pool may get the same one
-  twice. For an unknown or forgotten holder, it counts the unconfirmed part: ``used - confirmed``.
+  twice. It counts the difference to the holder's previous report, which is negative after a refund, and ignores a report
+  that a later one has overtaken. Without a previous report of the same total, it counts ``used - confirmed``.
 - It forgets a lease when the lease expires. A lease of a budget ends with its period, so the lease of a stopped
   process counts as used until then.
 
@@ -25,6 +26,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Final, Protocol
 
 import attrs
@@ -68,7 +70,9 @@ class NoLeaseStore:
 
 MAX_SHARES: Final = 10_000
 """The maximum number of shares for one allowance: 3 MB, and as many as a RateLimit stores. Beyond it, the share with the
-oldest use is forgotten."""
+oldest use is evicted."""
+MAX_EVICTED_SHARES: Final = 20_000
+"""The evicted shares of a budget that wait for their last report: ten seconds of reports to a control plane."""
 REPORT_INTERVAL: Final = 0.5 * SECONDS
 CHECK_INTERVAL: Final = 0.1 * SECONDS
 """The shortest pause between two checks for shares with something to report."""
@@ -85,13 +89,21 @@ class HeldLease:
     """The share of the process for one key."""
 
     key: str
+    since: int = 0
+    """See ``LeaseReport``."""
     holds: int = 0
     used: int = 0
     """The total used amount."""
     confirmed: int = 0
-    """The part of it that the pool has confirmed."""
+    """The total that the pool has confirmed."""
+    is_changed: bool = False
+    """Whether anything was used or refunded since the last report."""
     credit: int = 0
-    """The amount that was used without a lease and is not part of the last response."""
+    """The amount that was used without a lease and is not part of the last response, less the refunds."""
+    reported_credit: int = 0
+    """The part of it that is in the last report."""
+    open_requests: int = 0
+    """The requests that may still change the count. They prevent an eviction."""
     recent: int = 0
     """The amount that was used since the last report."""
     time_sum: float = 0.0
@@ -113,7 +125,7 @@ class HeldLease:
     is_reporting: bool = False
     """Whether a report is in progress."""
     reports: int = 0
-    """The number of reports."""
+    """The sequence number of the last report."""
     answered_report: int = 0
     """The number of the last report with a response."""
     lease: Lease = Lease(0)
@@ -134,11 +146,11 @@ class HeldLease:
         return self.available(now) >= cost or now < self.empty_until
 
     def can_decide_after(self, report: int, now: float, cost: int) -> bool:
-        """The same as ``can_decide``, for a request that arrived after this number of reports.
+        """The same as ``can_decide``, for a request that arrived after the report with this number.
 
-        The responses to these reports were for other requests.
+        The responses up to this one were for other requests.
         """
-        return self.can_decide(now, cost) or (self.answered_report > report and not self.lease.left)
+        return self.can_decide(now, cost) or (self.answered_report > report and self.lease.left <= self.credit)
 
     def take(self, now: float, cost: int = 1) -> None:
         """Count a request, if necessary without a lease."""
@@ -148,9 +160,14 @@ class HeldLease:
 
     def spend(self, cost: int) -> None:
         """Count a cost, or the difference by which the cost of a request is corrected."""
-        self.credit += max(0, cost - self.holds)
-        self.holds = max(0, self.holds - cost)
-        self.used = max(0, self.used + cost)
+        # A refund goes to the pool and not into the lease: only the pool knows whether the consumer is in debt.
+        leased = max(0, min(cost, self.holds))
+        self.holds -= leased
+        self.credit += cost - leased
+        self.used += cost
+        self.is_changed = True
+        if cost < 0:
+            self.empty_until = 0.0
 
     def left(self, now: float) -> int:
         """The remaining amount here and in the pool, as far as it is known."""
@@ -185,6 +202,8 @@ class HeldLeases:
         self._holder = holder
         # The share with the oldest use is first.
         self._shares: dict[str, HeldLease] = {}
+        self._evicted: dict[str, HeldLease] = {}
+        self._sequence = 0
         self._open: dict[HeldLease, None] = {}
         self._to_report: dict[HeldLease, None] = {}
         self._overdue: list[HeldLease] = []
@@ -198,18 +217,41 @@ class HeldLeases:
         """The share of a key for which a request has arrived."""
         share = self._shares.pop(key, None)
         if share is None:
-            if len(self._shares) >= MAX_SHARES:
-                # Its lease counts as lent until the pool forgets it.
-                oldest = self._shares.pop(next(iter(self._shares)))
-                self._open.pop(oldest, None)
-                if oldest.used > oldest.confirmed or oldest.offline_time > -math.inf:
-                    self._on_eviction()
-            share = HeldLease(key)
+            share = self._evicted.pop(key, None) or HeldLease(key, self._sequence)
+            self._make_room()
         self._shares[key] = share
         self._open[share] = None
         share.demand += cost
         share.last_request = now
         return share
+
+    def _make_room(self) -> None:
+        for _ in range(len(self._shares)):
+            if len(self._shares) < MAX_SHARES:
+                return
+            oldest = self._shares.pop(next(iter(self._shares)))
+            if oldest.open_requests or oldest.waiting_amount:
+                self._shares[oldest.key] = oldest
+            else:
+                self._evict(oldest)
+
+    def _evict(self, share: HeldLease) -> None:
+        self._open.pop(share, None)
+        self._to_report.pop(share, None)
+        if self.allowance.period and not self._is_returned(share) and len(self._evicted) < MAX_EVICTED_SHARES:
+            share.last_request = -math.inf
+            self._evicted[share.key] = share
+        elif share.used != share.confirmed or share.offline_time > -math.inf:
+            # Its lease counts as lent until the pool forgets it.
+            self._on_eviction()
+
+    def _is_unconfirmed(self, share: HeldLease) -> bool:
+        # A lost response may contain a lease, which the pool of a budget does not take back by itself.
+        is_unanswered = bool(self.allowance.period) and share.answered_report != share.reports
+        return share.is_changed or share.used != share.confirmed or is_unanswered
+
+    def _is_returned(self, share: HeldLease) -> bool:
+        return not share.holds and not self._is_unconfirmed(share)
 
     def reopen(self, share: HeldLease) -> bool:
         """Mark a share that has something to report. Return True if this makes ``next_due`` earlier."""
@@ -226,7 +268,8 @@ class HeldLeases:
 
     def due(self, now: float) -> list[HeldLease]:
         """The shares for the next report: those that need more come first, and their number fits into one request."""
-        shares: list[HeldLease] = []
+        # Each new key evicts an old one, so both get half of a request.
+        shares = list(islice(self._evicted.values(), MAX_LEASE_KEYS // 2 if self._to_report else MAX_LEASE_KEYS))
         while self._to_report and len(shares) < MAX_LEASE_KEYS:
             share = next(iter(self._to_report))
             del self._to_report[share]
@@ -242,7 +285,7 @@ class HeldLeases:
             self.next_due = min(map(self._due_at, self._open), default=0.0)
         while self._overdue and len(shares) < MAX_LEASE_KEYS:
             share = self._overdue.pop()
-            if self._must_report(share, now):
+            if share in self._open and self._must_report(share, now):
                 share.is_reporting = True
                 shares.append(share)
         return shares
@@ -253,24 +296,23 @@ class HeldLeases:
         return BUDGET_IDLE_TIMEOUT if self.allowance.period else BUCKET_IDLE_TIMEOUT
 
     def _due_at(self, share: HeldLease) -> float:
-        if share.used > share.confirmed:
+        if self._is_unconfirmed(share):
             return share.reported_at + REPORT_INTERVAL
         return share.last_request + self.idle_timeout
 
     def _is_done(self, share: HeldLease, now: float) -> bool:
-        busy = share.is_reporting or share.waiting_amount or share.used != share.confirmed
+        busy = share.is_reporting or share.waiting_amount or self._is_unconfirmed(share)
         return not busy and not share.available(now) and now - share.last_request >= self.idle_timeout
 
     def _must_report(self, share: HeldLease, now: float) -> bool:
         if share.is_reporting:
             return False
-        if share.used > share.confirmed:
+        if self._is_unconfirmed(share):
             return now - share.reported_at >= REPORT_INTERVAL
         return share.available(now) > 0 and now - share.last_request >= self.idle_timeout
 
     def next_report(self, share: HeldLease, now: float) -> LeaseReport:
         """The report for a share."""
-        share.reports += 1
         pace = share.lease.pace
         elapsed = now - share.reported_at
         rate = share.demand / max(elapsed, pace)
@@ -290,16 +332,18 @@ class HeldLeases:
         needed = max(0, share.waiting_amount - holds)
         return self._report(share, ago, max(needed + first_lease, share.wanted_reserve() - holds), needed)
 
-    def release_shares(self) -> list[LeaseReport]:
-        """The last reports for some of the shares with something to report. These shares are closed."""
-        shares = [share for share, _ in zip(self._open, range(MAX_LEASE_KEYS), strict=False)]
+    def release_shares(self) -> list[HeldLease]:
+        """Give up all leases. Return the shares that need a last report, first those with unreported use."""
+        shares = [share for share in (*self._evicted.values(), *self._open) if not self._is_returned(share)]
         for share in shares:
-            del self._open[share]
-            share.holds = 0
-        return [self._report(share, 0.0) for share in shares]
+            share.last_request = -math.inf
+        return sorted(shares, key=lambda share: share.used == share.confirmed)
 
     def _report(self, share: HeldLease, ago: float, wanted: int = 0, needed: int = 0) -> LeaseReport:
-        return LeaseReport(share.key, self._holder, wanted, needed, share.holds, share.used, share.confirmed, ago)
+        self._sequence += 1
+        share.reports, share.reported_credit, share.is_changed = self._sequence, share.credit, False
+        amounts = wanted, needed, share.holds, share.used, share.confirmed
+        return LeaseReport(share.key, self._holder, *amounts, ago, share.reports, share.since, share.answered_report)
 
     def settle(self, share: HeldLease, report: LeaseReport, lease: Lease) -> None:
         """Apply the response of the pool."""
@@ -308,10 +352,15 @@ class HeldLeases:
         self._holders = lease.holders
         share.confirmed = report.used
         share.holds += lease.granted
-        share.credit = 0
+        # The new lease first pays for what was used on credit while the report was on its way.
+        share.credit -= share.reported_credit
+        paid = max(0, min(share.credit, share.holds))
+        share.holds, share.credit = share.holds - paid, share.credit - paid
         # The pool measures the time at the latest from the start of the report.
         share.expires = share.reported_at + lease.lasts
-        share.empty_until = share.reported_at + lease.wait if lease.wait else 0.0
+        share.empty_until = share.reported_at + lease.wait if lease.wait and share.credit >= 0 else 0.0
+        if self._evicted.get(share.key) is share and self._is_returned(share):
+            del self._evicted[share.key]
 
     def available_offline(self, share: HeldLease, now: float) -> float:
         """The available amount of a bucket while the pool does not respond.
@@ -332,4 +381,4 @@ class HeldLeases:
     @property
     def is_reported(self) -> bool:
         """Whether there is nothing to report."""
-        return not self._open
+        return not self._open and not self._evicted

@@ -79,13 +79,14 @@ SHARE_SCALE: Final = 1_000_000
 LEASE_SCRIPT: Final = Script("""
 -- KEYS: an account (spent, lent, spare, lately, seen, begun, and a field for each holder); the last reports.
 -- ARGV: amount, the decrease of a bucket per ms (0 for a budget), start and end of the period in s;
---   holder, wanted, needed, holds, used, confirmed, and the mean age of the unconfirmed part in ms.
+--   holder, wanted, needed, holds, used, confirmed, the mean age of the unconfirmed part in ms, sequence, since.
 -- Times are in ms. With many holders, each sends fewer requests and has a larger reserve.
 local PACE, BUDGET_PACE, REPORTS_PER_MS, BUCKET_TTL, BUDGET_TTL, RATE_WINDOW, MAX_WAIT = 100, 1000, 0.2, 3000, 3600000, 10000, 60000
 local account, heard, holder = KEYS[1], KEYS[2], ARGV[5]
 local amount, flow, begun, ends = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local wanted, needed, holds = tonumber(ARGV[6]), tonumber(ARGV[7]), tonumber(ARGV[8])
 local used, confirmed, ago = tonumber(ARGV[9]), tonumber(ARGV[10]), tonumber(ARGV[11])
+local sequence, since = tonumber(ARGV[12]), tonumber(ARGV[13])
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local budget = flow == 0
@@ -110,9 +111,9 @@ end
 -- Remove the holders without recent reports.
 local function state_of(name)
   local state = redis.call('HGET', account, ':' .. name)
-  if not state then return 0, 0, nil end
-  local lease, old_usage, counted = string.match(state, '(%S+) (%S+) (%S+)')
-  return tonumber(lease), tonumber(old_usage), tonumber(counted)
+  if not state then return 0, 0, nil, 0 end
+  local lease, old_usage, counted, last = string.match(state, '(%S+) (%S+) (%S+) ?(%S*)')
+  return tonumber(lease), tonumber(old_usage), tonumber(counted), tonumber(last) or 0
 end
 local function pace_of(holders) return math.max(budget and BUDGET_PACE or PACE, holders / REPORTS_PER_MS) end
 local holder_ttl = budget and BUDGET_TTL or math.max(BUCKET_TTL, 30 * pace_of(redis.call('ZCARD', heard)))
@@ -125,13 +126,19 @@ for _, name in ipairs(redis.call('ZRANGEBYSCORE', heard, '-inf', now - holder_tt
 end
 
 -- Apply the report of this holder.
-local old_lease, old_usage, counted = state_of(holder)
-counted = counted or confirmed
+local old_lease, old_usage, counted, last = state_of(holder)
+if sequence < last then
+  -- A later report has overtaken this one.
+  sequence, used, holds, wanted, needed = last, counted, old_lease, 0, 0
+elseif not counted or (sequence > 0 and last <= since) then
+  counted = confirmed
+end
 local fresh = math.max(0, used - counted)
 local usage = old_usage * math.exp(math.min(0, (redis.call('ZSCORE', heard, holder) or now) - now) / RATE_WINDOW) + fresh
 lately = math.max(usage, lately + usage - old_usage)
 if budget then
-  spent = spent + fresh
+  -- The use just before the start of the period is reported after it.
+  if now - ago >= begun * 1000 then spent = math.max(0, spent + used - counted) end
 else
   local flowed = math.min(spare, fresh, flow * ago)
   spare = spare - flowed
@@ -159,12 +166,15 @@ elseif free == 0 then
 end
 local function whole(value) return string.format('%.0f', value) end
 local function exact(value) return string.format('%.17g', value) end
-redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(usage) .. ' ' .. whole(math.max(used, counted)),
+redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(usage) .. ' ' .. whole(used) .. ' ' .. whole(sequence),
   'spent', exact(spent), 'lent', whole(lent), 'spare', exact(spare), 'lately', exact(lately),
   'seen', whole(now), 'begun', whole(period))
 local keep = math.ceil(budget and left + 60000 or holder_ttl + amount / flow)
-redis.call('PEXPIRE', account, keep)
-redis.call('PEXPIRE', heard, keep)
+-- A late report of the previous period must not shorten the life of this one.
+if period ~= ends or not budget then
+  redis.call('PEXPIRE', account, keep)
+  redis.call('PEXPIRE', heard, keep)
+end
 local lasts = budget and left or math.max(BUCKET_TTL, 30 * pace) * 0.8
 return {granted, free, math.ceil(lasts), math.ceil(wait), math.floor(part * 1000000), holders, math.ceil(pace), now}
 """)
@@ -229,4 +239,6 @@ def _arguments(report: LeaseReport) -> tuple[str | int, ...]:
         report.used,
         report.confirmed,
         round(report.ago * 1000),
+        report.sequence,
+        report.since,
     )

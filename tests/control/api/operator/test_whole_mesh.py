@@ -17,6 +17,7 @@ from meshd.control.peers.client import PeerClient
 from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.exchange import GRACE_PERIOD, PeerExchange
 from meshd.control.peers.table import LOSS_TIMEOUT, RENEW_INTERVAL, Peer
+from meshd.control.quotas.leases import UsageDelta
 from meshd.control.sources.files import inline
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
@@ -199,3 +200,12 @@ async def test_no_request_is_passed_on_without_the_right_for_it(autojump_clock, 
         assert (await one.proxy.ask("POST", path, {})).status == 403
         assert (await one.ask("POST", path, {}, Role.ADMIN)).status == 403
     assert {path for _, path in other.control.requests} <= {"/v1/peer/exchange"}
+
+
+async def test_a_reset_is_subtracted_once_from_the_shared_state(autojump_clock, pair):
+    one, other = (each.control.api._context.counters.accounts for each in pair)
+    one.delta, other.delta = UsageDelta(), UsageDelta()
+    await lease(pair[0].proxy, "left", key="anna", used=60)
+    other.merge(*one.delta.take())
+    assert (await pair[1].ask("POST", "/v1/quotas/reset", {"name": PLANS_NAME, "consumer": ["anna"]})).status == 200
+    assert [row.used for row in (*one.delta.take(), *other.delta.take())] == [-60]

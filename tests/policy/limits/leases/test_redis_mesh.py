@@ -30,3 +30,19 @@ async def test_four_proxies_count_together_without_the_control_plane(
     async with redis_at(mesh, bridge):
         found = [(await mesh.call("reviews", "GET http://ratings/")).status for _ in range(12)]
     assert found == [200] * 10 + [429] * 2
+
+
+@needs_redis
+@pytest.mark.slow
+async def test_a_proxy_that_stops_reports_to_redis_and_returns_its_lease(mesh, bridge):
+    mesh.apply(QUOTA.replace("SERVER", REDIS_HOST).replace("amount: 10", "amount: 1000, quotaHeaders: true"))
+    mesh.service("reviews", sidecar=True)
+    (ratings,) = mesh.service("ratings")
+    await mesh.settled()
+    async with redis_at(mesh, bridge):
+        for _ in range(3):
+            await mesh.call("reviews", "GET http://ratings/")
+        await ratings.sidecar.stop()
+        await ratings.sidecar.restart()
+        await mesh.settled()
+        (await mesh.call("reviews", "GET http://ratings/")).expect(headers={"x-quota-remaining": "996"})
