@@ -29,19 +29,24 @@ from meshd.envoy.tls import downstream_socket, opaque_alpn
 from meshd.envoy.unsupported import check_listener
 from meshd.envoy.values import MAX_PORT, Json, any_match, duration, extension, non_empty
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.addresses import canonical_ip, virtual_addresses
 from meshd.protocol.snapshot.chains import (
     ConnectionProperties,
     describe_match,
     is_any_address,
+    kept_addresses,
     request_filters,
     select_chain,
     server_first_ports,
+    service_listeners_by_address,
 )
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, TlsMode
 from meshd.protocol.snapshot.filters import Authorization, FilterSpec
+from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.root import Snapshot
 
 PLAIN: Final = "raw_buffer"
 HTTP10: Final = "http/1.0"
@@ -60,6 +65,21 @@ class MatchedFilterChain:
     """Whether its connections are closed at once."""
     replaces_tcp: bool = False
     """Whether the match is that of a chain for TCP (``detection.py``)."""
+
+
+def addressed_listeners(snapshot: Snapshot) -> tuple[Listener, ...]:
+    """The listeners that Envoy gets. It finds them only by address, so that of a service has a copy for each one."""
+    listeners = with_service_listeners(snapshot).listeners
+    kept = kept_addresses(listeners)
+    virtual = {} if kept is None else virtual_addresses(snapshot.clusters) | kept
+    others = [each for each in listeners if not each.service]
+    taken = {(canonical_ip(each.host), each.port) for each in others if each.host}
+    copies = (
+        attrs.evolve(each, name=f"{host}_{port}", host=host)
+        for (host, port), each in service_listeners_by_address(listeners, virtual).items()
+        if (host, port) not in taken
+    )
+    return (*others, *copies)
 
 
 def is_capturing(listener: Listener) -> bool:

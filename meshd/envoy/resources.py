@@ -15,7 +15,7 @@ from meshd.envoy.endpoints import encode_load_assignment, load_assignment
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.http import identity_header_options
-from meshd.envoy.listeners import address, listener
+from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.values import Json, typed
@@ -102,6 +102,7 @@ class Translator:
             ConfigError: Envoy does not support a security feature of the snapshot.
         """
         self._current = {}
+        snapshot = attrs.evolve(snapshot, listeners=addressed_listeners(snapshot))
         clusters: dict[str, bytes] = {}
         others: dict[Key, Resource] = {}
         dns_caches: dict[str, Json] = {}

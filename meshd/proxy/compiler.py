@@ -255,7 +255,7 @@ def _mixer_observers(snapshot: Snapshot) -> Iterator[Observer]:
 
 
 def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener, ...]]:
-    """The outbound listeners by port. Listeners of ``--bind`` are for one service and not included.
+    """The outbound listeners by port. Those for one service, also of ``--bind``, are not included.
 
     ``virtualInbound`` is included, as in Istio: outbound connections to that port end in its black hole.
     """
@@ -265,7 +265,7 @@ def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener
         if listener.name == VIRTUAL_OUTBOUND:
             fallbacks.append(listener)
         elif listener.name == VIRTUAL_INBOUND or (
-            listener.direction is Direction.OUTBOUND and (listener.host or not listener.bound)
+            listener.direction is Direction.OUTBOUND and (listener.host or not listener.bound) and not listener.service
         ):
             by_port.setdefault(listener.port, []).append(listener)
     return {port: (*each, *fallbacks) for port, each in by_port.items()}

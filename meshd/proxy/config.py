@@ -7,7 +7,6 @@ began with it also end with it. Its values do not depend on exchanges.
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Protocol
@@ -16,17 +15,21 @@ import attrs
 import trio
 
 from meshd.caches import put_or_reset
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, Denied
 from meshd.net.abc import Resolver
 from meshd.net.address import WILDCARD_HOSTS, Address
 from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
-from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX
-from meshd.protocol.snapshot.chains import needs_inspection, select_listener, terminates_tls
+from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip
+from meshd.protocol.snapshot.chains import (
+    needs_inspection,
+    select_listener,
+    service_listeners_by_address,
+    terminates_tls,
+)
 from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import PASSTHROUGH_CHAIN
+from meshd.protocol.snapshot.names import service_listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.logins import Logins
@@ -156,7 +159,7 @@ class Services(Protocol):
     def counts_routes(self) -> bool: ...
     def selector(self, manager: HttpManager) -> Selector: ...
     def with_listeners(self, proxy_listeners: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]: ...
-    def listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None: ...
+    def listener_for(self, destination: Address, owner: str, others: Iterable[Listener]) -> Listener | None: ...
     def add_server_name(self, name: str, server_name: str) -> None: ...
     def cluster(self, name: str) -> Cluster | None: ...
     def cluster_problem(self, name: str) -> str: ...
@@ -226,6 +229,7 @@ class CompiledSnapshot:
     refused_routes: tuple[ConfigError, ...] = ()
     """The errors of the routes that could not be compiled (``isolation.py``)."""
     _names: Names | None = None
+    _by_address: Mapping[tuple[str, int], Listener] | None = None
     _wrong_port_reasons: dict[Address, str] = attrs.Factory(dict)
 
     def change_version(self, snapshot: Snapshot) -> None:
@@ -244,11 +248,24 @@ class CompiledSnapshot:
             Denied: it cannot be loaded.
         """
         candidates = self.outbound.get(destination.port, self.outbound[0])
-        if self.services is None:
-            listener = select_listener(candidates, destination.host, destination.port)
-        else:
-            listener = self.services.listener_for(destination, candidates)
+        host, port = destination.host, destination.port
+        try:
+            owner = self.names().owner(host) if host.startswith(VIRTUAL_PREFIX) else ""
+            if self.services is None:
+                listener = select_listener(candidates, host, port, self._service_listener(host, port, owner))
+            else:
+                listener = self.services.listener_for(destination, owner, candidates)
+        except ConfigError as error:
+            raise Denied(self.unreadable_reason(error)) from error
         return self.listeners[listener.name] if listener is not None else None
+
+    def _service_listener(self, host: str, port: int, owner: str) -> Listener | None:
+        if self._by_address is None:
+            self._by_address = service_listeners_by_address(self.snapshot.listeners, {})
+        listener = self._by_address.get((canonical_ip(host) if ":" in host else host, port))
+        if listener is None and owner and (compiled := self.listeners.get(service_listener(owner, port))) is not None:
+            return compiled.listener
+        return listener
 
     def with_server_name(self, listener: CompiledListener, server_name: str) -> CompiledListener:
         """A ``partial`` listener with its filter chains for a server name. Raises as ``listener_for``."""
@@ -262,13 +279,9 @@ class CompiledSnapshot:
         """The names of the mesh, computed when they are first needed."""
         if self._names is None:
             # Loaded here because most sidecars never need it.
-            from meshd.proxy.dns.records import PackedNames, table_of
+            from meshd.proxy.dns.records import names_in
 
-            namespace = self.snapshot.telemetry.node.namespace
-            if self.services is None:
-                self._names = table_of(self.snapshot, namespace)
-            else:
-                self._names = PackedNames(self.services.untracked, namespace)
+            self._names = names_in(self.snapshot)
         return self._names
 
     def clusters_like(self, host: str) -> tuple[Cluster, ...]:
@@ -335,42 +348,3 @@ class CompiledSnapshot:
         hosts = {each.host for each in self.listen_addresses if each.port == address.port}
         is_loopback = address.host.startswith("127.") or address.host == "::1"
         return address.host in hosts or (is_loopback and not hosts.isdisjoint(WILDCARD_HOSTS))
-
-
-def with_shared_tcp_ports(snapshot: Snapshot) -> Snapshot:
-    """The snapshot with virtual addresses for services that only a name can distinguish."""
-    # With packs, each virtual address gets its listener when it is used.
-    if snapshot.packs or not has_shared_tcp_ports(snapshot):
-        return snapshot
-    # Loaded here because few meshes need it.
-    from meshd.proxy.dns.records import table_of, with_virtual_listeners
-
-    return with_virtual_listeners(snapshot, table_of(snapshot, snapshot.telemetry.node.namespace))
-
-
-def has_shared_tcp_ports(snapshot: Snapshot) -> bool:
-    """Whether two services without an address have the same port, and the port is not only for HTTP.
-
-    A captured connection has only an address and a port, so it cannot distinguish these services. A client that names
-    its destination (CONNECT) means one of them. Then each service needs a virtual address with a listener.
-
-    False if the services already have virtual addresses with listeners (``--dns``).
-    """
-    tcp_ports = {
-        listener.port
-        for listener in snapshot.listeners
-        if listener.direction is Direction.OUTBOUND
-        and not listener.host
-        and not listener.bound
-        and any(chain.http is None and chain.name != PASSTHROUGH_CHAIN for chain in listener.every_chain)
-    }
-    if not tcp_ports or any(listener.host.startswith(VIRTUAL_PREFIX) for listener in snapshot.listeners):
-        return False
-    services = Counter(
-        cluster.port
-        for cluster in snapshot.clusters
-        if cluster.port in tcp_ports
-        and cluster.service
-        and not (cluster.subset or cluster.addresses or cluster.headless)
-    )
-    return any(number > 1 for number in services.values())

@@ -27,11 +27,12 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.compiler import compile_config, compile_snapshot_observers
-from meshd.proxy.config import CompiledSnapshot, with_shared_tcp_ports
+from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import UNLOADED, ProxyDependencies
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
@@ -127,8 +128,7 @@ class Engine:
         Raises:
             ConfigError: the proxy cannot run the snapshot; the message says what is wrong and where.
         """
-        if self.deps.limits.connect:
-            snapshot = with_shared_tcp_ports(snapshot)
+        snapshot = with_service_listeners(snapshot)
         if (
             not snapshot.packs
             and (config := self.config) is not None

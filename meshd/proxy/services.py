@@ -22,7 +22,6 @@ from meshd.caches import put_or_reset
 from meshd.errors import ConfigError, Denied, ResponseFlag
 from meshd.net.address import Address
 from meshd.protocol.snapshot import packs
-from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX
 from meshd.protocol.snapshot.catalog import Catalog, TrackedCatalog, catalog_of
 from meshd.protocol.snapshot.chains import select_listener
 from meshd.protocol.snapshot.cluster import Cluster, Peer
@@ -59,10 +58,9 @@ OpenChains = Iterable[tuple[Listener, FilterChain]]
 
 @attrs.define(eq=False)
 class _UsedListener:
-    """A listener in use: its address, and the keys of its filter chains for server names."""
+    """A listener in use: as the packs had it, and the keys of its filter chains for server names."""
 
-    host: str
-    port: int
+    listener: Listener
     keys: set[str] = attrs.Factory(set)
 
 
@@ -154,11 +152,10 @@ class LoadedServices:
         self.routes = LoadedRoutes(catalog, deps, kept)
         self._deps = deps
         self._limits = None if snapshot.process is None else snapshot.process.limits
-        self._namespace = snapshot.telemetry.node.namespace
         self.listeners: dict[str, CompiledListener] = {}
         self._used_listeners: dict[str, _UsedListener] = {}
         self._finders: dict[str, HostFinder] = {}
-        self._destinations: dict[Address, tuple[Listener, ...]] = {}
+        self._destinations: dict[tuple[Address, str], tuple[tuple[Listener, ...], Listener | None]] = {}
 
     @property
     def catalog(self) -> TrackedCatalog:
@@ -205,16 +202,13 @@ class LoadedServices:
             for name, previous in before._used_listeners.items():
                 if not sweep or (name, "") in used:
                     keys = {key for key in previous.keys if not sweep or (name, key) in used}
-                    in_use[name] = _UsedListener(previous.host, previous.port, keys)
+                    in_use[name] = _UsedListener(previous.listener, keys)
         for listener, chain in open_chains:
-            in_use.setdefault(listener.name, _UsedListener(listener.host, listener.port)).keys.update(
-                chain.match.server_names
-            )
-        for name, each in in_use.items():
+            in_use.setdefault(listener.name, _UsedListener(listener)).keys.update(chain.match.server_names)
+        for each in in_use.values():
             with self._reporting(sweep=sweep):
-                for listener in self._listeners_at(each.host, each.port):
-                    if listener.name == name:
-                        self._compile(listener, each.keys)
+                if (present := self._present_version(each.listener)) is not None:
+                    self._compile(present, each.keys)
 
     def load_clusters(self, names: Iterable[str], *, sweep: bool) -> tuple[ClusterEndpoints, ...]:
         """The ``members`` of the clusters in use. Raises as ``inherit``."""
@@ -261,25 +255,27 @@ class LoadedServices:
 
     # Listeners.
 
-    def listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None:
-        """Select and compile the listener of a captured connection. ``others``: those that are not in packs.
+    def listener_for(self, destination: Address, owner: str, others: Iterable[Listener]) -> Listener | None:
+        """Select and compile the listener of a captured connection.
+
+        Args:
+            destination: The address that the client has called.
+            owner: The service whose virtual address this is, or "".
+            others: The listeners that are not in packs.
 
         Raises:
-            Denied: it cannot be read or compiled.
+            ConfigError: it cannot be read or compiled.
         """
-        try:
-            return self._listener_for(destination, others)
-        except ConfigError as error:
-            raise Denied(self.report(error)) from error
-
-    def _listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None:
-        host, port = destination.host, destination.port
-        packed = self._destinations.get(destination)
-        if packed is None:
-            packed = self._listeners_at(host, port) or self._listeners_at("", port)
-            put_or_reset(self._destinations, destination, packed, _MAX_CACHED_DESTINATIONS)
-        selected = select_listener((*packed, *others), host, port)
-        for listener in packed:
+        host, port, catalog = destination.host, destination.port, self.catalog
+        found = self._destinations.get((destination, owner))
+        if found is None:
+            service = catalog.first(packs.SERVICE_ADDRESS, packs.listener_key(host, port)) or owner
+            of_service = catalog.service_listener(service, port) if service else None
+            found = catalog.listeners(host, port) or (() if of_service else catalog.listeners("", port)), of_service
+            put_or_reset(self._destinations, (destination, owner), found, _MAX_CACHED_DESTINATIONS)
+        packed, of_service = found
+        selected = select_listener((*packed, *others), host, port, of_service)
+        for listener in filter(None, (*packed, of_service)):
             if listener is selected:
                 self.routes.used.add((listener.name, ""))
                 if listener.name not in self.listeners:
@@ -287,32 +283,34 @@ class LoadedServices:
         return selected
 
     def add_server_name(self, name: str, server_name: str) -> None:
-        """Add the filter chains for a server name to a listener that is ``partial``. Raises as ``listener_for``."""
+        """Add the filter chains for a server name to a listener that is ``partial``.
+
+        Raises:
+            Denied: they cannot be read or compiled.
+        """
         in_use, keys = self._used_listeners[name], packs.keys_for(server_name.lower())
         try:
             key = next((key for key in keys if self.catalog.get(packs.CHAIN, name, key)), "")
             self.routes.used.add((name, key))
             if key and key not in in_use.keys:
-                listener = next(each for each in self._listeners_at(in_use.host, in_use.port) if each.name == name)
-                self._compile(listener, in_use.keys | {key})
+                self._compile(in_use.listener, in_use.keys | {key})
         except ConfigError as error:
             raise Denied(self.report(error)) from error
 
-    def _listeners_at(self, host: str, port: int) -> tuple[Listener, ...]:
-        listeners = self.catalog.listeners(host, port)
-        if listeners or not host.startswith(VIRTUAL_PREFIX):
-            return listeners
-        # Loaded here because only sidecars that resolve names of the mesh get such connections.
-        from meshd.proxy.dns.records import packed_virtual_listeners
-
-        return packed_virtual_listeners(self.catalog, Address(host, port), self._namespace)
+    def _present_version(self, listener: Listener) -> Listener | None:
+        if listener.service:
+            return self.catalog.service_listener(listener.service, listener.port)
+        return next(
+            (each for each in self.catalog.listeners(listener.host, listener.port) if each.name == listener.name), None
+        )
 
     def _compile(self, listener: Listener, keys: set[str]) -> None:
         whole = self.catalog.with_chains(listener, sorted(keys))
         whole = whole if self._limits is None else with_limits(whole, self._limits)
         compiled = compile_listener(whole, self.selector, self.routes.context, self._deps)
-        self.listeners[listener.name] = attrs.evolve(compiled, partial=any(map(packs.is_separate, listener.chains)))
-        self._used_listeners[listener.name] = _UsedListener(listener.host, listener.port, keys)
+        is_partial = not listener.service and any(map(packs.is_separate, listener.chains))
+        self.listeners[listener.name] = attrs.evolve(compiled, partial=is_partial)
+        self._used_listeners[listener.name] = _UsedListener(listener, keys)
 
     # Clusters.
 

@@ -85,6 +85,7 @@ IGNORED = {
         Cluster.service_name Cluster.service_namespace Cluster.tcp_refusal Cluster.addresses Endpoint.peer
         ChallengeResponses.responses Snapshot.trust_domain
     """,
+    "It moves the listeners of services, which robustness/right_service checks.": "Listener.kept_addresses",
     "Envoy's retries cannot depend on who has sent a response.": "Cluster.opaque",
     "It only explains a decision or an error of meshd's own proxy.": """
         FilterChain.strict TcpProxy.missing Forward.missing Cluster.tls_reason Cluster.health_problem Cluster.rules

@@ -307,7 +307,10 @@ async def test_loaded_listeners_have_the_limits_and_the_overload_of_the_proxy(nu
     sidecar = await Sidecar.start(nursery, snapshot)
     sidecar.engine._active.refuse(active=True)
     assert await sidecar.reached("10.96.0.1:80", request("web")) == "overloaded"
-    assert sidecar.engine.config.listeners["0.0.0.0_80"].listener.chains[0].http.limits.max_headers == 7
+    assert (
+        sidecar.engine.config.listeners["web.default.svc.cluster.local:80"].listener.chains[0].http.limits.max_headers
+        == 7
+    )
 
 
 @pytest.mark.slow

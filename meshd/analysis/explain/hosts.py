@@ -9,10 +9,11 @@ import attrs
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Decision
 from meshd.analysis.explain.first_hop import DecidingProxy
-from meshd.analysis.explain.request import Call, Protocol
+from meshd.analysis.explain.request import Call, Protocol, Tls
 from meshd.config.model.discovery.services import Service, hidden_host_reason
 from meshd.config.model.hosts import covers, domains, is_ip
 from meshd.net.address import is_ip_literal
+from meshd.protocol.snapshot.addresses import first_clusters, needs_virtual
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     ALLOW_ANY,
@@ -35,18 +36,34 @@ def has_host_name(service: Service, name: str, proxy: DecidingProxy) -> bool:
 
 def resolve_call_address(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Call:
     """A call with the address of its host, if a sidecar uses addresses to distinguish services."""
-    if proxy.mode is not Direction.OUTBOUND or call.address or is_ip_literal(call.host):
+    if proxy.mode is not Direction.OUTBOUND or call.address:
         return call
-    services = config.view(proxy.scope).services.values()
-    service = next((each for each in services if has_host_name(each, call.host, proxy)), None)
-    address = "" if service is None else _service_address(config, call, service)
-    return attrs.evolve(call, address=address) if address else call
+    service = _find_service(config, proxy, call.url_host) or _find_service(config, proxy, call.host)
+    if service is None:
+        return call
+    if address := _service_address(config, call, service):
+        return attrs.evolve(call, address=address)
+    has_virtual_address = any(map(needs_virtual, first_clusters(config.view(proxy.scope).clusters(service)).values()))
+    return attrs.evolve(call, service=service.host) if has_virtual_address or service.headless else call
+
+
+def _find_service(config: MeshConfiguration, proxy: DecidingProxy, name: str) -> Service | None:
+    """As in DNS, a full name comes first, then a short one, and then the longest wildcard."""
+    if not name or is_ip_literal(name):
+        return None
+    view = config.view(proxy.scope)
+    matching = (each for each in view.services.values() if has_host_name(each, name, proxy))
+    service = view.services.get(name) or min(
+        matching, key=lambda each: ("*" in each.host, -len(each.host)), default=None
+    )
+    return service and view.services.get(view.aliases.get(service.host, ""), service)
 
 
 def _service_address(config: MeshConfiguration, call: Call, service: Service) -> str:
     if not service.headless:
         return next(filter(is_ip, service.addresses), "")
-    if call.protocol is not Protocol.TCP:
+    port = service.port(call.port)
+    if call.protocol is not Protocol.TCP and call.tls is Tls.PLAINTEXT and (port is None or port.protocol.may_be_http):
         # Requests contain their host. An address would select one workload.
         return ""
     backends = dict(config.mesh.backends[service.host, service.namespace]).get(call.port, ())

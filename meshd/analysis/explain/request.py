@@ -100,6 +100,10 @@ class Call:
     client: str = ""
     caller: Peer | None = None
     """The labels and namespace of the caller, from its own sidecar."""
+    url_host: str = ""
+    """The host that the client resolves, if the Host header names another one."""
+    service: str = ""
+    """The service that the client names, if ``address`` is unknown."""
 
     @property
     def host(self) -> str:
@@ -141,6 +145,7 @@ class Call:
         # Only TLS has a server name.
         tls = _parse_choice(Tls, options.tls, Tls.TLS if scheme == "https" or options.sni else Tls.PLAINTEXT, "--tls")
         address, port = _destination_address(authority, scheme, options.address)
+        url_host = split_authority(authority)[0] if host_headers else ""
         if host_headers:
             authority = host_headers[-1]
         host = split_authority(authority)[0]
@@ -164,6 +169,7 @@ class Call:
             alpn=_parse_alpn(options.alpn, tls, WEB_ALPN[protocol] if as_browser else MESH_OFFERS[protocol]),
             peer=_parse_spiffe_id(options.peer),
             client=_parse_ip(options.client, "--client"),
+            url_host=url_host,
         )
 
 

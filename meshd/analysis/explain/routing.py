@@ -34,7 +34,14 @@ from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
-from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
+from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip, virtual_addresses
+from meshd.protocol.snapshot.chains import (
+    ConnectionProperties,
+    select_chain,
+    select_listener,
+    service_listeners_by_address,
+    whole_port_owner,
+)
 from meshd.protocol.snapshot.filters import (
     Cors,
     ExternalAuthorization,
@@ -44,7 +51,7 @@ from meshd.protocol.snapshot.filters import (
     InsertedFilter,
     TokenRules,
 )
-from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations, Recorder, Step
 from meshd.protocol.snapshot.matching import (
     NoRoute,
@@ -55,7 +62,7 @@ from meshd.protocol.snapshot.matching import (
     strip_trailing_dot,
     text,
 )
-from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, service_listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
 from meshd.proxy.http.headers import ForwardingHeaders
@@ -140,7 +147,7 @@ def accept_connection(
         reason = f"no listener accepts connections to {destination}{_other_listeners_hint(snapshot)}"
         record(Step("listener", -1, matched=False, because=reason))
         return end_decision(decision, Verdict.NO_LISTENER, reason), None
-    record(Step("listener", -1, matched=True, because=_listener_reason(listener, call), name=listener.name))
+    record(Step("listener", -1, matched=True, because=_listener_reason(snapshot, listener, call), name=listener.name))
     decision = attrs.evolve(decision, listener=listener.name)
     chain = select_chain(listener, connection_facts(call), record)
     if chain is None:
@@ -172,7 +179,30 @@ def find_listener(snapshot: Snapshot, direction: Direction, call: Call) -> Liste
     """The listener of a proxy that gets the call."""
     if direction is Direction.INBOUND:
         return next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
-    return select_listener(snapshot.listeners, call.address, call.port)
+    listeners = snapshot.listeners
+    if call.address:
+        virtual = virtual_addresses(snapshot.clusters) if call.address.startswith(VIRTUAL_PREFIX) else {}
+        of_service = service_listeners_by_address(listeners, virtual).get((canonical_ip(call.address), call.port))
+    else:
+        name = service_listener(call.service, call.port)
+        of_service = next((each for each in listeners if each.name == name), None)
+    shared = select_listener(listeners, call.address, call.port)
+    # Users and their tests know Istio's names, so the listener of a service appears only where it makes a difference.
+    if of_service is None or (shared and _target(snapshot, shared, call) == _target(snapshot, of_service, call)):
+        return shared
+    return select_listener(listeners, call.address, call.port, of_service)
+
+
+def _target(snapshot: Snapshot, listener: Listener, call: Call) -> TcpProxy | str | None:
+    """The destination of a connection, or the name of a request's virtual host."""
+    chain = select_chain(listener, connection_facts(call))
+    if chain is None or chain.http is None:
+        return chain.tcp if chain else None
+    if chain.http.virtual_host:
+        return chain.http.virtual_host
+    table = next((each for each in snapshot.route_tables if each.name == chain.http.route_table), None)
+    host = select_virtual_host(table, call.authority.encode(errors="surrogateescape")) if table else None
+    return host.name if host else None
 
 
 def connection_facts(call: Call) -> ConnectionProperties:
@@ -193,7 +223,7 @@ def _other_listeners_hint(snapshot: Snapshot) -> str:
     return f"; there are listeners for port {first_names(map(str, ports), 10)}"
 
 
-def _listener_reason(listener: Listener, call: Call) -> str:
+def _listener_reason(snapshot: Snapshot, listener: Listener, call: Call) -> str:
     if listener.direction is Direction.INBOUND:
         return f"all incoming connections, here for port {call.port}"
     if listener.port != call.port:
@@ -201,7 +231,11 @@ def _listener_reason(listener: Listener, call: Call) -> str:
             f"there is no listener for {call.address or 'any address'} port {call.port}, so the default one "
             "accepts the connection"
         )
-    return f"connections to {listener.host or 'any address'} port {listener.port}"
+    reason = f"connections to {listener.service or listener.host or 'any address'} port {listener.port}"
+    shared = select_listener(snapshot.listeners, "", call.port) if listener.service and not call.address else None
+    if shared is not None and (owner := whole_port_owner(shared)) not in {"", listener.service}:
+        reason += f"; but captured connections go to {owner} unless the sidecar has resolved the name (--dns)"
+    return reason
 
 
 def _tls_error(tls: DownstreamTls | None, call: Call) -> str:

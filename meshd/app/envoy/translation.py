@@ -28,9 +28,9 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address, is_ip_literal, is_wildcard_host
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
-from meshd.proxy.config import with_shared_tcp_ports
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 
@@ -87,8 +87,7 @@ class SnapshotTranslator:
         return attrs.evolve(self._last[1], version=snapshot.version)
 
     def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
-        if self.limits.connect:
-            snapshot = with_shared_tcp_ports(snapshot)
+        snapshot = with_service_listeners(snapshot)
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             # A listener of Envoy can have a second address, so it needs no copy.
             others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)

@@ -8,13 +8,14 @@ import attrs
 
 from meshd.app.settings import ServiceBind
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE, outbound_cluster
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH_CHAIN, outbound_cluster, service_listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
-HTTP_MATCH = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=("http/1.1", "h2c"))
+_FULL_NAME, _SHORT_NAME, _OTHER_NAMESPACE = range(3)
 
 
 def listener_name(bind: ServiceBind) -> str:
@@ -28,14 +29,16 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
     Requests for an unknown service get status 404, and the connection is closed.
     """
     binds = tuple(binds)
-    extended = with_bound_services(snapshot, binds)
+    if not binds:
+        return snapshot
+    extended = with_bound_services(with_service_listeners(snapshot), binds)
     by_name = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(extended, bind)}
     if by_name:
         clusters, groups = zip(*by_name.values(), strict=True)
         snapshot = attrs.evolve(snapshot, clusters=snapshot.clusters + clusters, endpoints=snapshot.endpoints + groups)
         extended = attrs.evolve(extended, clusters=extended.clusters + clusters)
     added = tuple(_listener(extended, bind) for bind in binds)
-    return attrs.evolve(snapshot, listeners=snapshot.listeners + added) if added else snapshot
+    return attrs.evolve(snapshot, listeners=snapshot.listeners + added)
 
 
 def with_bound_services(snapshot: Snapshot, binds: Sequence[ServiceBind], *, similar: bool = False) -> Snapshot:
@@ -65,12 +68,13 @@ def with_bound_services(snapshot: Snapshot, binds: Sequence[ServiceBind], *, sim
         names += (
             (*catalog.get(packs.LIKE, ""), *catalog.get(packs.LIKE, host[: packs.PREFIX_LENGTH])) if similar else ()
         )
-        tables.append(catalog.table(str(bind.port), catalog.hosts_for(host)))
+        tables.append(table := catalog.table(str(bind.port), catalog.hosts_for(host)))
+        names += (outbound_cluster(bind.port, "", each.service) for each in (table.virtual_hosts if table else ()))
     clusters = catalog.clusters(names)
-    rules = (rule for each in clusters for rule in catalog.get(packs.RULE, each.name)[:1])
+    listeners = (catalog.service_listener(each.service, each.port) for each in clusters)
     return attrs.evolve(
         snapshot,
-        listeners=(*(Listener(name, 0, Direction.OUTBOUND, (chain,)) for name, chain in rules), *snapshot.listeners),
+        listeners=(*filter(None, listeners), *snapshot.listeners),
         route_tables=(*filter(None, tables), *snapshot.route_tables),
         clusters=(*clusters, *snapshot.clusters),
         endpoints=tuple(EndpointGroup(each.name, catalog.endpoints(each.name)) for each in clusters if each.headless),
@@ -108,30 +112,34 @@ def _workload_cluster(snapshot: Snapshot, bind: ServiceBind) -> Iterator[tuple[C
 
 
 def _listener(snapshot: Snapshot, bind: ServiceBind) -> Listener:
-    name = listener_name(bind)
-    cluster = _service_cluster(snapshot, bind)
-    http = _http_chain(snapshot, bind)
-    fallback = _tcp_chain(snapshot, cluster, name)
-    if http is None or cluster is None or not cluster.client_protocol:
-        return Listener(name, bind.port, Direction.OUTBOUND, (http or fallback,))
-    # The protocol is unknown, so it is detected from the first bytes.
-    return Listener(
-        name, bind.port, Direction.OUTBOUND, (attrs.evolve(http, match=HTTP_MATCH),), default_chain=fallback
-    )
+    """The listener of the bind's service, with a socket."""
+    name, cluster, host = listener_name(bind), _service_cluster(snapshot, bind), _virtual_host(snapshot, bind)
+    service = "" if cluster is None else cluster.name.rpartition("|")[2]
+    if host is not None and (cluster is None or _distance(snapshot, bind, cluster) == _OTHER_NAMESPACE):
+        # Aliases and addresses are only in route tables.
+        service = host.service
+    wanted = service_listener(service, bind.port)
+    listener = next((each for each in snapshot.listeners if each.name == wanted), None)
+    if listener is None:
+        return Listener(name, bind.port, Direction.OUTBOUND, (_direct_chain(bind, host, cluster),))
+    chains, default = listener.chains, listener.default_chain
+    if default is not None and default.name == PASSTHROUGH_CHAIN:
+        # A port for HTTP has no other destination here, and so needs no detection.
+        chains, default = (attrs.evolve(chains[0], match=FilterChainMatch()),), None
+    return Listener(name, bind.port, Direction.OUTBOUND, chains, default_chain=default)
 
 
-def _http_chain(snapshot: Snapshot, bind: ServiceBind) -> FilterChain | None:
-    for table in snapshot.route_tables:
-        host = _virtual_host(table, bind) if table.name == str(bind.port) else None
-        if host is not None:
-            manager = HttpManager(route_table=table.name, virtual_host=host.name)
-            return FilterChain(listener_name(bind), http=manager)
-    return None
+def _direct_chain(bind: ServiceBind, host: VirtualHost | None, cluster: Cluster | None) -> FilterChain:
+    """For a name that is no imported service: the host of a VirtualService, its destination, or one workload."""
+    if host is not None:
+        return FilterChain(listener_name(bind), http=HttpManager(route_table=str(bind.port), virtual_host=host.name))
+    tcp = TcpProxy.to(BLACK_HOLE) if cluster is None else TcpProxy.to(cluster.name, cluster.tcp_refusal)
+    return FilterChain(listener_name(bind), tcp=tcp)
 
 
-def _virtual_host(table: RouteTable, bind: ServiceBind) -> VirtualHost | None:
-    wanted = bind.host.lower()
-    return next((host for host in table.virtual_hosts if wanted in host.domains), None)
+def _virtual_host(snapshot: Snapshot, bind: ServiceBind) -> VirtualHost | None:
+    hosts = (host for table in snapshot.route_tables if table.name == str(bind.port) for host in table.virtual_hosts)
+    return next((host for host in hosts if bind.host.lower() in host.domains), None)
 
 
 def _service_cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
@@ -145,28 +153,18 @@ def _service_cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
         and cluster.name.startswith("outbound|")
         and wanted in names_of_service(cluster)
     ]
-    proxy_namespace = snapshot.telemetry.node.namespace
-    return next(
-        (each for each in clusters if each.service_namespace == proxy_namespace), clusters[0] if clusters else None
-    )
+    return min(clusters, key=lambda each: _distance(snapshot, bind, each), default=None)
+
+
+def _distance(snapshot: Snapshot, bind: ServiceBind, cluster: Cluster) -> int:
+    """The priority of a service among those with the name of a bind. As in DNS, a full name comes first."""
+    if cluster.service == bind.host.lower():
+        return _FULL_NAME
+    is_near = "." in bind.host or cluster.service_namespace == snapshot.telemetry.node.namespace
+    return _SHORT_NAME if is_near and cluster.service != cluster.service_name else _OTHER_NAMESPACE
 
 
 def names_of_service(cluster: Cluster) -> tuple[str, ...]:
     """The accepted names of a service, or of one of its workloads, whose cluster has the full name."""
     short = cluster.service_name
     return (cluster.service, short, f"{short}.{cluster.service_namespace}", cluster.name.rpartition("|")[2])
-
-
-def _tcp_chain(snapshot: Snapshot, cluster: Cluster | None, name: str) -> FilterChain:
-    cluster_name = BLACK_HOLE if cluster is None else cluster.name
-    direct = TcpProxy.to(cluster_name, "" if cluster is None else cluster.tcp_refusal)
-    return FilterChain(name, tcp=_rule_for(snapshot, cluster_name) or direct)
-
-
-def _rule_for(snapshot: Snapshot, cluster: str) -> TcpProxy | None:
-    """The destination of captured connections for a service, according to its ``tcp`` rules.
-
-    Their filter chain has the name of the cluster.
-    """
-    chains = (chain for listener in snapshot.listeners for chain in listener.every_chain if chain.name == cluster)
-    return next((chain.tcp for chain in chains if chain.tcp is not None), None)

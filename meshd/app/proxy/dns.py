@@ -21,41 +21,13 @@ from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_h
 from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
 from meshd.net.handover import BoundSocket
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, to_virtual_ipv6
-from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.dns.records import Names, NameTable, table_of, with_virtual_listeners
+from meshd.proxy.dns.leases import AddressLeases
+from meshd.proxy.dns.records import Names
 from meshd.proxy.dns.server import DnsServer
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import DnsLimits
 
 logger = logging.getLogger(__name__)
-
-
-@attrs.define(eq=False)
-class ServiceNames:
-    """The DNS names of the current configuration. Called with each configuration before it is tried."""
-
-    namespace: str
-    _candidate: tuple[str, NameTable] | None = attrs.field(default=None, init=False)
-    _table: NameTable | None = attrs.field(default=None, init=False)
-
-    def adapt(self, snapshot: Snapshot) -> Snapshot:
-        """The snapshot with listeners for virtual addresses."""
-        if snapshot.packs:
-            # The engine finds the names and listeners in packs when they are used.
-            return snapshot
-        table = table_of(snapshot, self.namespace)
-        self._candidate = (snapshot.version, table)
-        return with_virtual_listeners(snapshot, table)
-
-    def current(self, engine: Engine) -> Names | None:
-        """The current names; None before there is any configuration."""
-        live = engine.config
-        if live is not None and live.services is not None:
-            self._candidate = self._table = None
-            return live.names()
-        if self._candidate is not None and live is not None and live.snapshot.version == self._candidate[0]:
-            self._table = self._candidate[1]
-        return self._table
 
 
 @attrs.frozen
@@ -80,7 +52,7 @@ class NamingNetwork(Protocol):
 
 
 def open_dns(
-    settings: SidecarSettings, names: ServiceNames, deps: ProcessDependencies, engine: Engine, limits: DnsLimits
+    settings: SidecarSettings, leases: AddressLeases, deps: ProcessDependencies, engine: Engine, limits: DnsLimits
 ) -> tuple[Callable[[], Awaitable[None]], ...]:
     """Bind UDP and TCP at one port. Returns the server.
 
@@ -102,7 +74,7 @@ def open_dns(
     network = deps.network if isinstance(deps.network, NamingNetwork) else None
 
     def current_names() -> Names | None:
-        current = names.current(engine)
+        current = None if engine.config is None else leases.recording(engine.config.names())
         if network is not None and current is not None:
             current = network.with_local_names(current)
         return Ipv6Names(current) if prefers_ipv6 and current is not None else current

@@ -49,8 +49,8 @@ from meshd.proxy.upstream.inbound import (
 )
 
 if TYPE_CHECKING:
-    from meshd.app.proxy.dns import ServiceNames
     from meshd.app.proxy.health import Application
+    from meshd.proxy.dns.leases import AddressLeases
     from meshd.proxy.engine import Engine
 
 logger = logging.getLogger(__name__)
@@ -102,17 +102,17 @@ class SidecarRole:
     _invalid_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
     """The binds without a destination, and the ports that their services have."""
     _has_ipv6_outbound: bool = attrs.field(default=False, init=False)
-    _names: ServiceNames | None = attrs.field(init=False)
+    _names: AddressLeases | None = attrs.field(init=False)
     application: Application | None = attrs.field(init=False)
     """None if this sidecar only sends requests."""
 
     @_names.default
-    def _make_names(self) -> ServiceNames | None:
+    def _make_names(self) -> AddressLeases | None:
         if self.settings.dns is None:
             return None
-        from meshd.app.proxy.dns import ServiceNames
+        from meshd.proxy.dns.leases import AddressLeases
 
-        return ServiceNames(self.settings.workload.namespace)
+        return AddressLeases()
 
     @application.default
     def _make_application(self) -> Application | None:
@@ -193,8 +193,6 @@ class SidecarRole:
                 access = self.settings.control if self.settings.control.url else None
                 if access is not None:
                     logger.info("this machine has joined a mesh", extra={"control": access.url})
-                    if self._names is not None:
-                        self._names.namespace = self.settings.workload.namespace
             return None if access is None else self._control_feed(access, self.state(deps), deps, proxy)
 
         return JoiningFeed(find, plain)
@@ -238,6 +236,7 @@ class SidecarRole:
             app_host=self._application_host(),
             group=workload.group,
             envoy=bool(self.settings.envoy),
+            dns=self.settings.dns is not None,
         )
         paths = tuple(str(path) for path in self.settings.config)
         agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
@@ -271,6 +270,7 @@ class SidecarRole:
             anywhere=inbound is not None and advertised is None,
             group=workload.group,
             envoy=bool(self.settings.envoy),
+            dns=self.settings.dns is not None,
         )
         identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         feed = control.create_control_feed(access, identity, self.settings, deps, proxy, inbound=inbound)

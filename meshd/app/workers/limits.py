@@ -156,7 +156,7 @@ class Slots:
 
         Existing names keep their slots.
         """
-        wanted = [f"listener {each.name}" for each in snapshot.listeners]
+        wanted = [f"listener {each.name}" for each in snapshot.listeners if not each.service]
         wanted += [f"cluster {each.name}" for each in snapshot.clusters if each.limits.breakers()]
         assigned = {name: self._taken[name] for name in wanted if name in self._taken}
         used = set(assigned.values())

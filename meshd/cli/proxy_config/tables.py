@@ -47,7 +47,7 @@ def listener_rows(snapshot: Snapshot) -> Iterator[Row]:
         kinds = [f"{'HTTP' if chain.http else 'TCP'}{' over TLS' if chain.tls else ''}" for chain in each.every_chain]
         yield {
             "name": each.name,
-            "address": each.host or "*",
+            "address": each.service or each.host or "*",
             "port": each.port,
             "direction": each.direction.value,
             "takes": ", ".join(dict.fromkeys(kinds)),

@@ -68,4 +68,6 @@ def with_pod_addresses(half: SnapshotHalf, group: EndpointGroup, trust_domains: 
     snapshot = half.snapshot
     if not group.endpoints:
         return half
-    return half.with_destinations(tuple(map(secured, snapshot.clusters)), by_cluster((*snapshot.endpoints, group)))
+    return half.evolve(
+        clusters=tuple(map(secured, snapshot.clusters)), endpoints=by_cluster((*snapshot.endpoints, group))
+    )

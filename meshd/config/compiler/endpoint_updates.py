@@ -100,7 +100,7 @@ def complete_outbound(mesh: Mesh, outbound: StaticOutbound, flow: MeshDataflow) 
     else:
         all_groups = flow.call(_endpoints, mesh, (outbound.shared_view, None), flow)
         groups = tuple([each for each in all_groups if each.cluster in routed])
-    return outbound.half.with_destinations(outbound.clusters(mesh.health_problems), outbound.endpoints(groups))
+    return outbound.half.evolve(clusters=outbound.clusters(mesh.health_problems), endpoints=outbound.endpoints(groups))
 
 
 def _position(groups: Sequence[EndpointGroup], cluster: str) -> int | None:

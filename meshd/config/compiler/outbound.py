@@ -2,11 +2,11 @@
 
 Source: Istio's ``pilot/pkg/networking/core/listener.go`` (``buildSidecarOutboundListeners``).
 
-HTTP services share ``0.0.0.0_PORT``. Other services have a listener of their own if they have an address; without
-one, or with a CIDR, they share that of the port. One listener distinguishes its services by address range, server
-name and detected protocol. If two cannot be distinguished, the older service gets the connections. Connections
-without a chain are handled like those to unknown hosts. The port of a Sidecar's egress listener serves only what this
-listener imports.
+Each port of a service has its own listener (``services.py``). This module adds Istio's listeners, which belong to an
+address or a port. At ``0.0.0.0_PORT``, the Host header, the server name or an address range selects a service. Only a
+ServiceEntry that callers cannot name by an address takes the other connections. If two services cannot be distinguished,
+the older one gets the connections. Connections without a chain are handled like those to unknown hosts. The port of a
+Sidecar's egress listener serves only what this listener imports.
 
 Only one listener has a socket, ``virtualOutbound``, besides those with a configured port of their own. The others
 apply to connections that were captured on their way to a service.
@@ -25,7 +25,7 @@ from meshd.config.compiler.dataflow import MeshDataflow, backends_of
 from meshd.config.compiler.endpoints import knows_unready_endpoints
 from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
-from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP, TLS
+from meshd.config.compiler.inbound import PLAIN, TLS
 from meshd.config.compiler.ports import bindable_listeners
 from meshd.config.compiler.routes.hosts import (
     LEGACY_PORT,
@@ -35,13 +35,21 @@ from meshd.config.compiler.routes.hosts import (
     with_session_affinity,
 )
 from meshd.config.compiler.routes.tcp import connection_match, tcp_chains, tls_chains
+from meshd.config.compiler.services import (
+    ANY_CONNECTION,
+    SNIFFED_HTTP,
+    ConnectionRules,
+    compile_service_listeners,
+    detection_timeout,
+    has_waypoint,
+)
 from meshd.config.compiler.telemetry.tracing import with_tracing
 from meshd.config.compiler.tls import secret_refs, web_tls
-from meshd.config.compiler.view import ProxyView, SharedView
+from meshd.config.compiler.view import SERVICE_LISTENERS_SINCE, ProxyView, SharedView
 from meshd.config.compiler.visibility import replaced_routes
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode
 from meshd.config.model.discovery.services import NO_ADDRESS, Port, Protocol, Service, Source, protocol_of
-from meshd.config.model.hosts import NameIndex, is_ip
+from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
@@ -49,6 +57,7 @@ from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot import names
+from meshd.protocol.snapshot.addresses import is_service, needs_virtual
 from meshd.protocol.snapshot.chains import is_any_address
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, by_name
 from meshd.protocol.snapshot.diff import Replacements, find_replacements
@@ -62,15 +71,11 @@ from meshd.protocol.snapshot.tracing import Tracing
 
 LOOPBACK = "127.0.0.1"
 
-SNIFFED_HTTP = FilterChainMatch(transport_protocol=PLAIN, application_protocols=PLAIN_HTTP)
-
-ANY_CONNECTION = FilterChainMatch()
-
 _BLACK_HOLE: Final = TcpProxy.to(names.BLACK_HOLE)
 _NOT_FOR_WAYPOINT: Final = "not-served-by-waypoint"
 
-AMBIENT_DETECTION_TIMEOUT: Final = 1.0
-"""Seconds. Istio's ztunnel detects no protocols, so in ambient mode a server may speak first on any port."""
+_REGISTRY_DOMAINS: Final = (".service.consul", ".service.nomad")
+"""The domains of the ServiceEntries that meshd creates for a registry. No user has asked for a whole port there."""
 
 
 @attrs.define
@@ -105,13 +110,13 @@ class _Builder:
     view: ProxyView
     entries: dict[tuple[str, int], PendingListener] = attrs.field(factory=dict)
     sniffed: dict[tuple[str, int], tuple[Service, int]] = attrs.field(factory=dict)
-    rules: NameIndex[int] = attrs.field(factory=lambda: NameIndex(()))
+    rules: ConnectionRules = attrs.field(init=False)
 
     def listen(self, egress: Egress) -> None:
         """Add everything of one egress listener."""
         if egress.bind.startswith("unix:"):
             return
-        self.rules = _connection_rules(egress)
+        self.rules = ConnectionRules(self.view, egress)
         if egress.port is not None:
             for service in egress.services:
                 self._add(egress, service, egress.port)
@@ -137,15 +142,13 @@ class _Builder:
             if self.view.scope.ambient:
                 self._http_by_address(service, port)
             return
-        waypoints = self.view.mesh.waypoints if self.view.scope.ambient else None
         for host, range_ in self._addresses(egress, service, port):
             self._add_tcp(egress, service, port, host, range_)
-            if waypoints is not None and waypoints.has_waypoint(service.host, service.namespace):
-                entry = self.entries[host, port.number]
+            if has_waypoint(self.view, service) and (entry := self.entries.get((host, port.number))) is not None:
                 entry.has_waypoint = True
                 if _has_address("", range_) and not entry.locked:
                     # The range selects the service, whatever the server name is.
-                    chains = self._chains(egress, service, port, host, range_, by_name=False)
+                    chains = self._chains(service, port, host, range_, by_name=False)
                     entry.add(tuple(attrs.evolve(each, name=f"{each.name}-{range_}") for each in chains))
 
     def _http_by_address(self, service: Service, port: Port) -> None:
@@ -240,7 +243,11 @@ class _Builder:
         if entry is not None and (entry.locked or entry.server_first != port.server_first):
             return
         auto = port.protocol is Protocol.AUTO
-        chains = self._chains(egress, service, port, host, range_)
+        chains = self._chains(service, port, host, range_)
+        if not (host or range_ or egress.bind or self._takes_whole_port(service)):
+            chains = tuple(each for each in chains if each.match != ANY_CONNECTION)
+            if not (chains or auto or egress.port):
+                return
         if auto and not (entry is not None and entry.sniffed):
             # If HTTP is already detected on this listener, its chain stays.
             chains += (self._sniffed_http(service, port, host),)
@@ -255,20 +262,32 @@ class _Builder:
         entry.sniffed = entry.sniffed or auto
         entry.add(chains)
 
+    def _takes_whole_port(self, service: Service) -> bool:
+        """Whether a service without an address gets the connections to all unknown addresses at its ports."""
+        scope = self.view.scope
+        if scope.reads < SERVICE_LISTENERS_SINCE:
+            return True
+        has_instances = bool(service.selector) or service.source is Source.WORKLOADS
+        if service.registry or (has_instances and service.host.endswith(_REGISTRY_DOMAINS)):
+            return False
+        return not (scope.dns and all(map(needs_virtual, filter(is_service, self.view.clusters(service)))))
+
     def _sniffed_http(self, service: Service, port: Port, host: str) -> FilterChain:
         table = str(port.number)
         if host:
             table = names.virtual_host(service.host, port.number)
             self.sniffed[service.host, port.number] = (service, port.number)
-        return FilterChain(f"{table}-http", SNIFFED_HTTP, http=self.view.manager(table))
+        # The name of a shared chain must not depend on the service that comes first.
+        is_shared = not host and self.view.scope.reads >= SERVICE_LISTENERS_SINCE
+        name = names.listener("", port.number) if is_shared else f"{table}-http"
+        return FilterChain(name, SNIFFED_HTTP, http=self.view.manager(table))
 
     def _chains(
-        self, egress: Egress, service: Service, port: Port, host: str, range_: str, *, by_name: bool = True
+        self, service: Service, port: Port, host: str, range_: str, *, by_name: bool = True
     ) -> tuple[FilterChain, ...]:
         number = port.number if service.port(port.number) else service.only_port or port.number
         cluster = names.outbound_cluster(number, "", service.host)
-        positions = sorted(set(self.rules.overlapping(service.host)))
-        rules = tuple(self.view.bind(egress.rules[index].rule, port.number) for index in positions)
+        rules = self.rules.find(service, port)
         ranges = (range_,) if range_ else ()
         # With an address of its own, the service is identified; otherwise only the server name identifies it.
         shared = bool(range_) or not (host or NO_ADDRESS not in service.addresses_at(port.number))
@@ -288,16 +307,6 @@ def _has_address(host: str, range_: str) -> bool:
     return not is_any_address(host) if host else bool(range_ and connection_match((), (range_,)).prefix_ranges)
 
 
-def _connection_rules(egress: Egress) -> NameIndex[int]:
-    """The positions of the VirtualServices with tls or tcp rules, by host."""
-    return NameIndex(
-        (host, index)
-        for index, bound in enumerate(egress.rules)
-        if bound.rule.resource.tls or bound.rule.resource.tcp
-        for host in bound.hosts
-    )
-
-
 def compile_listeners(view: ProxyView, scope: SidecarScope) -> tuple[list[Listener], Iterable[tuple[Service, int]]]:
     """All outbound listeners of a sidecar, and the services' ports that have a route table of their own."""
     builder = _Builder(view)
@@ -307,10 +316,10 @@ def compile_listeners(view: ProxyView, scope: SidecarScope) -> tuple[list[Listen
         builder.listen_for_external_hosts()
     fallback = FilterChain(names.PASSTHROUGH_CHAIN, tcp=TcpProxy.to(egress_cluster(scope.policy)))
     refusals = builder.refuse_other_connections(scope.services) if view.scope.ambient else ()
-    configured = view.config.protocolDetectionTimeout
-    timeout = configured or (AMBIENT_DETECTION_TIMEOUT if view.scope.ambient else 0.0)
     listeners = [
-        view.flow.call(_intern_listener, _listener(entry, fallback, configured if entry.has_waypoint else timeout))
+        view.flow.call(
+            _intern_listener, _listener(entry, fallback, detection_timeout(view, waypoint=entry.has_waypoint))
+        )
         for entry in builder.entries.values()
     ]
     listeners.append(_virtual_outbound(view, fallback, refusals, dynamic=scope.policy.dynamic))
@@ -324,7 +333,7 @@ def _intern_listener(listener: Listener) -> Listener:
     return listener
 
 
-def _listener(entry: PendingListener, fallback: FilterChain, detection_timeout: float) -> Listener:
+def _listener(entry: PendingListener, fallback: FilterChain, timeout: float) -> Listener:
     """Separate the chain without conditions, which gets all remaining connections.
 
     If there is none, the remaining connections are handled like those to unknown hosts.
@@ -342,7 +351,7 @@ def _listener(entry: PendingListener, fallback: FilterChain, detection_timeout: 
         chains=tuple(chains.values()),
         host=entry.host,
         bound=entry.bound,
-        detection_timeout=detection_timeout if entry.sniffed else 0.0,
+        detection_timeout=timeout if entry.sniffed else 0.0,
         default_chain=default,
     )
 
@@ -406,16 +415,20 @@ def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | Non
         flow: The results of earlier calls.
     """
     # Each part stays the same object as long as a change does not affect it.
-    listeners = flow.call(_listeners, mesh, shared_view, flow)
-    if tracing is not None:
-        listeners = tuple(flow.call(with_tracing, each, tracing, ()) for each in listeners)
-    snapshot = Snapshot(
-        listeners=bindable_listeners(listeners),
+    listening = flow.call(_listening_half, mesh, shared_view, tracing, flow)
+    return listening.evolve(
         route_tables=flow.call(_tables, mesh, shared_view, flow),
         clusters=flow.call(_incremental_clusters, mesh, shared_view, flow),
         secrets=flow.call(_secrets, mesh, shared_view, flow),
     )
-    return SnapshotHalf(snapshot, place=(shared_view, tracing))
+
+
+def _listening_half(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, flow: MeshDataflow) -> SnapshotHalf:
+    """The half with only its listeners, so that a change of a route does not read them again."""
+    listeners = flow.call(_listeners, mesh, shared_view, flow)
+    if tracing is not None:
+        listeners = tuple(flow.call(with_tracing, each, tracing, ()) for each in listeners)
+    return SnapshotHalf(Snapshot(listeners=bindable_listeners(listeners)), place=(shared_view, tracing))
 
 
 class _Capture(NamedTuple):
@@ -442,7 +455,9 @@ def _compile_capture(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) ->
 def _capture_of(view: ProxyView) -> _Capture:
     assert view.sidecar is not None, "a gateway has no outbound side"
     listeners, sniffed = compile_listeners(view, view.sidecar)
-    tables = compile_tables(view, view.sidecar, sniffed)
+    tables = tuple(compile_tables(view, view.sidecar, sniffed))
+    if view.scope.reads >= SERVICE_LISTENERS_SINCE:
+        listeners += compile_service_listeners(view, view.sidecar, tables)
     return _Capture(tuple(sorted(listeners, key=_NAME)), tuple(sorted(tables, key=_NAME)))
 
 
@@ -552,7 +567,7 @@ def _listens_on_endpoints(service: Service) -> bool:
 def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> _Capture | None:
     """The listeners and tables after a change of rules, or with new services.
 
-    No listener may change or disappear, because it may hide the chains of services outside the excerpt.
+    Only the listener of a service may change. Another one may hide the chains of services outside the excerpt.
     """
     listeners, tables = captured
     changed = change.service_hosts(_listens_on_endpoints)
@@ -568,11 +583,12 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
     if not all(map(_is_complete, excerpts)):
         return None
     (old_listeners, old_tables), (new_listeners, new_tables) = (_capture_of(view.with_mesh(each)) for each in excerpts)
-    if any(old is not None for _, old, _ in changed_items(old_listeners, new_listeners, _NAME)):
+    if any(old is not None and not old.service for _, old, _ in changed_items(old_listeners, new_listeners, _NAME)):
         return None
     rules = [each.resource for mesh in excerpts for each in mesh.virtual_services]
     affects_chains = change.changed[SERVICES] or change.moved & routed or any(each.tcp or each.tls for each in rules)
-    if affects_chains and any(find_by_name(listeners, each.name, _NAME) != each for each in old_listeners):
+    shared = (each for each in old_listeners if not each.service)
+    if affects_chains and any(find_by_name(listeners, each.name, _NAME) != each for each in shared):
         return None
     all_listeners = splice(listeners, old_listeners, new_listeners, _NAME)
     all_tables = _splice_tables(tables, old_tables, new_tables)

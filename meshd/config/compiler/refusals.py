@@ -211,7 +211,7 @@ def _refuse_chains(snapshot: Snapshot, refusal: TrafficRefusal, test: ChainTest)
             return chain
         outbound = listener.direction is Direction.OUTBOUND
         if chain.http is None:
-            # ``--bind`` copies only the destination of a chain.
+            # ``--bind`` of an older proxy copies only the destination of a chain.
             closed = TcpProxy(((refusal.name, 1),), missing=((refusal.name, refusal.reason),))
             return attrs.evolve(
                 chain, filters=_with_deny_policy(chain.filters, refusal), tcp=closed if outbound else chain.tcp
@@ -259,6 +259,7 @@ def _refuse_routes(
     """``table_names``: the route tables that may change; None for all."""
     ports = table_ports(snapshot)
     changed: set[str] = set()
+    displaced: set[str] = set()
 
     def refused(table: RouteTable) -> RouteTable:
         of_table = ports[table.name]
@@ -269,6 +270,8 @@ def _refuse_routes(
         exempt = [each for each in exempt if matches_table(each, table.name, of_table)]
         if routes.new_domains:
             hosts = _with_domains(table.virtual_hosts, refusal, routes.new_domains)
+            domains = {each.name: each.domains for each in hosts}
+            displaced.update(each.name for each in table.virtual_hosts if each.domains != domains.get(each.name))
         else:
             hosts = tuple(_refuse_host(each, refusal, routes, exempt, of_table) for each in table.virtual_hosts)
         if hosts == table.virtual_hosts:
@@ -276,10 +279,15 @@ def _refuse_routes(
         changed.add(table.name)
         return RouteTable(table.name, hosts)
 
-    snapshot = attrs.evolve(snapshot, route_tables=tuple(map(refused, snapshot.route_tables)))
-    return with_chains(
-        snapshot, lambda _, chain: _with_http_10(chain) if chain.http and chain.http.route_table in changed else chain
-    )
+    def refused_chain(_listener: Listener, chain: FilterChain) -> FilterChain:
+        if chain.http is None or chain.http.route_table not in changed:
+            return chain
+        if chain.http.virtual_host in displaced:
+            # The listener of a service ignores domains, and would bypass the refusal.
+            chain = attrs.evolve(chain, http=attrs.evolve(chain.http, virtual_host=refusal.name))
+        return _with_http_10(chain)
+
+    return with_chains(attrs.evolve(snapshot, route_tables=tuple(map(refused, snapshot.route_tables))), refused_chain)
 
 
 def table_ports(snapshot: Snapshot) -> dict[str, set[int]]:

@@ -88,6 +88,10 @@ from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.route import Route, Session, VirtualHost
 
 _LOCALITY_LABELS: Final = frozenset({NETWORK, REGION, ZONE, SUBZONE})
+SERVICE_LISTENERS_SINCE: Final = 8
+"""Older proxies derive these listeners themselves, from that of the port."""
+_OUTBOUND_FORMATS: Final = (UNREADY_ENDPOINTS_SINCE - 1, UNREADY_ENDPOINTS_SINCE, SERVICE_LISTENERS_SINCE)
+"""The formats for which the outbound side differs."""
 
 
 @attrs.frozen
@@ -188,7 +192,9 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
         address=scope.address if used.address else "",
         trust_domain=scope.trust_domain,
         ambient=scope.ambient,
-        reads=UNREADY_ENDPOINTS_SINCE if knows_unready_endpoints(scope) else UNREADY_ENDPOINTS_SINCE - 1,
+        dns=scope.dns,
+        envoy=scope.envoy,
+        reads=max(each for each in _OUTBOUND_FORMATS if each <= max(scope.reads, _OUTBOUND_FORMATS[0])),
     )
 
 

@@ -58,6 +58,8 @@ class ProxyAttributes:
     """The newest snapshot format that the proxy's release supports."""
     envoy: bool = False
     """Whether an Envoy handles its traffic."""
+    dns: bool = False
+    """Whether it answers the DNS queries of its application."""
     packs: bool = False
     """Whether it wants the services of a large mesh in packs."""
     ambient: bool = False

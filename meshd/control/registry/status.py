@@ -176,6 +176,7 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         trust_domain=trust_domain,
         group=registration.group,
         envoy=registration.envoy,
+        dns=registration.dns,
     )
 
 

@@ -92,7 +92,9 @@ def listener_place(listener: Listener, listeners: Iterable[Listener]) -> Listene
     elif not is_capturing(listener):
         # A port of ``--bind`` stands for the port of its service.
         ports |= {port for chain in listener.every_chain for port in _service_ports(chain)}
-    names = {listener.name, *(f"{listener.host or WILDCARD_HOST}_{port}" for port in ports)}
+    # In Istio, the listener of the port has the calls that one for a service gets here.
+    host = "" if listener.service else listener.host
+    names = {listener.name, *(f"{host or WILDCARD_HOST}_{port}" for port in ports)}
     return ListenerPlace(
         listener.direction, frozenset(names), frozenset(ports), listener.direction is Direction.INBOUND
     )

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from meshd.envoy.detection import ONLY_HTTP, detected_chain, patches_check_requests
-from meshd.envoy.listeners import MatchedFilterChain, matched_chains
+from meshd.envoy.listeners import MatchedFilterChain, addressed_listeners, matched_chains
 from meshd.envoy.patches import listeners, routes
 from meshd.envoy.patches.attempt import PatchAttempt
 from meshd.envoy.patches.clusters import patch_clusters
@@ -86,7 +86,7 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     tables: dict[str, tuple[TablePlace, bool]] = {}
     result: list[Json] = []
     # In Envoy, the listener for captured IPv6 is a second address of that for IPv4.
-    translated = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
+    translated = tuple(each for each in addressed_listeners(snapshot) if each.name != VIRTUAL_OUTBOUND_IPV6)
     for spec, listener in zip(translated, _content(resources.others[LISTENERS]), strict=True):
         place = listener_place(spec, translated)
         port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0

@@ -67,18 +67,28 @@ _SERVICE_INFIX: Final = ".svc."
 def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
     """The destinations of CONNECT requests, for a client in a namespace."""
     proxies: dict[str, TcpProxy | None] = {}
+    by_short_name: dict[str, TcpProxy | None] = {}
+    by_full_name: dict[str, TcpProxy | None] = {}
     for listener in listeners:
-        if listener.direction is not Direction.OUTBOUND:
+        if listener.direction is not Direction.OUTBOUND or listener.service.startswith(WILDCARD):
+            continue
+        if host := listener.service.lower():
+            tcp = _tunnel_target(listener, ConnectionProperties(listener.port, host, "tls"))
+            by_full_name[f"{host}:{listener.port}"] = tcp
+            by_short_name |= {f"{name}:{listener.port}": tcp for name in _short_names(host, namespace)}
             continue
         if listener.name == VIRTUAL_OUTBOUND:
             proxies[WILDCARD] = _tunnel_target(listener, ConnectionProperties(transport_protocol="tls"))
+            continue
+        if listener.bound and not listener.host:
+            # The port of a ``--bind`` is only for its own clients.
             continue
         ip = "" if is_any_address(listener.host) else listener.host
         properties = ConnectionProperties(listener.port, transport_protocol="tls", destination_ip=ip)
         tcp = _tunnel_target(listener, properties)
         if ip:
             address = f"[{ip}]" if ":" in ip else ip
-            proxies |= {f"{name}:{listener.port}": tcp for name in (address, *_services(listener, namespace))}
+            proxies[f"{address}:{listener.port}"] = tcp
             continue
         proxies[f"*:{listener.port}"] = tcp
         servers = ServerNames(listener)
@@ -87,7 +97,7 @@ def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
             proxies[f"{name}:{listener.port}"] = _tunnel_target(
                 servers.narrowed(host), attrs.evolve(properties, server_name=host)
             )
-    return proxies
+    return proxies | by_short_name | by_full_name
 
 
 def _tunnel_target(listener: Listener, properties: ConnectionProperties) -> TcpProxy | None:
@@ -103,19 +113,14 @@ def _tunnel_target(listener: Listener, properties: ConnectionProperties) -> TcpP
     return chain.tcp
 
 
-def _services(listener: Listener, namespace: str) -> Iterator[str]:
-    """The names of the service whose address a listener has: ``db.shop.svc.cluster.local``, ``db.shop``, ``db``."""
-    targets = (chain.tcp for chain in listener.every_chain if chain.tcp is not None)
-    for host in {
-        cluster.rpartition("|")[2].lower() for tcp in targets for cluster, _ in tcp.clusters if "|" in cluster
-    }:
-        yield host
-        short, inside, _ = host.partition(_SERVICE_INFIX)
-        if inside:
-            yield from (short, f"{short}.svc")
-            name, _, owner = short.partition(".")
-            if owner == namespace:
-                yield name
+def _short_names(host: str, namespace: str) -> Iterator[str]:
+    """``db.shop``, ``db.shop.svc`` and, in its namespace, ``db``."""
+    short, inside, _ = host.partition(_SERVICE_INFIX)
+    if inside:
+        yield from (short, f"{short}.svc")
+        name, _, owner = short.partition(".")
+        if owner == namespace:
+            yield name
 
 
 def connect_route(tcp: TcpProxy) -> Json:

@@ -165,6 +165,8 @@ class Registration:
     """The ports of a container, instead of ``app_port``."""
     sites: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_SITES))
     """The hosts at which gateways publish the first of ``ports``."""
+    dns: bool = False
+    """Whether the sidecar answers the DNS queries of its application."""
 
     @property
     def failure(self) -> str:

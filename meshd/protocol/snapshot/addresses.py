@@ -77,5 +77,10 @@ def allocate(hosts: Iterable[str]) -> dict[str, str]:
         while slot in taken:
             slot = (slot + 1) % SLOTS
         taken.add(slot)
-        addresses[host] = f"{VIRTUAL_PREFIX}{slot // 254}.{slot % 254 + 1}"
+        addresses[host] = address_of_slot(slot)
     return addresses
+
+
+def address_of_slot(slot: int) -> str:
+    """The virtual address with a number below ``SLOTS``."""
+    return f"{VIRTUAL_PREFIX}{slot // 254}.{slot % 254 + 1}"

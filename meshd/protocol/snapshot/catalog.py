@@ -16,11 +16,13 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from meshd.caches import put_newest
-from meshd.protocol.snapshot import packs
+from meshd.protocol.snapshot import legacy, packs
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer, common_peer
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.merkle import parse
+from meshd.protocol.snapshot.names import outbound_cluster, service_listener
 from meshd.protocol.snapshot.packs import PLACES, EntryType, Pack, key_of, place_of
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
@@ -152,8 +154,29 @@ class Catalog:
         """The listeners of exactly this address; "" for all addresses. They may lack chains: see ``with_chains``."""
         return self.get(packs.LISTENER, packs.listener_key(host, port))
 
+    def service_listener(self, host: str, port: int) -> Listener | None:
+        """The listener of a service's port."""
+        listener: Listener | None = self.first(packs.SERVICE_LISTENER, service_listener(host, port))
+        if listener is not None or self.get(packs.WRITTEN_FORMAT, ""):
+            return listener
+        cluster = self.cluster(outbound_cluster(port, "", host))
+        if cluster is None:
+            return None
+        listeners = (each for address in (*cluster.addresses[:1], "") for each in self.listeners(address, port))
+        rules = self.get(packs.RULE, cluster.name)[:1]
+        table = self.table(str(port), self.hosts_for(host.lower()))
+        excerpt = Snapshot(
+            listeners=(
+                *(self.with_chains(each, packs.keys_for(host.lower())) for each in listeners),
+                *(Listener(name, port, Direction.OUTBOUND, (chain,), bound=False) for name, chain in rules),
+            ),
+            route_tables=() if table is None else (table,),
+            clusters=(cluster,),
+        )
+        return next(legacy.service_listeners(excerpt))
+
     def with_chains(self, listener: Listener, keys: Iterable[str]) -> Listener:
-        """A listener with the filter chains for these server names or destinations."""
+        """A listener with the filter chains for these server names."""
         return merge_chains(listener, (chain for key in keys for chain in self.get(packs.CHAIN, listener.name, key)))
 
 

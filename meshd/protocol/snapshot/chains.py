@@ -9,12 +9,12 @@ Source of the rules: Envoy 1.40.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from meshd.protocol.snapshot.addresses import canonical_ip
+from meshd.protocol.snapshot.addresses import OUTBOUND, VIRTUAL_PREFIX, canonical_ip
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
@@ -28,18 +28,21 @@ VIRTUAL_OUTBOUND_IPV6: Final = "virtualOutbound-ipv6"
 """A copy of ``virtualOutbound`` at ``::1``, which a sidecar adds itself."""
 
 
-def select_listener(listeners: Iterable[Listener], host: str, port: int) -> Listener | None:
-    """The listener for a captured connection: the one of the address, or of the port, or ``virtualOutbound``.
+def select_listener(
+    listeners: Iterable[Listener], host: str, port: int, of_service: Listener | None = None
+) -> Listener | None:
+    """The listener for a captured connection: the one of the address, the service, the port, or ``virtualOutbound``.
 
     Args:
         listeners: The listeners of a snapshot.
         host: The IP address to which the client connected; "" if it is unknown.
         port: The port to which it connected.
+        of_service: The listener of the service that this address names, if it has the port.
     """
     fallback: Listener | None = None
     of_port: Listener | None = None
     for listener in listeners:
-        if listener.direction is Direction.INBOUND and listener.name != VIRTUAL_INBOUND:
+        if listener.service or (listener.direction is Direction.INBOUND and listener.name != VIRTUAL_INBOUND):
             continue
         if listener.port == port and (not listener.host or is_any_address(listener.host)):
             of_port = of_port or listener
@@ -47,7 +50,30 @@ def select_listener(listeners: Iterable[Listener], host: str, port: int) -> List
             return listener
         if listener.name == VIRTUAL_OUTBOUND:
             fallback = listener
-    return of_port or fallback
+    # A virtual address with a wrong port must not lead to the service that has all other addresses at that port.
+    if of_port is not None and host.startswith(VIRTUAL_PREFIX) and whole_port_owner(of_port):
+        of_port = None
+    return of_service or of_port or fallback
+
+
+def whole_port_owner(listener: Listener) -> str:
+    """The service that gets all unnamed connections at the listener of a port; "" if there is none."""
+    chains = (each for each in listener.every_chain[-1:] if each.match == FilterChainMatch())
+    return next((each.name.rpartition("|")[2] for each in chains if each.name.startswith(OUTBOUND)), "")
+
+
+def service_listeners_by_address(
+    listeners: Iterable[Listener], virtual: Mapping[str, str]
+) -> dict[tuple[str, int], Listener]:
+    """The listeners of services by IP address and port. ``virtual``: the virtual addresses by host."""
+    of_services = [each for each in listeners if each.service]
+    by_virtual = {(virtual[each.service], each.port): each for each in of_services if each.service in virtual}
+    return by_virtual | {(address, each.port): each for each in of_services for address in each.addresses}
+
+
+def kept_addresses(listeners: Iterable[Listener]) -> dict[str, str] | None:
+    """``Listener.kept_addresses`` by host; None if the proxy answers no DNS queries."""
+    return next((dict(each.kept_addresses) for each in listeners if each.kept_addresses is not None), None)
 
 
 def is_any_address(host: str) -> bool:

@@ -21,7 +21,6 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap
-from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.codec import Codecs, OmittedValue
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
 from meshd.protocol.snapshot.diff import MAX_REPLACEMENTS, find_replacements
@@ -320,10 +319,12 @@ class SnapshotHalf:
         self.allowances = allowances_of(self.snapshot)
         self.bound_ports = frozenset(each.port for each in self.snapshot.listeners if each.bound)
 
-    def with_destinations(self, clusters: tuple[Cluster, ...], endpoints: tuple[EndpointGroup, ...]) -> SnapshotHalf:
-        """The same with other clusters and endpoints. The listeners are not read again."""
+    def evolve(self, **collections: Any) -> SnapshotHalf:
+        """The same with other collections, except for the listeners, which are not read again."""
         other = copy(self)
-        other.snapshot, other._written = attrs.evolve(self.snapshot, clusters=clusters, endpoints=endpoints), {}
+        other.snapshot, other._written = attrs.evolve(self.snapshot, **collections), {}
+        if "secrets" in collections:
+            other.secrets = {secret.name: secret.version for secret in other.snapshot.secrets}
         return other
 
     def written(self, memo: EncodeMemo, reader: int) -> EncodedHalf:

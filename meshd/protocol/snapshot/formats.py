@@ -191,6 +191,9 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("upgrades that a route forbids (upgrade_configs)", 7, "Route.disabled_upgrades", protects=True),
     # Older proxies allow only the protocols in ``HttpManager.upgrades``.
     Feature("", 7, "HttpManager.disabled_upgrades", protects=False),
+    # The compiler gives older proxies no such listeners.
+    Feature("listeners of single services", 8, "Listener.service", "Listener.addresses", protects=True),
+    Feature("", 8, "Registration.dns", "Listener.kept_addresses", protects=False),
 )
 
 

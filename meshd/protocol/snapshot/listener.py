@@ -109,7 +109,7 @@ class HttpManager:
     ``route_table`` is the name of a ``RouteTable``. For an explicit outbound proxy, it is "" and ``route_by_port`` is
     set: the port of the authority selects the table (``9080``). Without a port, the proxy uses the table ``80`` if it
     exists, or else the only table that knows the host. ``virtual_host`` selects one virtual host for all requests,
-    whatever their Host header is (``--bind SERVICE:PORT=ADDR``).
+    whatever their Host header is (``Listener.service``).
     """
 
     route_table: str = ""
@@ -253,6 +253,14 @@ class Listener:
     """TCP keep-alive for the connections of clients, as in ``Cluster``."""
     proxy_senders: tuple[str, ...] | None = None
     """With ``proxy_protocol``: the address blocks from which the addresses in a header count; None for all."""
+    service: str = ""
+    """The host of the only service that it serves. It gets the calls that name this service: by its virtual address, by
+    ``addresses``, or with ``--bind``. ``host`` and ``port`` then only tell which patches apply."""
+    addresses: tuple[str, ...] = ()
+    """With ``service``: the IP addresses that lead to this listener, unless they have one of their own."""
+    kept_addresses: tuple[tuple[str, str], ...] | None = None
+    """Set in ``virtualOutbound`` by a sidecar that answers DNS queries: hosts with virtual addresses that replace the
+    computed ones (``proxy/dns/leases.py``)."""
 
     @property
     def every_chain(self) -> tuple[FilterChain, ...]:

@@ -74,6 +74,11 @@ def listener(address: str, port: int) -> str:
     return f"{address or '0.0.0.0'}_{port}"  # noqa: S104 - a name
 
 
+def service_listener(host: str, port: int) -> str:
+    """``reviews.default.svc.cluster.local:9080``: the listener of a service's port. Istio has none."""
+    return f"{host}:{port}"
+
+
 def policy(namespace: str, name: str) -> str:
     """``ns[default]-policy[reviews]``, as in response code details."""
     return f"ns[{namespace}]-policy[{name}]"

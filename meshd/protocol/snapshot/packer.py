@@ -24,7 +24,7 @@ from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer, common
 from meshd.protocol.snapshot.diff import find_replacements
 from meshd.protocol.snapshot.encoder import EncodeMemo, SnapshotHalf, merge_halves
 from meshd.protocol.snapshot.formats import FORMAT
-from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.merkle import canonical, digest
 from meshd.protocol.snapshot.packs import DIGESTS_PER_LIST, MAX_PACK_SIZE, PLACES, EntryType, Pack, key_of, place_of
@@ -221,6 +221,8 @@ class _Change:
         listeners = self._change_listeners(whole.listeners)
         mark = self._entries(packs.FILTERS, value=True, names=("",))
         self._replace(mark if before.filtered else (), mark if self._filtered else ())
+        if not before.rest.packs:
+            self._replace((), self._entries(packs.WRITTEN_FORMAT, FORMAT, ("",)))
         places, lists = list(before.places), list(before.rest.packs)
         touched = self._removed.keys() | self._added.keys()
         for place in touched:
@@ -360,18 +362,18 @@ class _Change:
         """The entries of a listener and of some of its filter chains."""
         if listener is None:
             return
+        if listener.service:
+            yield from self._entries(packs.SERVICE_LISTENER, listener, (listener.name,))
+            keys = (packs.listener_key(each, listener.port) for each in listener.addresses)
+            yield from self._entries(packs.SERVICE_ADDRESS, listener.service, keys)
+            return
         # With one chain for a server name, the proxy knows that it must read the server name.
         first = next(filter(packs.is_separate, listener.chains), None)
         kept = tuple([chain for chain in listener.chains if chain is first or not packs.is_separate(chain)])
         rest = attrs.evolve(listener, chains=kept)
         yield from self._entries(packs.LISTENER, rest, (packs.listener_key(listener.host, listener.port),))
         for chain in filter(packs.is_separate, chains):
-            assert chain.tcp is not None
-            destinations = (packs.destination_key(name) for name, _ in chain.tcp.clusters)
-            yield from self._entries(packs.CHAIN, chain, (*chain.match.server_names, *destinations), listener.name)
-        for chain in rest.every_chain:
-            if chain.name.startswith("outbound|") and chain.tcp not in (None, TcpProxy.to(chain.name)):
-                yield from self._entries(packs.RULE, (listener.name, chain), (chain.name,))
+            yield from self._entries(packs.CHAIN, chain, chain.match.server_names, listener.name)
 
 
 def _list_of(places: Sequence[Pack | None], number: int) -> tuple[str, tuple[str, ...]]:

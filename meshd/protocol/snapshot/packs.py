@@ -62,8 +62,10 @@ HOST: Final = EntryType("host", VirtualHost)
 """By the name of its table and its own name."""
 LISTENER: Final = EntryType("listener", Listener)
 """By ``listener_key``. Of its filter chains for server names, it contains only the first one."""
+SERVICE_LISTENER: Final = EntryType("port", Listener)
+"""The listener of a service's port, by its name."""
 CHAIN: Final = EntryType("chain", FilterChain)
-"""By the name of its listener, and by each of its server names or ``destination_key``."""
+"""By the name of its listener, and by each of its server names."""
 DOMAIN: Final = EntryType("domain", tuple[str, str], in_index=True)
 """The keys of ``HOST`` by each domain."""
 SERVICE: Final = EntryType("service", str, in_index=True)
@@ -73,7 +75,11 @@ SHORT: Final = EntryType("short", str, in_index=True)
 LIKE: Final = EntryType("like", str, in_index=True)
 """The names of a few clusters, by the first letters of their services."""
 RULE: Final = EntryType("rule", tuple[str, FilterChain], in_index=True)
-"""The filter chains of ``tcp`` rules with the names of their listeners, by the name of the cluster."""
+"""Before format 8: the filter chains of ``tcp`` rules with the names of their listeners, by the name of the cluster."""
+SERVICE_ADDRESS: Final = EntryType("ip", str, in_index=True)
+"""The host of a service by the ``listener_key`` of each of ``Listener.addresses``."""
+WRITTEN_FORMAT: Final = EntryType("format", int, in_index=True)
+"""The only key is "". It exists since format 8."""
 ADDRESS: Final = EntryType("address", str, in_index=True)
 OWNER: Final = EntryType("owner", str, in_index=True)
 """The virtual address by the host of a service, and the host by the address."""
@@ -92,7 +98,7 @@ def key_of(kind: EntryType, *names: str) -> bytes:
 
 def place_of(kind: EntryType, name: str) -> int:
     """The place of a key, by its last name. Entries of one service are together, so that they are compressed well."""
-    if kind is HOST or kind is TABLE:
+    if kind is HOST or kind is TABLE or kind is SERVICE_LISTENER:
         name = name.rpartition(":")[0] or name
     stem = name.rpartition("|")[2].partition(".svc.")[0].removesuffix(".svc")
     return zlib.crc32(stem.encode("utf-8", "surrogatepass")) % PLACES + PLACES * kind.in_index
@@ -101,11 +107,6 @@ def place_of(kind: EntryType, name: str) -> int:
 def listener_key(host: str, port: int) -> str:
     """The name of a listener in its key. All spellings of an address give the same one."""
     return f"{'' if is_any_address(host) else (':' in host and canonical_ip(host)) or host}_{port}"
-
-
-def destination_key(cluster: str) -> str:
-    """The name in the key of the filter chains that lead to the service of a cluster."""
-    return f"|{cluster.rpartition('|')[2]}"
 
 
 def has_own_key(domain: str) -> bool:

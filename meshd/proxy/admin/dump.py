@@ -40,7 +40,7 @@ def dump_with_packs(snapshot: Snapshot) -> Iterator[bytes]:
         for each in catalog.every(packs.LISTENER)
     )
     lists = {
-        "listeners": written(chain(snapshot.listeners, listeners)),
+        "listeners": written(chain(snapshot.listeners, listeners, catalog.every(packs.SERVICE_LISTENER))),
         "route_tables": chain(written(snapshot.route_tables), _dump_tables(catalog)),
         "clusters": written(chain(snapshot.clusters, catalog.every(packs.CLUSTER))),
         "endpoints": written(chain(snapshot.endpoints, catalog.every(packs.ENDPOINTS))),

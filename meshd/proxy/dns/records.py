@@ -21,6 +21,7 @@ unclear error.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
 import attrs
@@ -29,11 +30,9 @@ from meshd.caches import put_or_reset
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.dns.message import IN, Code, Kind, Malformed, answer, make_error_response, read_question
-from meshd.protocol.snapshot.addresses import OUTBOUND, first_clusters, virtual_addresses
-from meshd.protocol.snapshot.chains import chains_for_server_name, wildcards_of
+from meshd.protocol.snapshot.addresses import OUTBOUND, VIRTUAL_PREFIX, first_clusters, virtual_addresses
+from meshd.protocol.snapshot.chains import kept_addresses
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 
 if TYPE_CHECKING:
@@ -81,7 +80,11 @@ class NameTable:
 
     def owner(self, address: str) -> str:
         """The service with a virtual address; "" if there is none."""
-        return next((host for host, virtual in self.virtual.items() if virtual == address), "")
+        return self._owners.get(address, "")
+
+    @cached_property
+    def _owners(self) -> Mapping[str, str]:
+        return {address: host for host, address in self.virtual.items()}
 
 
 @attrs.frozen
@@ -113,6 +116,36 @@ class PackedNames:
         from meshd.protocol.snapshot import packs
 
         return str(self.catalog.first(packs.OWNER, address) or "")
+
+
+@attrs.frozen
+class KeptNames:
+    """Names of which some have another virtual address than the computed one."""
+
+    names: Names
+    kept: Mapping[str, str]
+    """These addresses by host."""
+
+    def find(self, name: str) -> tuple[str, ...] | None:
+        found = self.names.find(name)
+        if found and found[0].startswith(VIRTUAL_PREFIX) and (kept := self.kept.get(self.names.owner(found[0]))):
+            return (kept,)
+        return found
+
+    def owner(self, address: str) -> str:
+        return next((host for host, kept in self.kept.items() if kept == address), "") or self.names.owner(address)
+
+
+def names_in(snapshot: Snapshot) -> Names:
+    """The names for the proxy of a snapshot, with or without packs."""
+    namespace, kept = snapshot.telemetry.node.namespace, kept_addresses(snapshot.listeners)
+    if snapshot.packs:
+        from meshd.protocol.snapshot.catalog import catalog_of
+
+        names: Names = PackedNames(catalog_of(snapshot), namespace)
+    else:
+        names = table_of(snapshot, namespace)
+    return KeptNames(names, kept) if kept else names
 
 
 def table_of(snapshot: Snapshot, namespace: str, virtual: Mapping[str, str] | None = None) -> NameTable:
@@ -165,124 +198,6 @@ def names_of(cluster: Cluster, namespace: str) -> tuple[str, ...]:
         return (host,)
     short_names = (cluster.service_name.lower(),) if cluster.service_namespace == namespace else ()
     return (host, f"{short}.svc", short, *short_names)
-
-
-def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
-    """The snapshot with additional listeners for virtual addresses of services that only the address can identify.
-
-    HTTP requests contain their host, so services with HTTP can share the listener of a port. Other services would be
-    distinguished by the port only.
-    """
-    http_ports = {listener.port for listener in snapshot.listeners if _all_http(listener)}
-    by_address = {(listener.host, listener.port): listener for listener in snapshot.listeners if not listener.bound}
-    added: list[Listener] = []
-    indexes: dict[int, dict[str, list[int]]] = {}
-    for cluster in snapshot.clusters:
-        address = table.virtual.get(cluster.service)
-        if address is None or cluster.subset or not cluster.name.startswith(OUTBOUND):
-            continue
-        shared = by_address.get(("", cluster.port))
-        if shared is not None and (cluster.port not in http_ports or _is_displaced(cluster, shared)):
-            index = indexes[cluster.port] = indexes.get(cluster.port) or _chains_by_host(shared)
-            added.append(_virtual_listener(address, cluster, _for_service(shared, index, cluster.service)))
-    return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
-
-
-def _chains_by_host(listener: Listener) -> dict[str, list[int]]:
-    """The positions of the filter chains by their server names and their services. Those for HTTP have the key ""."""
-    index: dict[str, list[int]] = {"": []}
-    for position, chain in enumerate(listener.chains):
-        services = ("",) if chain.tcp is None else (_service_of(name) for name, _ in chain.tcp.clusters)
-        for key in (*chain.match.server_names, *services):
-            index.setdefault(key, []).append(position)
-    return index
-
-
-def _for_service(listener: Listener, index: dict[str, list[int]], service: str) -> Listener:
-    """The listener without the filter chains that concern only other services. There may be thousands."""
-    keys = ("", service, service.lower(), *wildcards_of(service.lower()))
-    positions = sorted({position for key in keys for position in index.get(key, ())})
-    return attrs.evolve(listener, chains=tuple(listener.chains[each] for each in positions))
-
-
-def packed_virtual_listeners(catalog: Catalog, address: Address, namespace: str) -> tuple[Listener, ...]:
-    """The listener that ``with_virtual_listeners`` would add at one address, if there is one.
-
-    Raises:
-        ConfigError: a pack cannot be read.
-    """
-    from meshd.protocol.snapshot import packs
-
-    host = catalog.first(packs.OWNER, address.host)
-    if host is None:
-        return ()
-    clusters = tuple(each for each in catalog.services((host.lower(),), namespace) if each.port == address.port)
-    keys = (*packs.keys_for(host.lower()), packs.destination_key(host))
-    shared = tuple(catalog.with_chains(each, keys) for each in catalog.listeners("", address.port))
-    excerpt = Snapshot(listeners=shared, clusters=clusters)
-    return with_virtual_listeners(excerpt, NameTable(virtual={host: address.host})).listeners[len(shared) :]
-
-
-def _all_http(listener: Listener) -> bool:
-    return (
-        listener.direction is Direction.OUTBOUND
-        and not listener.host
-        and all(chain.http is not None for chain in listener.chains)
-    )
-
-
-def _is_displaced(cluster: Cluster, shared: Listener) -> bool:
-    """Whether a service has no declared protocol, and another one gets the TCP connections of its port."""
-    owner = shared.default_chain.name if shared.default_chain is not None else ""
-    return cluster.client_protocol and owner.startswith(OUTBOUND) and owner != cluster.name
-
-
-def _virtual_listener(address: str, cluster: Cluster, shared: Listener) -> Listener:
-    """The listener at the virtual address of a service.
-
-    HTTP is the same as at the shared port. Other protocols use the routes of the service, or the service itself. The
-    ``tls`` rules for its host may lead to another service, such as an egress gateway.
-    """
-    named = chains_for_server_name(shared.chains, cluster.service)
-    chains = tuple(
-        chain
-        for chain in shared.chains
-        if chain.http is not None or _leads_to(chain, cluster) or (chain in named and _is_tls_rule(chain, cluster))
-    )
-    fallback = FilterChain(f"{address}_{cluster.port}", tcp=TcpProxy.to(cluster.name, cluster.tcp_refusal))
-    for chain in (*shared.chains, shared.default_chain):
-        if chain is not None and chain.tcp is not None and _leads_to(chain, cluster) and chain.match == fallback.match:
-            fallback = chain
-    has_matches = any(chain.match != fallback.match for chain in chains)
-    return Listener(
-        name=f"{address}_{cluster.port}",
-        port=cluster.port,
-        direction=Direction.OUTBOUND,
-        chains=chains if has_matches else (fallback,),
-        host=address,
-        bound=False,
-        detection_timeout=shared.detection_timeout,
-        default_chain=fallback if has_matches else None,
-    )
-
-
-def _is_tls_rule(chain: FilterChain, cluster: Cluster) -> bool:
-    """Whether a filter chain for the server name of a service is a rule for it, and not the chain of a wildcard service."""
-    names = chain.match.server_names
-    if cluster.service.lower() in names:
-        return True
-    return (
-        bool(names) and chain.tcp is not None and not any(_service_of(name) in names for name, _ in chain.tcp.clusters)
-    )
-
-
-def _service_of(cluster: str) -> str:
-    return cluster.rpartition("|")[2]
-
-
-def _leads_to(chain: FilterChain, cluster: Cluster) -> bool:
-    suffix = f"|{cluster.service}"
-    return chain.tcp is not None and any(name.endswith(suffix) for name, _ in chain.tcp.clusters)
 
 
 # Decides about one DNS query: answer it from the names of the mesh, or forward it.
@@ -421,7 +336,7 @@ def unreachable_address_reason(
     if address.port in ports:
         if not final:
             return ""
-        return f"{address} stands for {host}, but the request names another host"
+        return f"{address} stands for {host}, but this port is only for HTTP, or a Sidecar resource excludes it"
     return _missing_port_reason(host, address.port, ports)
 
 

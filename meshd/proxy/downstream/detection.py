@@ -9,13 +9,9 @@ Every setting that this module does not know counts as one that needs HTTP.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import attrs
 
-from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
-from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, HttpOverrides
 from meshd.protocol.snapshot.matches import Direction, RouteMatch
@@ -46,19 +42,10 @@ def find_tcp_chain(config: CompiledSnapshot, info: ConnectionInfo, authority: by
     if manager is None or manager.http.route_by_port or _needs_http(manager.http, tcp):
         return None
     # Services share the listener of a port. The host selects one of them only if the address does not.
-    entry = manager.select(RequestHead(b"GET", b"/", _destination(config, info).encode()))
+    entry = manager.select(RequestHead(b"GET", b"/", str(info.local).encode()))
     if isinstance(entry, RouteEntry) and entry.virtual_host in (ALLOW_ANY, BLOCK_ALL):
         entry = manager.select(RequestHead(b"GET", b"/", authority))
     return listener.chains_by_id[id(tcp)] if _only_forwards(config, entry, tcp) else None
-
-
-def _destination(config: CompiledSnapshot, info: ConnectionInfo) -> str:
-    """The address that the client has called, or the service of a virtual address."""
-    if info.local.host.startswith(VIRTUAL_PREFIX):
-        # An unreadable pack leaves the address, to which no passthrough connects.
-        with suppress(ConfigError):
-            return config.names().owner(info.local.host) or str(info.local)
-    return str(info.local)
 
 
 def _needs_http(http: HttpManager, tcp: FilterChain) -> bool:
@@ -102,5 +89,4 @@ def _only_forwards(config: CompiledSnapshot, entry: RouteEntry | Reply, tcp: Fil
     # The chain of a service has the name of its cluster, also if ``tcp`` rules change the destination.
     if upstream is None or (cluster != tcp.name and tcp.tcp.clusters != ((cluster, 1),)):
         return False
-    # A service that is declared as HTTP also has a TCP chain at its virtual address.
     return not upstream.cluster.http2 and (upstream.cluster.client_protocol or not upstream.cluster.service)

@@ -53,7 +53,14 @@ from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_
 from meshd.protocol.snapshot.chains import ConnectionProperties, request_filters, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import HTTP1_OFFER, UNREAD_HTTP_OFFER, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.names import (
+    HTTP1_OFFER,
+    PASSTHROUGH,
+    PASSTHROUGH_CHAIN,
+    UNREAD_HTTP_OFFER,
+    VIRTUAL_INBOUND,
+    VIRTUAL_OUTBOUND,
+)
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
@@ -617,6 +624,19 @@ class FilterChainConnections:
         present = listener.chains.get(self.chain.kind)
         return present is not None and present.chain.tls == self.chain.tls
 
+    def outlives_listener(self, config: CompiledSnapshot) -> bool:
+        """Whether this chain of a port has connections to unknown hosts, which a configuration still allows.
+
+        The chain goes with the last service of its port, and these connections have nothing to do with that service.
+        """
+        outbound = config.listeners.get(VIRTUAL_OUTBOUND)
+        fallback = outbound.listener.default_chain if outbound is not None else None
+        if not (self.captured and self.listener.startswith("0.0.0.0_")) or fallback is None or fallback.tcp is None:
+            return False
+        if self.chain.http is not None:
+            return fallback.tcp.clusters == ((PASSTHROUGH, 1),)
+        return self.chain.name == PASSTHROUGH_CHAIN and self.chain.tcp == fallback.tcp
+
     def end_by(self, timers: Timers, deadline: float) -> None:
         """End the connections by ``deadline`` (trio's clock). Running HTTP exchanges may finish."""
         timers.at(deadline - IDLE_GRACE, self.drain.begin)
@@ -636,6 +656,7 @@ class ActiveFilterChains:
         # entry there contains this chain, so that no other object gets its identity.
         self._chains: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
         self._by_identity: dict[tuple[str, int], tuple[FilterChain, FilterChainConnections]] = {}
+        self._outliving: list[FilterChainConnections] = []
 
     def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
         """The shared state for a new connection of this chain."""
@@ -666,6 +687,7 @@ class ActiveFilterChains:
             deadline: The end of the drain on trio's clock.
         """
         self._by_identity.clear()
+        removed, self._outliving = self._outliving, []
         for key, connections in list(self._chains.items()):
             for callback in connections.on_change:
                 callback()
@@ -673,7 +695,13 @@ class ActiveFilterChains:
             if connections.is_configured(listener):
                 connections.config = config
             else:
-                del self._chains[key]
+                removed.append(self._chains.pop(key))
+        for connections in removed:
+            if (connections.tcp_scopes or connections.drain.connections) and connections.outlives_listener(config):
+                # Further requests would get old routes, so an HTTP connection ends after its running ones.
+                timers.at(deadline - IDLE_GRACE, connections.drain.begin)
+                self._outliving.append(connections)
+            else:
                 self._drain.forget(connections.drain)
                 connections.end_by(timers, deadline)
 

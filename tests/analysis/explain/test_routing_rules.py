@@ -126,9 +126,19 @@ def test_whose_bytes_they_are_when_nothing_tells_services_apart(text: str, first
 @pytest.mark.parametrize("other", ["HTTP", "TCP", "TLS", "MySQL"])
 def test_mongo_shares_an_address_with_nothing_that_would_need_sniffing(other: str) -> None:
     mongo, second = "number: 70, name: a, protocol: Mongo", f"number: 70, name: a, protocol: {other}"
-    assert cluster(entry("a.com", mongo) + entry("b.com", second), "http://b.com:70/") == "outbound|70||a.com"
-    served = cluster(entry("a.com", second) + entry("b.com", mongo), "tcp://b.com:70")
+    assert (
+        cluster(entry("a.com", mongo) + entry("b.com", second), "http://b.com:70/", address="192.0.2.1")
+        == "outbound|70||a.com"
+    )
+    served = cluster(entry("a.com", second) + entry("b.com", mongo), "tcp://b.com:70", address="192.0.2.1")
     assert served == ("outbound|70||a.com" if other in {"TCP", "MySQL"} else "PassthroughCluster")
+
+
+def test_a_named_entry_warns_of_the_one_that_has_its_port() -> None:
+    port = "number: 70, name: a, protocol: TCP"
+    found = asked(entry("a.com", port) + entry("b.com", port), "tcp://b.com:70")
+    assert found["cluster"] == "outbound|70||b.com"
+    assert "captured connections go to a.com unless" in str(found)
 
 
 TO_NEW = "http: [{route: [{destination: {host: new.com}}]}]"

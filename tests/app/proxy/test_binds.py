@@ -10,7 +10,6 @@ from meshd.app.proxy.binds import unresolved_binds, with_binds
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.settings import ServiceBind, SidecarSettings
 from meshd.net.address import Address
-from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
 from meshd.protocol.snapshot.root import Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
@@ -32,21 +31,6 @@ def test_a_short_name_is_first_of_all_a_service_beside_us(name: str, viewer: str
     [chain] = listener.chains
     assert chain.tcp is not None
     assert chain.tcp.clusters == ((f"outbound|5432||db.{owner}.svc.cluster.local", 1),)
-
-
-def test_where_nobody_has_said_a_protocol_the_first_bytes_do() -> None:
-    host = "db.shop.svc.cluster.local"
-    table = RouteTable("5432", (VirtualHost(f"{host}:5432", (host, "db"), ()),))
-    unsaid = attrs.evolve(database("shop"), client_protocol=True)
-    snapshot = Snapshot(clusters=(unsaid,), route_tables=(table,))
-    [listener] = with_binds(snapshot, [ServiceBind("db", 5432, Address("127.0.0.1", 1))]).listeners
-    request = select_chain(listener, ConnectionProperties(5432, application_protocols=("http/1.1",)))
-    others = select_chain(listener, ConnectionProperties(5432))
-    assert request is not None
-    assert others is not None
-    assert request.http is not None
-    assert others.tcp is not None
-    assert others.tcp.clusters == ((unsaid.name, 1),)
 
 
 def test_one_workload_of_a_headless_service() -> None:

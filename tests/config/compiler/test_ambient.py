@@ -10,9 +10,14 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
+from meshd.protocol.snapshot.chains import (
+    ConnectionProperties,
+    select_chain,
+    select_listener,
+    service_listeners_by_address,
+)
 from meshd.protocol.snapshot.cluster import TlsMode
-from meshd.proxy.dns.records import table_of, with_virtual_listeners
+from meshd.proxy.dns.records import table_of
 from tests.support.builders.ambient import (
     AMBIENT_NAMESPACE,
     SETTING,
@@ -123,14 +128,19 @@ def external(name, protocol, *addresses):
 
 def is_open(snapshot, address, port, **properties):
     """Whether a connection reaches a server without a check, with a Host header that no service has."""
-    listener = select_listener(snapshot.listeners, address, port)
+    by_address = service_listeners_by_address(snapshot.listeners, table_of(snapshot, "default").virtual)
+    listener = select_listener(snapshot.listeners, address, port, by_address.get((address, port)))
     chain = select_chain(listener, ConnectionProperties(port, destination_ip=address, **properties))
     if chain.http is None:
-        return chain.tcp.clusters[0][0] not in ("denied", "BlackHoleCluster")
+        # A virtual address leads nowhere without a service.
+        nowhere = "PassthroughCluster" if address.startswith("240.240.") else ""
+        return chain.tcp.clusters[0][0] not in ("denied", "BlackHoleCluster", nowhere)
     table = next(each for each in snapshot.route_tables if each.name == chain.http.route_table)
-    (route,) = next(each for each in table.virtual_hosts if "*" in each.domains).routes
-    # A virtual address leads nowhere without a service.
-    return hasattr(route.action, "clusters") and not route.filters and not address.startswith("240.240.")
+    pinned = chain.http.virtual_host
+    (route,) = next(
+        each for each in table.virtual_hosts if (each.name == pinned if pinned else "*" in each.domains)
+    ).routes
+    return hasattr(route.action, "clusters") and not route.filters
 
 
 @pytest.mark.parametrize("protocol", ["HTTP", "TLS", "TCP", ""])
@@ -141,7 +151,6 @@ def test_no_connection_to_an_external_address_bypasses_its_waypoint(protocol, ad
     for allowed, expected in (("default", True), ("other", False)):
         snapshot = compiled(text + policy("ServiceEntry/api", source(namespaces=[allowed])))
         table = table_of(snapshot, "default")
-        snapshot = with_virtual_listeners(snapshot, table)
         ip = "192.0.2.1" if address else table.virtual["api.example"]
         tls = {"transport_protocol": "tls"}
         ways = ({}, {"application_protocols": ("http/1.1",)}, tls, {**tls, "server_name": "a.example"})

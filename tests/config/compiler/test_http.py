@@ -102,8 +102,9 @@ def test_at_a_gateway(protocol: str) -> None:
 
 def test_at_a_sidecar() -> None:
     service = WEB_PORTS.replace("name: grpc}", "name: grpc-web}")
-    assert translating(compiled(service, WEB_SIDECAR)) == {("virtualInbound", 60), ("0.0.0.0_60", 0)}
-    assert translating(compiled(service, ProxyAttributes())) == {("0.0.0.0_60", 0)}
+    outbound = {("0.0.0.0_60", 0), ("web.default.svc.cluster.local:60", 0)}
+    assert translating(compiled(service, WEB_SIDECAR)) == {("virtualInbound", 60), *outbound}
+    assert translating(compiled(service, ProxyAttributes())) == outbound
     assert translating(compiled(WEB_PORTS, WEB_SIDECAR)) == set()
 
 

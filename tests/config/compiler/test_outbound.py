@@ -114,7 +114,7 @@ def sidecar(egress: str) -> str:
 )
 def test_where_a_sidecars_listeners_are(egress: str, name: str, bound: bool) -> None:
     snapshot = compiled(entry("a", "HTTP", "addresses: [10.0.0.1]") + sidecar(egress))
-    others = {"virtualInbound", "virtualOutbound"}
+    others = {"virtualInbound", "virtualOutbound", "a.example.com:70"}
     assert {each.name: each.bound for each in snapshot.listeners if each.name not in others} == {name: bound}
 
 
@@ -129,7 +129,7 @@ def test_a_unix_socket_is_not_listened_at() -> None:
     text = entry("a", "HTTP") + sidecar(
         '{port: {number: 70, protocol: HTTP, name: p}, bind: "unix:///s", hosts: ["*/*"]}'
     )
-    assert {each.name for each in compiled(text).listeners} == {"virtualInbound", "virtualOutbound"}
+    assert {each.name for each in compiled(text).listeners if not each.service} == {"virtualInbound", "virtualOutbound"}
 
 
 def test_a_listener_that_did_not_change_is_the_same_object_which_is_not_written_again() -> None:
@@ -160,7 +160,10 @@ def test_each_declaration_of_a_host_is_listened_for_where_it_says() -> None:
     """As Istio listens for each by itself, and joins their ports to one service."""
     text = entry("a", "TCP", "addresses: [10.1.1.1]") + entry("b", "TCP", "addresses: [10.1.1.2]", 71)
     snapshot = compiled(text.replace("b.example.com", "a.example.com"))
-    assert {each.name for each in snapshot.listeners if each.host} == {"10.1.1.1_70", "10.1.1.2_71"}
+    assert {each.name for each in snapshot.listeners if each.host and not each.service} == {
+        "10.1.1.1_70",
+        "10.1.1.2_71",
+    }
     assert {f"outbound|{port}||a.example.com" for port in (70, 71)} <= {each.name for each in snapshot.clusters}
 
 
@@ -271,9 +274,8 @@ def test_of_two_services_with_one_address_the_older_is_reached_by_it() -> None:
 
 def test_listeners_are_only_for_what_was_captured() -> None:
     snapshot = compiled(SERVICES)
-    assert {each.name: each.bound for each in snapshot.listeners} == {
+    assert {each.name: each.bound for each in snapshot.listeners if not each.service} == {
         "0.0.0.0_80": False,
-        "0.0.0.0_90": False,
         "virtualInbound": True,
         "virtualOutbound": True,
     }

@@ -330,7 +330,7 @@ def test_outbound_refusals_need_no_filter_chain() -> None:
     """The explicit ports of a proxy use only the route tables, and the destinations of the chains."""
     snapshot = compile_for(REVIEWS_SIDECAR, SIDECARS["outbound network filter"][0], SERVICES)
     (table,) = (each for each in snapshot.route_tables if each.name == "8080")
-    (listener,) = (each for each in snapshot.listeners if each.port == 5432)
+    (listener,) = (each for each in snapshot.listeners if each.port == 5432 and each.service)
     assert {type(route.action) for host in table.virtual_hosts for route in host.routes} == {DirectResponse}
     assert not {name for chain in listener.every_chain for name, _ in chain.tcp.clusters} & {
         each.name for each in snapshot.clusters

@@ -16,6 +16,7 @@ from meshd.envoy.routes.tables import explicit_proxy, route_configuration, singl
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import HashCookie, Hashing
+from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, HeaderMatch, HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
@@ -33,7 +34,6 @@ from meshd.protocol.snapshot.route import (
     VirtualHost,
     WeightedCluster,
 )
-from meshd.proxy.config import with_shared_tcp_ports
 from tests.support.builders.routes import exact, route, table
 from tests.support.builders.snapshots import service_cluster
 from tests.support.servers.envoy import fail_if_omitted
@@ -92,7 +92,7 @@ def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
     clusters = tuple(service_cluster(f"{name}.shop.svc.cluster.local", 3306) for name in names)
     first = FilterChain("first", tcp=TcpProxy(((names["orders"], 1),)))
     listener = Listener("0.0.0.0_3306", 3306, Direction.OUTBOUND, (first,), bound=False)
-    snapshot = with_shared_tcp_ports(Snapshot(clusters=clusters, listeners=(listener,)))
+    snapshot = with_service_listeners(Snapshot(clusters=clusters, listeners=(listener,)))
     made = explicit_proxy((), fail_if_omitted, listeners=snapshot.listeners, namespace="shop")
     found = {
         domain: each["routes"][0]["route"]

@@ -40,7 +40,8 @@ spec:
 {namespace: default, labels: {app: web}}
 ----------------------------------------
 listeners:
-  0.0.0.0_6000:
+  0.0.0.0_6000: null
+  spare.default.svc.cluster.local:6000:
     chains:
       outbound|6000||spare.default.svc.cluster.local:
         tcp:

@@ -8,12 +8,8 @@ import pytest
 from meshd.net.address import Address
 from meshd.net.dns.message import Code, Kind, is_response_to, make_query
 from meshd.protocol.snapshot.addresses import allocate
-from meshd.protocol.snapshot.chains import select_listener
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
-from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.config import has_shared_tcp_ports
 from meshd.proxy.dns.records import (
     NameTable,
     reply_to,
@@ -21,7 +17,6 @@ from meshd.proxy.dns.records import (
     table_of,
     unreachable_address_reason,
     unreachable_port_reason,
-    with_virtual_listeners,
 )
 from tests.support.builders.snapshots import service_cluster
 
@@ -107,88 +102,6 @@ def test_virtual_addresses_are_the_same_every_time() -> None:
     assert not any(address.endswith((".0", ".255")) for address in found.values())
     alone = sum(allocate([host])[host] == found[host] for host in hosts)
     assert alone > 1900
-
-
-def outbound(port: int, *chains: FilterChain, default: FilterChain | None = None) -> Listener:
-    return Listener(f"0.0.0.0_{port}", port, Direction.OUTBOUND, chains, bound=False, default_chain=default)
-
-
-def test_services_that_share_a_port_are_told_apart_by_their_addresses() -> None:
-    one, two = service_cluster("one.data.svc.cluster.local", 5432), service_cluster("two.data.svc.cluster.local", 5432)
-    shared = outbound(5432, FilterChain("first", tcp=TcpProxy(((one.name, 1),), idle_timeout=7)))
-    snapshot = Snapshot(clusters=(one, two), listeners=(shared,))
-    table = table_of(snapshot, "default")
-    adapted = with_virtual_listeners(snapshot, table)
-
-    for each in (one, two):
-        (address,) = table.find(f"{each.service_name}.data") or ()
-        listener = select_listener(adapted.listeners, address, 5432)
-        assert listener is not None
-        assert listener.host == address
-        (chain,) = listener.chains
-        assert chain.tcp is not None
-        assert chain.tcp.clusters == ((each.name, 1),)
-        # The rules that hold at the shared port hold here.
-        assert chain.tcp.idle_timeout == (7 if each is one else 0)
-    assert select_listener(adapted.listeners, "10.9.9.9", 5432) is shared
-
-
-def test_http_is_told_apart_by_its_host() -> None:
-    http = FilterChain("http", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager())
-    snapshot = Snapshot(clusters=(service_cluster(REVIEWS),), listeners=(outbound(9080, http),))
-
-    assert with_virtual_listeners(snapshot, table_of(snapshot, "default")) is snapshot
-
-
-def test_where_both_meet_http_stays_http() -> None:
-    http = FilterChain("http", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager())
-    one = service_cluster("one.data.svc.cluster.local", 5432)
-    rest = FilterChain("first", FilterChainMatch(transport_protocol="raw_buffer"), tcp=TcpProxy((("other", 1),)))
-    snapshot = Snapshot(clusters=(one,), listeners=(outbound(5432, http, rest),))
-    adapted = with_virtual_listeners(snapshot, table_of(snapshot, "default"))
-
-    (listener,) = (each for each in adapted.listeners if each.host)
-    assert listener.chains == (http,)
-    assert listener.default_chain is not None
-    assert listener.default_chain.tcp == TcpProxy(((one.name, 1),))
-
-
-def test_only_ports_with_several_services_need_more_listeners() -> None:
-    one, two = service_cluster("one.data.svc.cluster.local", 5432), service_cluster("two.data.svc.cluster.local", 5432)
-    shared = outbound(5432, FilterChain("first", tcp=TcpProxy(((one.name, 1),))))
-    web = outbound(5432, FilterChain("web", http=HttpManager()))
-    both = Snapshot(clusters=(one, two), listeners=(shared,))
-    assert has_shared_tcp_ports(both)
-    assert not has_shared_tcp_ports(attrs.evolve(both, clusters=(one,)))
-    assert not has_shared_tcp_ports(attrs.evolve(both, listeners=(web,)))
-    assert not has_shared_tcp_ports(with_virtual_listeners(both, table_of(both, "default"))), "--dns added them"
-
-
-def test_tls_rules_apply_before_the_virtual_address() -> None:
-    api, other = service_cluster("api.example.com", 443), service_cluster("other.example.com", 443)
-    egress, wild = service_cluster("egress.internal", 443), service_cluster("*.example.com", 443)
-
-    def sni(to: Cluster, *names: str) -> FilterChain:
-        return FilterChain(to.name, FilterChainMatch(server_names=names), tcp=TcpProxy(((to.name, 1),)))
-
-    rule, own, others = sni(egress, "api.example.com"), sni(other, "other.example.com"), sni(wild, "*.example.com")
-    clusters = (api, other, egress, wild)
-
-    def chains_of(host: str, *chains: FilterChain) -> tuple[FilterChain, ...]:
-        snapshot = Snapshot(clusters=clusters, listeners=(outbound(443, *chains),))
-        table = table_of(snapshot, "default")
-        adapted = with_virtual_listeners(snapshot, table)
-        listener = select_listener(adapted.listeners, table.virtual[host], 443)
-        assert listener is not None
-        return listener.chains
-
-    assert chains_of("api.example.com", rule, own, others) == (rule,)
-    assert chains_of("other.example.com", rule, own, others) == (own,)
-    # A rule for several hosts counts for each of them, a service for several hosts does not.
-    rule = sni(egress, "*.example.com")
-    assert chains_of("api.example.com", rule) == (rule,)
-    (chain,) = chains_of("api.example.com", others)
-    assert chain.tcp == TcpProxy(((api.name, 1),))
 
 
 TABLE = NameTable({"reviews": ("10.0.0.1", "10.0.0.2", "fd00::1"), "api.example.com": ("240.240.0.1",)})
@@ -304,7 +217,7 @@ def test_a_made_up_address_is_never_dialled() -> None:
     assert unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 443)).endswith(
         "without a port 443; its ports are 7, 80, 5432"
     )
-    assert "the request names another host" in unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 80))
+    assert "this port is only for HTTP" in unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 80))
     assert unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.2", 80)) == "", (
         "some networks use such addresses"
     )

@@ -108,7 +108,10 @@ class Sender:
 
     def send(self, text: str, namespace: str = "default") -> Snapshot:
         """The snapshot with packs, as the sidecar gets it."""
-        own, shared = compile_halves(_mesh(text), ProxyAttributes(namespace=namespace), self.cache)
+        return self.send_mesh(_mesh(text), ProxyAttributes(namespace=namespace))
+
+    def send_mesh(self, mesh: Mesh, scope: ProxyAttributes) -> Snapshot:
+        own, shared = compile_halves(mesh, scope, self.cache)
         assert shared is not None
         half = self.packer.pack(shared)
         assert isinstance(half, PackedHalf)

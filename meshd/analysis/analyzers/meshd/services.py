@@ -88,10 +88,10 @@ SHARED_TCP_PORT: Final = Code(
     "MD0145",
     "TcpPortShared",
     Level.WARNING,
-    "Two Services have the same TCP port and no address. A sidecar that captures connections sees only the port, and "
-    "sends all connections to one of them. Clients that use `--bind` are not affected. Kubernetes gives each Service "
+    "Two Services have the same TCP port and no address. A sidecar that captures connections needs an address to "
+    "find either of them. Clients that use `--bind` are not affected. Kubernetes gives each Service "
     "an address, so the level is Info if the files may be for a cluster.",
-    "Use different ports, set a clusterIP, or start the sidecars with --dns, which gives each Service an address.",
+    "Set a clusterIP, or start the sidecars with --dns, which gives each Service an address.",
 )
 
 
@@ -220,7 +220,6 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
         service = services.get((document.namespace, document.name))
         if service is None:
             continue
-        # The sidecar uses the first host in alphabetical order.
         candidates = (
             each for each in services.values() if is_visible(each.export_to, each.namespace, service.namespace)
         )
@@ -230,8 +229,8 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
         yield SHARED_TCP_PORT.problem(
             ("spec", "ports", index),
             f"{first.name} (namespace {first.namespace}) has the same TCP port {port.port}, and neither Service has an "
-            "address: outside Kubernetes, a sidecar that captures connections sends those for "
-            f"{service.name} to {first.name}; give one of them another port, set clusterIP, or start the sidecars with --dns",
+            "address: outside Kubernetes, a sidecar that captures connections treats those for "
+            f"{service.name} and {first.name} as calls to unknown hosts; set clusterIP, or start the sidecars with --dns",
             level=level,
         )
 

@@ -24,7 +24,7 @@ def test_two_databases() -> None:
     assert summaries(*TWO) == ["Info Service default/other"]
     assert summaries(*TWO, workload("w", "app: db")) == ["Warning Service default/other"]
     [finding] = findings(shared_tcp_ports, *TWO)
-    assert "sends those for other to db" in finding.message
+    assert "treats those for other and db as calls to unknown hosts" in finding.message
 
 
 def test_services_that_a_sidecar_distinguishes() -> None:

@@ -1,0 +1,1 @@
+"""The guarantee Right service: generated meshes, and the calls to their services."""
