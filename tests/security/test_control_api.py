@@ -143,8 +143,6 @@ async def test_an_open_connection_loses_every_route(tmp_path, nursery, autojump_
     code = "certificate_expired" if event in {"expiry", "root"} else "banned"
     for request in documented_permissions():
         assert (await client.ask(*request.partition("{")[0].split(), meshd_node="another-name")).code == code, request
-    await client.ask("GET", "/v1/config", meshd_node="db-0")
-    assert len(control.nodes) == (code != "banned")
 
 
 @pytest.mark.parametrize("argument", ["what", "node"])

@@ -268,13 +268,8 @@ class ControlApi:
         )
 
     def _check_certificate(self, caller: Caller) -> None:
-        if (refusal := certificate_refusal(self._context.authority, caller)) is None:
-            return
-        node = self._context.nodes.get(NodeKey(str(caller.spiffe), caller.node))
-        if refusal.code == "banned" and node is not None and node.serial == caller.serial:
-            # Callers would reject this endpoint.
-            self._context.nodes.remove(node.key)
-        raise refusal
+        if refusal := certificate_refusal(self._context.authority, caller):
+            raise refusal
 
     async def _register(self, request: Request) -> Response:
         response = await self.polling.register(request)
