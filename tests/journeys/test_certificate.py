@@ -239,8 +239,10 @@ async def test_who_was_revoked_is_refused_on_both_sides(tmp_path: Path, autojump
         await page_and_reviews(mesh)
         await call_reviews(mesh)
         ca = load_ca(tmp_path / "control" / "ca")
-        # Who was revoked hears nothing new either, until it asks again.
-        for name, wait, why in (("reviews", 10, "has been revoked"), ("productpage", 60, "UC")):
+        for name, wait, why in (("reviews", 10, "has been revoked"), ("productpage", 10, "UC")):
+            # A revoked proxy gets no newer list, so the previous revocation must end first.
+            (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(ca, now=mesh.wall_clock()))
+            await mesh.sleep(90)
             identity = mesh.workload(name).proxy.identity
             assert identity is not None
             (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(ca, identity, now=mesh.wall_clock()))
@@ -254,7 +256,7 @@ async def test_who_was_revoked_is_refused_on_both_sides(tmp_path: Path, autojump
         await mesh.sleep(10)
         assert (await mesh.call("productpage", "GET", REVIEWS_URL)).status == 503
         (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(ca, now=mesh.wall_clock()))
-        await mesh.sleep(10)
+        await mesh.sleep(90)
         await call_reviews(mesh)
 
 

@@ -465,3 +465,13 @@ def test_a_version_with_a_broken_file_is_not_reported_as_restored(store):
     store.edit("a.yaml", {"a": "y"})
     store.rollback(2)
     assert store.model == {"a": "y", "b": "x"}
+
+
+def test_a_rollback_does_not_delete_a_file_that_was_only_unreadable(store):
+    store.link({"a": "x"}, "file")
+    (store.home / "outside0").rename(store.home / "away")
+    store.edit("z.yaml", {"b": "x"})
+    (store.home / "away").rename(store.home / "outside0")
+    store.edit("z.yaml", {"b": "y"})
+    store.rollback(2)
+    assert "a" in store.model
