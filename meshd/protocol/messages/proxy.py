@@ -22,7 +22,7 @@ from typing import Any, Protocol, TypeVar, cast
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages.problems import NEVER_LISTENED
+from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED
 from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -171,7 +171,7 @@ class Registration:
     @property
     def failure(self) -> str:
         """The ``problem``, unless it only lets callers prefer other instances."""
-        return "" if self.problem == NEVER_LISTENED else self.problem
+        return "" if self.problem in {NEVER_LISTENED, HEALTH_PENDING} else self.problem
 
 
 @attrs.frozen

@@ -27,6 +27,7 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
 from meshd.protocol.messages.problems import NEVER_LISTENED
+from meshd.protocol.messages.proxy import Registration
 from tests.support.builders.containers import LABELLED, container
 from tests.support.system.programs import needs_linux
 
@@ -199,3 +200,14 @@ async def test_only_a_label_promises_a_port(labels, has_listened, is_failure):
     captured._has_listened = has_listened
     captured.publish([captured], {})
     assert captured._link._state.trouble == ("no program listens at its ports" if is_failure else NEVER_LISTENED)
+
+
+@pytest.mark.parametrize("listening", [frozenset(), frozenset({80})])
+@pytest.mark.parametrize("health", ["starting", "unhealthy"])
+async def test_a_pending_health_check_is_no_failure_but_other_instances_come_first(health, listening):
+    web = container("web", LABELLED | {PORTS: "80"}, health=health)
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured._listening = captured._known_ports = listening
+    captured.publish([captured], {})
+    registration = Registration(problem=captured._link._state.trouble)
+    assert (bool(registration.problem), bool(registration.failure)) == (True, health == "unhealthy")
