@@ -24,7 +24,8 @@ import socket
 import struct
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, cast
+from weakref import WeakValueDictionary
 
 import attrs
 import trio
@@ -167,7 +168,8 @@ def units_of(cgroups: str) -> frozenset[str] | None:
     ``user@1000.service``).
     """
     paths: dict[str, str] = {}
-    for line in cgroups.splitlines():
+    # Users name their own cgroups, and the kernel forbids only this one of the characters at which Python ends a line.
+    for line in filter(None, cgroups.split("\n")):
         _, _, rest = line.partition(":")
         controllers, _, path = rest.partition(":")
         paths[controllers] = path
@@ -188,7 +190,7 @@ def units_of(cgroups: str) -> frozenset[str] | None:
 
 def _fields(status: str) -> dict[str, list[str]]:
     """Return the fields of ``/proc/PID/status`` by name."""
-    lines = (line.partition(":") for line in status.splitlines())
+    lines = (line.partition(":") for line in status.split("\n"))
     return {name: value.split() for name, _, value in lines}
 
 
@@ -335,9 +337,10 @@ def _group(gid: int) -> str | None:
 
 TIMEOUT = 30 * SECONDS
 """The time limit for identifying a caller. The program's file may be on a slow disk."""
-MAX_CONCURRENT_CALLERS = 8
+MAX_CONCURRENT_CALLERS = 16
 """The number of callers that are identified at the same time. A file system that does not respond blocks one of
 them."""
+MAX_CONCURRENT_CALLERS_PER_USER = 4
 
 NO_IDENTITY = "no identity issued"
 """The message of SPIRE, which clients look for."""
@@ -359,10 +362,37 @@ class AttestedCaller(Protocol):
         ...
 
 
-def make_thread_runner() -> Work:
-    """Return separate threads for identification, so that it does not block other work."""
-    limiter = trio.CapacityLimiter(MAX_CONCURRENT_CALLERS)
-    return lambda function: trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
+@attrs.define(eq=False)
+class AttestationThreads:
+    """Separate threads for identification. No user can take all of them."""
+
+    _all: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(MAX_CONCURRENT_CALLERS), init=False)
+    _shares: WeakValueDictionary[int, _UserShare] = attrs.field(factory=WeakValueDictionary, init=False)
+
+    def for_user(self, uid: int) -> Work:
+        """Return the threads of one user."""
+        share = cast("trio.CapacityLimiter", self._shares.setdefault(uid, _UserShare(self._all)))
+        return lambda function: trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=share)
+
+
+@attrs.frozen(eq=False)
+class _UserShare:
+    """A limiter for ``trio.to_thread``, which releases it only when the thread ends, also after a cancellation."""
+
+    _all: trio.CapacityLimiter
+    _own: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(MAX_CONCURRENT_CALLERS_PER_USER))
+
+    async def acquire_on_behalf_of(self, borrower: object) -> None:
+        await self._own.acquire_on_behalf_of(borrower)
+        try:
+            await self._all.acquire_on_behalf_of(borrower)
+        except BaseException:
+            self._own.release_on_behalf_of(borrower)
+            raise
+
+    def release_on_behalf_of(self, borrower: object) -> None:
+        self._all.release_on_behalf_of(borrower)
+        self._own.release_on_behalf_of(borrower)
 
 
 def check_ready(snapshot: KeyringSnapshot) -> None:

@@ -16,13 +16,13 @@ import attrs
 import trio
 
 from meshd.certs.workload_api.attestation import (
+    AttestationThreads,
     AttestedCaller,
     Attestor,
     Peer,
     Process,
     ProgramHashes,
     UnknownCaller,
-    make_thread_runner,
 )
 from meshd.certs.workload_api.identities import Keyring
 from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
@@ -139,7 +139,8 @@ class WorkloadApiServer:
         self._timers = timers
         self._limits = limits or ServerLimits()
         self._attestor = Attestor(ProgramHashes(wall_clock))
-        self._work = work or make_thread_runner()
+        self._work = work
+        self._threads = AttestationThreads()
         self._log_limit = LogLimit(timers)
         self._services = (WorkloadApi(keyring, wall_clock), SecretDiscovery(keyring, self._log_limit))
         self._connections_by_user: Counter[int] = Counter()
@@ -186,7 +187,7 @@ class WorkloadApiServer:
             caller: AttestedCaller = (
                 UnknownCaller(accepted.reason)
                 if peer is None
-                else Process(peer, self._attestor, self._work, self._log_limit)
+                else Process(peer, self._attestor, self._work or self._threads.for_user(peer.uid), self._log_limit)
             )
             await self.serve_caller(accepted.connection, caller, accepted.uid)
         finally:

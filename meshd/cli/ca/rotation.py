@@ -69,7 +69,9 @@ def rotate(state: Path | None, step: str, *, force: bool) -> str:
     """
     steps = _open_rotation(state)
     upstream = UpstreamCa(steps.own_ca.state, "", "")
-    if not steps.is_own and step == "all" and upstream.stamp():
+    # The last intermediate stays in the directory after a move from Vault to files.
+    uses_files = any(report.source == "files" for report in steps.reports.read().reports)
+    if not steps.is_own and step == "all" and upstream.stamp() and not uses_files:
         upstream.request_renewal()
         return "the mesh gets a new CA as soon as a control plane runs; `meshd ca show` shows its validity"
     if not steps.is_own and step != "forget":

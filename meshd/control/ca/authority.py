@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 import attrs
+from cryptography import x509
 
 from meshd.certs import files
 from meshd.certs.authority import CertificateAuthority, IssuedChain, Lifetimes, Subject, verify_mtls_handshake
@@ -25,7 +26,7 @@ from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crl import list_blocks, read_lists
-from meshd.certs.x509.crypto import describe, make_key_and_request
+from meshd.certs.x509.crypto import describe, load_certificates, make_key_and_request
 from meshd.certs.x509.roots import TrustBundle, der
 from meshd.control.audit import latest_expiry
 from meshd.control.ca.bans import Bans
@@ -112,6 +113,14 @@ class RevocationLists:
             )
         return self._text
 
+    def follow_removal(self, roots: str) -> None:
+        """Accept an empty file if these trusted roots (PEM) have issued none of the lists, as after a root rotation."""
+        if self.needed or not self._text or files.stamp(self.path)[1:2] != (0,):
+            return
+        issuers = {x509.load_pem_x509_crl(each.encode("ascii")).issuer for each in list_blocks(self._text)}
+        if issuers.isdisjoint(each.subject for each in load_certificates(roots)):
+            self._text, self.problem, self._due, self._last_stamp = "", "", math.inf, files.stamp(self.path)
+
     def _read(self, ca: CertificateAuthority) -> str:
         try:
             text = "\n".join([*list_blocks(read_text(self.path.read_bytes())), ""])
@@ -176,6 +185,8 @@ class Authority:
         """When this process has stopped trusting a root (DER). Connections from before may still be open."""
         self.bundle: TrustBundle = self.signer.bundle
         """Every trusted root, the signing root first, and the revocation lists."""
+        self.configured_roots: tuple[str, ...] = ()
+        """The roots that are trusted also without a file in the state directory."""
         self._renew_trust()
 
     @property
@@ -343,12 +354,15 @@ class Authority:
         extra = [
             root for text in self.federated_trust.roots for root in valid_roots("a configured extra root", text, now)
         ]
+        self.configured_roots = (*bundle.roots, *extra)
         for root in (*extra, *self._roots.usable()):
             try:
                 bundle = bundle.merge(TrustBundle.of(self.trust_domain, root))
             except IdentityError as error:
                 log.warning("a trusted root is ignored", extra={"error": str(error)})
         cross_signed = self._roots.cross_signed(self.root, bundle.pem)
+        if self._lists is not None and isinstance(self.source, OwnCa):
+            self._lists.follow_removal(bundle.pem)
         revocations = self._lists.read(self.signer) if self._lists is not None else ""
         try:
             self._banned, self._bans_problem = self.bans.text(), ""
@@ -389,7 +403,7 @@ def open_authority(
         ca = CertificateAuthority(material, trust_domain, wall_clock, lifetimes, earlier)
         # Only a CA from files or from elsewhere can have properties that TLS rejects.
         if material != created:
-            _check_handshake(ca, wall_clock)
+            check_handshake(ca, wall_clock)
         return ca
 
     try:
@@ -467,7 +481,7 @@ def _root_pin(bundle: TrustBundle) -> str:
     return describe(bundle.roots[0])[0].pin
 
 
-def _check_handshake(ca: CertificateAuthority, wall_clock: Callable[[], float]) -> None:
+def check_handshake(ca: CertificateAuthority, wall_clock: Callable[[], float]) -> None:
     """Issue a test certificate, and raise IdentityError if proxies would reject it at every handshake."""
     key_and_request = make_key_and_request()
     spiffe_id = f"spiffe://{ca.bundle.trust_domain}{CONTROL_PATH}"

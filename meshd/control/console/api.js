@@ -19,7 +19,8 @@ export class ApiError extends Error {
 // The credential is stored until this tab is closed, and is sent only to this control plane.
 export const credential = {
   get: () => sessionStorage.getItem(KEY) ?? "",
-  set: (text) => sessionStorage.setItem(KEY, text),
+  // With other characters in a header, fetch() would fail before the control plane can ask for another credential.
+  set: (text) => sessionStorage.setItem(KEY, text.replace(/[^ -~]/g, "?")),
   forget: () => sessionStorage.removeItem(KEY),
 };
 

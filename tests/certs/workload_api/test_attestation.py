@@ -7,21 +7,25 @@ import os
 import socket
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
 import attrs
 import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
 
 from meshd.certs.workload_api import attestation
 from meshd.certs.workload_api.attestation import (
+    MAX_CONCURRENT_CALLERS,
+    AttestationThreads,
     AttestedCaller,
     Attestor,
     Peer,
     Process,
     ProgramHashes,
     UnknownCaller,
-    make_thread_runner,
     units_of,
 )
 from meshd.certs.workload_api.messages import WORKLOAD
@@ -174,6 +178,7 @@ def test_a_real_process_that_ends(tmp_path: Path) -> None:
         ("0::/../../web.service\n", None),
         ("4:memory:/web.service\n", None),
         ("", None),
+        *((f"0::/own.scope/a{end}0::/system.slice/web.service\n", "own.scope") for end in "\r\v\f\x1c\x85\u2028"),
     ],
 )
 def test_the_unit_is_the_outermost(cgroups: str, units: str | None) -> None:
@@ -191,7 +196,9 @@ def gone(folder: Path) -> AttestedCaller:
     peer = Peer(70, os.geteuid(), 0, proc=folder)
     (place / "stat").write_text("70 (sh) S " + "0 " * 18 + "501 0")
     (place / "status").write_text(f"Uid:\t0\t{os.geteuid()}\t0\t0\n")
-    return Process(peer, Attestor(ProgramHashes(time.time)), make_thread_runner(), LogLimit(Timers()))
+    return Process(
+        peer, Attestor(ProgramHashes(time.time)), AttestationThreads().for_user(peer.uid), LogLimit(Timers())
+    )
 
 
 async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(connect: ConnectCaller, tmp_path: Path) -> None:
@@ -266,3 +273,18 @@ def test_a_stream_gets_no_identity_of_a_program_that_its_process_starts_later(pr
     (proc.folder / "exe").unlink()
     proc.program.rename(proc.folder / "exe")
     assert not attestor.attest(peer, entries, peer.read_caller()).entries, "both paths are unknown"
+
+
+async def test_the_slow_programs_of_one_user_do_not_block_another() -> None:
+    threads, released = AttestationThreads(), threading.Event()
+    try:
+        for _ in range(MAX_CONCURRENT_CALLERS):
+            # The caller gives up, but its thread still waits for the disk.
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(threads.for_user(1), released.wait)
+                await wait_all_tasks_blocked()
+                nursery.cancel_scope.cancel()
+        with trio.fail_after(30):
+            assert await threads.for_user(2)(lambda: "identified") == "identified"
+    finally:
+        released.set()

@@ -108,17 +108,13 @@ class Roots:
 
     def usable(self) -> Iterator[str]:
         """Yield all valid roots. Invalid ones are logged."""
-        try:
-            texts = [
-                (str(path), read_text(path.read_bytes())) for path in sorted(self.directory.glob("*.[pP][eE][mM]"))
-            ]
-        except (OSError, NotText) as error:
-            log.warning(
-                "the trusted roots cannot be read", extra={"directory": str(self.directory), "error": str(error)}
-            )
-            return
-        for origin, text in texts:
-            yield from valid_roots(origin, text, self._wall_clock())
+        for path in sorted(self.directory.glob("*.[pP][eE][mM]")):
+            try:
+                text = read_text(path.read_bytes())
+            except (OSError, NotText) as error:
+                log.warning("a trusted root is ignored", extra={"origin": str(path), "error": str(error)})
+            else:
+                yield from valid_roots(str(path), text, self._wall_clock())
 
     def remember(self, root: str) -> None:
         """Trust a root until it is removed.
@@ -180,7 +176,7 @@ class Roots:
                 known = self.last_expiry(name) or 0.0
                 if known < end:
                     files.write(self._in_use / name, f"{mark:.0f}\n".encode())
-                self._expiries[name] = max(known, mark)
+                self._expiries[name] = mark if known < end else known
         except OSError as error:
             log.warning("the expiry time of a certificate cannot be stored", extra={"error": error.strerror})
 

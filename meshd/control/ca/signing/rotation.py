@@ -102,6 +102,8 @@ class Report:
     """The IDs of the trusted roots."""
     lacking: ProxiesWithoutRoot = ProxiesWithoutRoot()
     """Its proxies that do not trust all of these roots yet."""
+    configured: tuple[str, ...] = ()
+    """The IDs of the roots that the chain of its CA or the mesh's settings name. No step can remove them."""
 
 
 class LatestReports(NamedTuple):
@@ -211,7 +213,12 @@ class RotationSteps:
                     "plane continue with --all"
                 )
             successor = self.own_ca.prepare(by_itself=by_itself)
-            self.roots.remember(successor.material.certificate_pem)
+            try:
+                self.roots.remember(successor.material.certificate_pem)
+            except OSError:
+                # No proxy would ever trust this successor, and it would prevent another one.
+                self.own_ca.remove_successor()
+                raise
             return successor
 
     def activate(self, *, force: bool = False) -> Successor:
@@ -286,10 +293,11 @@ class RotationSteps:
         """Stop trusting all former signing roots. Return their IDs.
 
         Raises:
-            RotationRefused: there is none, or certificates below one are still in use.
+            RotationRefused: there is none, one would stay trusted, or certificates below one are still in use.
         """
         with lock_roots(self.own_ca.state):
             old = self.old_roots()
+            self._check_removable(old)
             if not old:
                 raise RotationRefused("there is no old root: only the present one has signed certificates")
             last = max(self.roots.last_expiry(name) or 0.0 for name in old)
@@ -300,6 +308,22 @@ class RotationSteps:
             for name, root in old.items():
                 self.drop(name, root)
             return tuple(old)
+
+    def _check_removable(self, old: dict[str, str]) -> None:
+        reports, alive = self.reports.read()
+        if alive and any(report.root != self.signing for report in reports):
+            raise RotationRefused(
+                "a control plane still signs with another root: repeat this in ten seconds, or see `meshd ca show`"
+            )
+        trusted = [root_id(root) for root in self.roots.usable()]
+        for name in old:
+            if alive and any(name in report.configured for report in reports):
+                place = "the files of the CA, and from the extra roots in the mesh's settings"
+            elif trusted.count(name) > 1:
+                place = f"your own files in {self.roots.directory}"
+            else:
+                continue
+            raise RotationRefused(f"the old root sha256:{name}... would stay trusted: first remove it from {place}")
 
     def drop(self, name: str, root: str) -> None:
         """Stop trusting one root, and remove its revocation lists."""
@@ -449,6 +473,7 @@ class RootRotation:
             problem=authority.problem or self._upstream_problem(),
             roots=tuple(sorted(map(root_id, authority.bundle.roots))),
             lacking=missing,
+            configured=tuple(sorted(map(root_id, authority.configured_roots))),
         )
 
     def _advance(self, successor: Successor | None) -> None:

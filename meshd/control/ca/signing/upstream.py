@@ -26,11 +26,13 @@ import attrs
 import trio
 
 from meshd.certs import files
+from meshd.certs.authority import CertificateAuthority
 from meshd.certs.renewal import Freshness, Rotation
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.x509.ca_keys import CaMaterial, backdate
-from meshd.certs.x509.crypto import describe, make_key_and_request
+from meshd.certs.x509.crypto import make_key_and_request
 from meshd.certs.x509.parser import KeyAndRequest
+from meshd.control.ca.authority import check_handshake
 from meshd.control.ca.signing.vault import VaultSettings
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net import clock_jumps
@@ -227,7 +229,13 @@ class Renewal:
     async def _obtain(self) -> None:
         key_and_request = self._pending_key = self._pending_key or make_key_and_request()
         certificate, chain = await self._signer.sign(key_and_request.csr_pem, self._trust_domain, self._ttl)
-        self._source.keep(CaMaterial(certificate, key_and_request.key_pem, chain))
+        material = CaMaterial(certificate, key_and_request.key_pem, chain)
+        try:
+            # The stored intermediate is the only one with which the control plane can start again.
+            check_handshake(self._load(material), self._wall_clock)
+        except IdentityError as error:
+            raise ConfigError(f"the new intermediate cannot be used: {error}", origin=self._signer.origin) from error
+        self._source.keep(material)
         self._pending_key = None
         self.error = None
         log.info("a new intermediate certificate was signed", extra={"by": self._signer.origin})
@@ -240,11 +248,14 @@ class Renewal:
                 self._ttl / HOURS,
             )
 
+    def _load(self, material: CaMaterial) -> CertificateAuthority:
+        return CertificateAuthority(material, self._trust_domain, self._wall_clock)
+
     def _validity(self) -> tuple[float, float]:
         """Return when the validity of the present intermediate begins and ends."""
         stamp = self._source.stamp()
         if not stamp or stamp != self._cached_validity[0]:
-            facts = describe(self._source.read().certificate_pem)[0]
+            facts = self._load(self._source.read()).summary
             self._cached_validity = stamp, (facts.not_before, facts.not_after)
         return self._cached_validity[1]
 

@@ -12,6 +12,7 @@ import trio
 
 from meshd.certs import files
 from meshd.certs.authority import Subject
+from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crypto import load_certificates, verify_path
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
@@ -154,7 +155,14 @@ def test_revocation_lists_of_an_old_root_count_as_long_as_it_is_trusted(tmp_path
     steps.activate(force=True)
     authority = open_at(tmp_path, clock)
     assert authority.bundle.revocations.count("BEGIN") == 1
+    text = crl.read_text()
+    crl.write_text("")
+    authority.reload()
+    assert authority.bundle.revocations
+    crl.write_text(text)
     steps.forget(force=True)
+    authority.reload()
+    assert (authority.bundle.revocations, authority.unsent) == ("", ("", ""))
     assert not open_at(tmp_path, clock).bundle.revocations
 
 
@@ -214,7 +222,7 @@ def test_a_root_that_signs_in_a_moment_is_not_taken_for_an_old_one(tmp_path: Pat
     name = steps.prepare().name
     steps.activate(force=True)
     assert steps.signing == name
-    with pytest.raises(RotationRefused, match="there is no old root"):
+    with pytest.raises(RotationRefused, match="still signs with another root"):
         steps.forget(force=True)
 
 
@@ -259,3 +267,44 @@ def test_old_roots_stay_until_the_last_certificate_of_all_has_expired(tmp_path, 
     with pytest.raises(RotationRefused, match="may be in use until"):
         steps.forget()
     assert not steps.reports._is_alive(tmp_path / "removed")
+
+
+@pytest.mark.parametrize("place", ["settings", "own files"])
+def test_a_root_that_would_stay_trusted_is_not_reported_as_removed(tmp_path, clock, place):
+    authority, steps = open_at(tmp_path, clock), steps_at(tmp_path, clock, "one")
+    if place == "settings":
+        authority.set_federated_trust(FederatedTrust(roots=authority.bundle.roots))
+    else:
+        (tmp_path / "roots/copy.pem").write_text(authority.bundle.pem)
+    steps.prepare()
+    steps.activate(force=True)
+    RootRotation(authority, steps, (), DAY, lambda: None).refresh()
+    with pytest.raises(RotationRefused, match=f"would stay trusted.*{place}"):
+        steps.forget(force=True)
+
+
+def test_an_unreadable_file_removes_no_other_root(tmp_path, clock):
+    authority = open_at(tmp_path, clock)
+    steps_at(tmp_path, clock).prepare()
+    (tmp_path / "roots/.pem").symlink_to("missing")
+    authority.reload()
+    assert len(authority.bundle.roots) == 2
+
+
+def test_a_failed_preparation_can_be_repeated(tmp_path, clock, monkeypatch):
+    open_at(tmp_path, clock)
+    steps = steps_at(tmp_path, clock)
+    with monkeypatch.context() as patched:
+        patched.setattr(files, "create", disk_full)
+        with pytest.raises(OSError, match="No space"):
+            steps.prepare()
+    assert steps.prepare().name in steps.roots.remembered()
+
+
+def test_the_stored_expiry_is_never_too_early_after_a_restart(tmp_path, clock):
+    Roots(tmp_path, clock).note("a", clock() + DAY)
+    roots = Roots(tmp_path, clock)
+    for _ in range(3):
+        clock.now += 3000
+        roots.note("a", clock() + DAY)
+        assert roots.last_expiry("a") >= clock() + DAY

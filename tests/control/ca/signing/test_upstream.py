@@ -188,3 +188,19 @@ async def test_another_root_there_signs_when_it_is_trusted(setup: StateAndVault)
 )
 def test_the_cause_of_a_failure_does_not_depend_on_our_message(error: Exception, fault: VaultFault) -> None:
     assert vault_fault(error) is fault
+
+
+async def test_an_unusable_intermediate_never_prevents_a_start(setup: StateAndVault) -> None:
+    renewal, _ = setup.renewal()
+    await renewal.begin()
+    source, complete = UpstreamCa(setup.state, "", ""), setup.vault.ca
+    material = source.read()
+    setup.vault.ca = make_ca("expired", not_before=setup.clock() - 9 * DAY, not_after=setup.clock() - DAY)
+    with pytest.raises(ConfigError, match="the new intermediate cannot be used"):
+        await renewal._obtain()
+    assert source.read() == material
+    # An earlier release may have stored such an intermediate.
+    source.keep(attrs.evolve(material, chain_pem=""))
+    setup.vault.ca = complete
+    await setup.renewal()[0].begin()
+    assert setup.authority().bundle.pem == complete.pem
