@@ -10,6 +10,7 @@ from functools import partial
 from glob import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
+from urllib.parse import urlsplit
 
 import attrs
 
@@ -87,8 +88,6 @@ def find_agent(environ: Mapping[str, str]) -> str:
     are not used, because they do not prove the identity of a client.
     """
     if endpoint := environ.get("SPIFFE_ENDPOINT_SOCKET"):
-        from urllib.parse import urlsplit
-
         parts = urlsplit(endpoint)
         return parts.path if parts.scheme == "unix" and not parts.netloc and parts.path.startswith("/") else ""
     # Only this user and root can create a socket in these two places.

@@ -122,7 +122,8 @@ async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(o
 
 
 @pytest.mark.parametrize("labels", [{}, {OWNER: "db"}])
-async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, labels):
+async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, monkeypatch, labels):
+    monkeypatch.setenv("HTTPS_PROXY", "squid:3128")
     engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
     db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1"})
     captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
@@ -134,6 +135,7 @@ async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojum
     body = engine.request.call_args_list[0].args[2]
     settings = [body["HostConfig"][each] for each in ("CapDrop", "SecurityOpt", "ReadonlyRootfs", "NetworkMode")]
     assert (body["User"], settings) == ("65523:65523", [["ALL"], ["no-new-privileges"], True, "container:db"])
+    assert "HTTPS_PROXY=squid:3128" in body["Env"]
     plan = json.loads(body["Env"][0].partition("=")[2])
     assert (plan["namespace"], plan["service_account"], dict(plan["labels"])["version"]) == ("shop", "account", "1")
 
