@@ -149,10 +149,10 @@ class Case:
         without = (*(one for each in self.members for one in each.documents()), *parsed(policy * self.registry_only))
         return (*without, *self.unrelated.documents()) if unrelated else without
 
-    def is_taken(self, port):
+    def is_taken(self, port, protocols=("tcp", "mysql", "auto")):
         """Whether a ServiceEntry takes the whole port. This is the exception of the guarantee."""
         entries = (dict(each.ports).get(port) for each in self.services if each.source == "entry")
-        return not self.dns and any(each in {"tcp", "mysql", "auto"} for each in entries)
+        return not self.dns and any(each in protocols for each in entries)
 
 
 def generate(seed):

@@ -35,6 +35,9 @@ def expected_answers(case, rng):
     answers, misleading = {}, ["www.shop.example", *(each.host for each in case.services)]
     for member in case.members:
         for port, declared in member.ports:
+            if member.source == "headless" and declared == "http" and case.is_taken(port, {"mysql"}):
+                # Only the Host header names this service, and such a ServiceEntry allows no detection of HTTP.
+                continue
             ways = {"bind": True, "connect": True, "dns": case.dns, "address": member.address}
             ways["http_proxy"] = declared in {"http", "auto"}
             for way in filter(ways.get, ways):
