@@ -58,7 +58,7 @@ def check_route(route: Route, omit: ReportOmission) -> None:
             "Envoy does not support the paths of ingress-nginx: start this gateway without --envoy",
             origin=route.origin.resource,
         )
-    if route.upgrades or route.operation:
+    if route.upgrades or route.operation or route.sampling:
         omit(_PATCHES)
     forward = route.action
     if not isinstance(forward, Forward):

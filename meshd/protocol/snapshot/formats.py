@@ -187,6 +187,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     ),
     # Older proxies have served these ports with the headers of all senders.
     Feature("proxy-real-ip-cidr for the ports of tcp-services", 7, "Listener.proxy_senders", protects=False),
+    Feature("the sampling of traces for one route", 8, "Route.sampling", protects=False),
     Feature("upgrades that a route allows (upgrade_configs)", 7, "Route.upgrades", protects=False),
     Feature("upgrades that a route forbids (upgrade_configs)", 7, "Route.disabled_upgrades", protects=True),
     # Older proxies allow only the protocols in ``HttpManager.upgrades``.

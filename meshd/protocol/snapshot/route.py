@@ -199,6 +199,9 @@ class Route:
     upgrades: tuple[str, ...] = ()
     disabled_upgrades: tuple[str, ...] = ()
     """As in ``HttpManager``, whose settings for these protocols they replace."""
+    sampling: tuple[int, int, int] | None = None
+    """How many of ten thousand requests without a trace are sampled: at random, with ``x-client-trace-id``, and at
+    most. None for the setting of the proxy."""
 
 
 def operation_name(route: Route, virtual_host: str) -> str:

@@ -97,12 +97,13 @@ class Members:
         for endpoint in endpoints:
             key = Host.key(endpoint)
             host = before.get(key)
+            is_cold = host is None or host.endpoint.unready
             if host is None:
                 host = Host(endpoint)
-                if self.cluster.warmup is not None:
-                    host.since = trio.current_time()
             else:
                 host.adopt(endpoint)
+            if is_cold and self.cluster.warmup is not None:
+                host.since = trio.current_time()
             hosts[key] = host
         self._present = tuple([host for host in hosts.values() if not host.endpoint.unready])
         self.hosts = hosts

@@ -107,6 +107,25 @@ def reason_for(request_id: bytes, headers: Headers, per_ten_thousand: int) -> by
     return SAMPLED if chance < per_ten_thousand else b""
 
 
+def reason_on_route(request_id: bytes, headers: Headers, sampling: tuple[int, int, int]) -> bytes:
+    """The same with ``Route.sampling``, whose limit also applies to the decision of an earlier proxy.
+
+    Source: Envoy's ``ConnectionManagerUtility::mutateTracingRequestHeader``.
+    """
+    random, client, overall = sampling
+    try:
+        chance = int(request_id[:8], 16) % SAMPLING_SCALE
+    except ValueError:
+        return b""
+    if chance >= overall:
+        return b""
+    if is_traced(request_id):
+        return request_id[_REASON_INDEX : _REASON_INDEX + 1]
+    if CLIENT_TRACE_ID in headers and chance < client:
+        return BY_CLIENT
+    return FORCED if FORCE_TRACE in headers else SAMPLED if chance < random else b""
+
+
 def set_trace_reason(request_id: bytes, reason: bytes) -> bytes:
     """The id with this reason. Unchanged when it is not a UUID."""
     if len(request_id) != ID_LENGTH:
@@ -173,7 +192,7 @@ class Tracer:
                 unwanted = int(request_id[:8], 16) % SAMPLING_SCALE >= self._per_ten_thousand
             except ValueError:
                 unwanted = False
-            if unwanted:
+            if unwanted and (exchange.route is None or exchange.route.sampling is None):
                 if not self._lines:
                     self._lines = self.ids.lines(self._unsampled)
                 headers.append(self._lines.pop())
@@ -198,6 +217,8 @@ class Tracer:
             return "not sampled: its trace headers say so"
         if incoming.sampled and trusted:
             return "sampled: its trace headers say so"
+        if exchange.route is not None and (sampling := exchange.route.sampling) is not None:
+            return f"the route samples {min(sampling[0], sampling[2]) * 100 / SAMPLING_SCALE:g} % of the requests without a trace"
         if is_traced(request_id) or CLIENT_TRACE_ID in headers or FORCE_TRACE in headers:
             return "sampled: a header of the request asks for it"
         share = f"{self._per_ten_thousand * 100 / SAMPLING_SCALE:g} %"
@@ -208,7 +229,7 @@ class Tracer:
 
     def _trace(self, exchange: Exchange, incoming: PropagatedTraceContext) -> None:
         """Continue a trace, or start one."""
-        wanted = self._decide(exchange) if self.specification.by_request_id else True
+        wanted = self._decide(exchange)
         # Clients outside the mesh cannot increase the sampling of a gateway (Envoy 1.40; but B3 headers are accepted
         # even there).
         trusted = self._b3 or exchange.connection.direction is not Direction.GATEWAY
@@ -240,16 +261,17 @@ class Tracer:
 
     def _decide(self, exchange: Exchange) -> bool:
         """Decide by the request id, which also passes the decision to the following proxies."""
-        request_id = exchange.request_id
-        if is_traced(request_id):
+        request_id, headers, route = exchange.request_id, exchange.request.headers, exchange.route
+        if route is not None and route.sampling is not None:
+            reason = reason_on_route(request_id, headers, route.sampling)
+        elif not self.specification.by_request_id or is_traced(request_id):
             return True
-        headers = exchange.request.headers
-        reason = reason_for(request_id, headers, self._per_ten_thousand)
-        if not reason:
-            return False
-        exchange.request_id = set_trace_reason(request_id, reason)
-        headers.set(REQUEST_ID, exchange.request_id)
-        return True
+        else:
+            reason = reason_for(request_id, headers, self._per_ten_thousand)
+        if reason and self.specification.by_request_id:
+            exchange.request_id = set_trace_reason(request_id, reason)
+            headers.set(REQUEST_ID, exchange.request_id)
+        return bool(reason)
 
 
 class RequestTrace:

@@ -137,6 +137,16 @@ async def test_a_new_host_grows_warm(autojump_clock, balancing: Balancing) -> No
         assert shares(cluster)["new"] == pytest.approx(percent, abs=3 if wait else 1)
 
 
+async def test_the_warm_up_begins_each_time_a_host_becomes_ready(autojump_clock) -> None:
+    (old,), (new,) = located("old", 1), located("new", 1, 2)
+    cluster = members([old], attrs.evolve(C, warmup=Warmup(60), balancing=Balancing.ROUND_ROBIN))
+    for _ in range(2):
+        cluster.set_endpoints([old, attrs.evolve(new, unready=True)])
+        await trio.sleep(100)
+        cluster.set_endpoints([old, new])
+        assert shares(cluster)["new"] == pytest.approx(9, abs=1)
+
+
 # Hashes.
 
 

@@ -9,8 +9,12 @@ import pytest
 
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.tracing import Form, Propagation
+from tests.support.builders.envoy import patch
+from tests.support.builders.envoy_filters import envoy_filter
+from tests.support.builders.resources import mesh_config, resource
 from tests.support.fakes.backends import answer
 from tests.support.mesh.filters import APP, TracingProxy, tracing, tracing_snapshot
+from tests.support.mesh.proxies import start_proxy
 
 TRACE, SPAN = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 PARENT = f"00-{TRACE}-{SPAN}-01"
@@ -288,3 +292,29 @@ async def test_changing_the_configuration_loses_no_span(nursery, autojump_clock)
     traced.proxy.apply(attrs.evolve(tracing_snapshot(None, "outbound"), version="3"))
     await traced.call()
     assert len(await traced.spans()) == 2
+
+
+@pytest.mark.parametrize(
+    ("of_mesh", "of_route", "headers", "sampled"),
+    [
+        (100, {"random_sampling": 0}, {}, "0"),
+        (0, {"random_sampling": 100}, {}, "1"),
+        (100, {"random_sampling": 99}, {"x-request-id": LAST}, "0"),
+        (0, {"random_sampling": 0}, {"x-client-trace-id": "a"}, "1"),
+        (0, {"random_sampling": 0, "client_sampling": 0}, {"x-client-trace-id": "a"}, "0"),
+        (100, {"overall_sampling": 0}, {"x-request-id": ID.replace("4", "9")}, "0"),
+        (0, {"random_sampling": 0}, {"x-b3-traceid": TRACE, "x-b3-spanid": SPAN, "x-b3-sampled": "1"}, "1"),
+    ],
+)
+async def test_the_sampling_of_a_route(nursery, autojump_clock, of_mesh, of_route, headers, sampled) -> None:
+    values = ({"tracing": {name: {"numerator": percent}}} for name, percent in of_route.items())
+    proxy = await start_proxy(
+        nursery,
+        mesh_config("extensionProviders: [{name: spans, zipkin: {service: login.test, port: 80}}]")
+        + resource(
+            "Telemetry", "all", {"tracing": [{"providers": [{"name": "spans"}], "randomSamplingPercentage": of_mesh}]}
+        )
+        + envoy_filter(*(patch("HTTP_ROUTE", "MERGE", each, "SIDECAR_INBOUND") for each in values)),
+    )
+    assert await proxy.status("/", headers) == 200
+    assert proxy.received("x-b3-sampled") == sampled

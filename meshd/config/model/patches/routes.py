@@ -12,6 +12,7 @@ import attrs
 
 from meshd.config.kinds.fields import look_up, look_up_text
 from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
+from meshd.config.model.patches.filters.fields import fractional_percent
 from meshd.config.model.patches.headers import combine_operations, read_header_operations
 from meshd.config.model.patches.patch import Patch
 from meshd.config.model.patches.upgrades import read_upgrades
@@ -27,6 +28,9 @@ from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, Retry
 _RETRY_CONDITIONS: Final = RETRY_ON - {"envoy-ratelimited", "retriable-headers", "http3-post-connect-failure"}
 _ENVOY_RETRY: Final = RetryPolicy(attempts=1, on=(), ignore_previous_hosts=False, host_selection_attempts=1)
 """Envoy's defaults, for a route without retries."""
+_SAMPLING_FIELDS: Final = ("random_sampling", "client_sampling", "overall_sampling")
+_ENVOY_SAMPLING: Final = (10_000, 10_000, 10_000)
+"""Envoy's defaults for a route with ``tracing``. They replace the settings of the listener."""
 _MAX_BACKOFF_FACTOR: Final = 10
 _PATHS: Final = {"prefix": MatchKind.PREFIX, "path": MatchKind.EXACT, "path_separated_prefix": MatchKind.PATH_PREFIX}
 _STRINGS: Final = {"exact": MatchKind.EXACT, "prefix": MatchKind.PREFIX, "suffix": MatchKind.SUFFIX}
@@ -65,6 +69,13 @@ def _read_route(value: Message) -> Iterator[Effect]:
     value.message("decorator").ignore("propagate")
     if operation := value.message("decorator").text("operation"):
         yield set_fields(Route, operation=operation)
+    if value.has("tracing"):
+        tracing = value.message("tracing")
+        shares = (
+            fractional_percent(tracing.message(each)).per_million // 100 if tracing.has(each) else None
+            for each in _SAMPLING_FIELDS
+        )
+        yield Change(Route, _with_sampling, tuple(shares))
     if (local_action := _local_action(value)) is not None:
         yield set_fields(Route, action=local_action)
     action = value.message("route")
@@ -81,6 +92,12 @@ def _read_route(value: Message) -> Iterator[Effect]:
     if rewrites := tuple(_rewrites(action)):
         yield Change(Route, _with_rewrites, rewrites)
     yield from read_upgrades(action, Route)
+
+
+def _with_sampling(route: Route, *shares: int | None) -> Route:
+    merged = zip(route.sampling or _ENVOY_SAMPLING, shares, strict=True)
+    random, client, overall = (old if new is None else new for old, new in merged)
+    return attrs.evolve(route, sampling=(random, client, overall))
 
 
 def _with_forward(route: Route, *fields: tuple[str, Any]) -> Route:
@@ -248,6 +265,7 @@ TABLE: Final = SettingsTranslator(_read_headers, _HEADERS)
 HOST: Final = SettingsTranslator(_read_host, "headers, `retry_policy`, `require_tls`")
 ROUTE: Final = SettingsTranslator(
     _read_route,
-    "headers, `name`, `decorator`, `timeout`, `retry_policy`, `prefix_rewrite`, `regex_rewrite`, `host_rewrite_literal`, "
+    "headers, `name`, `decorator`, the sampling in `tracing`, `timeout`, `retry_policy`, "
+    "`prefix_rewrite`, `regex_rewrite`, `host_rewrite_literal`, "
     "`upgrade_configs`, `direct_response`, `redirect`; new routes with one of the last two",
 )

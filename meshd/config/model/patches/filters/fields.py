@@ -145,7 +145,11 @@ def runtime_percent(message: Message, name: str, default: int) -> Percent:
     if not message.has(name):
         return Percent(default)
     message.message(name).ignore("runtime_key")
-    share = message.message(name).message("default_value")
+    return fractional_percent(message.message(name).message("default_value"))
+
+
+def fractional_percent(share: Message) -> Percent:
+    """A ``FractionalPercent``."""
     denominator = _DENOMINATORS[share.choice("denominator", _DENOMINATORS, "HUNDRED")]
     return Percent(min(MILLION, share.integer("numerator") * MILLION // denominator))
 
