@@ -380,6 +380,7 @@ def _api_context(
             callbacks.check_health,
             update_metrics=callbacks.update_metrics,
             containers=node_agents.docker.check,
+            container_at=node_agents.docker.container_at,
             forget_agent=node_agents.workloads.forget,
         ),
     )

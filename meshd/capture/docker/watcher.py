@@ -32,7 +32,7 @@ import trio
 
 from meshd.capture.docker import plan, problems, rules
 from meshd.capture.docker.addresses import fixed_addresses
-from meshd.capture.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of
+from meshd.capture.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of, networks_of
 from meshd.capture.docker.engine import refusal_of
 from meshd.capture.docker.firewall import Firewall
 from meshd.capture.docker.gateway import DockerGateway, gateway_name, remove_gateway
@@ -48,7 +48,12 @@ from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.sidecar import SCAN_INTERVAL, CapturedContainer
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.net.timers import next_tick
-from meshd.protocol.messages.docker import MAX_REPORTED_CONTAINERS, MAX_REPORTED_PROBLEMS, EngineReport
+from meshd.protocol.messages.docker import (
+    MAX_REPORTED_CONTAINERS,
+    MAX_REPORTED_OUTSIDERS,
+    MAX_REPORTED_PROBLEMS,
+    EngineReport,
+)
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 from meshd.units import SECONDS
 
@@ -493,12 +498,20 @@ class EngineWatcher:
         complete = attrs.evolve(report, services=self._plan.services)
         if complete == self.report or len(write(complete)) <= MAX_MESSAGE_SIZE:
             report = complete
+        report = attrs.evolve(report, outsiders=self._find_outsiders())
         if report != self.report:
             for problem in sorted({*errors, *warnings} - {*self.report.errors, *self.report.warnings}):
                 logger.warning("%s", problem)
             self.report = report
             self.reported.set()
             self.reported = trio.Event()
+
+    def _find_outsiders(self) -> tuple[tuple[str, str], ...]:
+        outsiders = (each for each in self._state.summaries if each["Id"] not in self._plan.members)
+        named = (
+            (one, name_of(each)) for each in outsiders for addresses in networks_of(each).values() for one in addresses
+        )
+        return tuple(sorted(named)[:MAX_REPORTED_OUTSIDERS])
 
     def _find_health_errors(self) -> Iterator[str]:
         """The errors that make the agent unhealthy: a labelled container may be open, or other containers wait."""

@@ -60,6 +60,8 @@ class HealthChecks:
     """Sets the metrics with the results of the checks."""
     containers: Callable[[], Iterable[Line]] = tuple
     """Checks the reports of Docker machines."""
+    container_at: Callable[[str, str], str] = lambda _proxy, _address: ""
+    """See ``DockerApi.container_at``."""
     forget_agent: Callable[[str], tuple[str, ...]] = lambda _name: ()
     """Removes a node agent that is not connected. Returns the removed names."""
 

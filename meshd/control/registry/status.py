@@ -89,6 +89,8 @@ class Node:
     """The ejected endpoints in its last report."""
     problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
+    refused_callers: ProblemReport = ProblemReport()
+    """The callers that STRICT refuses, by their addresses, from its last report."""
     certificates: CertificateReport = CertificateReport()
     """The certificates that it serves from files of its machine, and those that it cannot serve, from its last report."""
     link_problem: str = ""

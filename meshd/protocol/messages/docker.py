@@ -13,6 +13,8 @@ from meshd.protocol.messages.proxy import MAX_SITES
 from meshd.protocol.messages.validators import at_most
 
 MAX_REPORTED_PROBLEMS = 32
+MAX_REPORTED_OUTSIDERS = 128
+"""For further containers outside the mesh, `meshd check` shows only the address."""
 MAX_REPORTED_CONTAINERS = 256
 """The names in one report of an agent. With more containers, only `meshd forget` removes their silent proxies."""
 REPORT_INTERVAL = 10.0
@@ -63,6 +65,8 @@ class EngineReport:
     is_complete: bool = False
     notes: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     """Limits on which no policy depends."""
+    outsiders: tuple[tuple[str, str], ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_OUTSIDERS))
+    """The addresses of the containers outside the mesh, each with its name."""
     services: tuple[ContainerService, ...] | None = None
     """None if the agent does not know all of them, or they do not fit into a message."""
 

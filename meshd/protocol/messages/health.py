@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_LISTENER, OWN_PROCESS
+from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_LISTENER, OWN_PROCESS, REFUSED_CALLER
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
 
@@ -53,6 +53,12 @@ class Check(StrEnum):
 
 REPAIR_SERVICE: Final = "check that it runs, its address, and the network between it and the proxies"
 OUTAGES: Final = {
+    REFUSED_CALLER: (
+        Check.REQUESTS,
+        WARNING,
+        "refuse callers without a certificate, because mutual TLS is STRICT",
+        "give these callers a sidecar, or set the mode PERMISSIVE for this port",
+    ),
     NEEDED_SERVICE: (Check.DEPENDENCIES, ERROR, "cannot use a service that decides about requests", REPAIR_SERVICE),
     OPTIONAL_SERVICE: (Check.DEPENDENCIES, WARNING, "cannot use a service, and continue without it", REPAIR_SERVICE),
     OWN_PROCESS: (Check.PROXIES, ERROR, "have a process that does not serve", "read the logs of the proxies"),

@@ -65,6 +65,8 @@ NO_EJECTIONS: Final = Ejections()
 
 PROBLEMS_HEADER: Final = b"meshd-troubles"
 """``ProblemReport`` as JSON in ASCII; absent when there are none."""
+REFUSED_CALLERS_HEADER: Final = b"meshd-refused-callers"
+"""The same for ``REFUSED_CALLER``, with addresses as resources. Older control planes would show them as errors."""
 MAX_PROBLEMS: Final = 8
 """The maximum number of resources in a report: about 5 KiB. The head of a request may have 60 KiB."""
 MAX_PROBLEM_LENGTH: Final = 300

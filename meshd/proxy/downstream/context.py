@@ -15,6 +15,7 @@ from meshd.errors import Denied, ResponseFlag
 from meshd.net.abc import Connection
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.downstream.strict import RefusedCallers
 from meshd.proxy.http.logins import Logins
 from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
@@ -137,6 +138,11 @@ class DownstreamContext:
     admission: ConnectionLimits
     admitted: dict[Connection, AdmittedConnection] = attrs.Factory(dict)
     """The task of each connection adds and removes its entry. ``review.py`` reads them."""
+    refused_callers: RefusedCallers = attrs.field(init=False)
+
+    @refused_callers.default
+    def _make_refused_callers(self) -> RefusedCallers:
+        return RefusedCallers(self.deps.timers, self.deps.on_problem)
 
     def refuse(
         self,

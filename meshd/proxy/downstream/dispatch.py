@@ -274,10 +274,13 @@ async def _enter_chain(
     if found is None:
         if not _closed_without_data(connection):
             # Loaded here because most proxies refuse no connection.
-            from meshd.proxy.downstream.reasons import no_chain_reason
+            from meshd.proxy.downstream.reasons import STRICT_REASON, no_chain_reason
 
             properties = _connection_properties(matched, connection.local.host, sniffed)
-            context.refuse(connection, name, "no_filter_chain", no_chain_reason(matched.listener.listener, properties))
+            reason = no_chain_reason(matched.listener.listener, properties)
+            if STRICT_REASON in reason:
+                context.refused_callers.add(connection.peer.host, matched.port)
+            context.refuse(connection, name, "no_filter_chain", reason)
         return None
     chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
@@ -550,9 +553,12 @@ async def _handshake(
         reason, fault = f"the TLS handshake did not finish within {timeout:g} s", None
     finally:
         timer.cancel()
-    from meshd.proxy.downstream.reasons import handshake_reason
+    from meshd.proxy.downstream.reasons import STRICT_REASON, handshake_reason
 
-    context.refuse(connection, accepted.listener, "tls_handshake", handshake_reason(reason, fault, chain.chain, port))
+    reason = handshake_reason(reason, fault, chain.chain, port)
+    if STRICT_REASON in reason:
+        context.refused_callers.add(connection.peer.host, port)
+    context.refuse(connection, accepted.listener, "tls_handshake", reason)
     return None
 
 

@@ -31,6 +31,8 @@ _HINTS: Final = {
     TlsFault.CLOSED: "probably it does not trust the certificate of this proxy",
     TlsFault.ALPN: "use a client that supports one of them",
 }
+STRICT_REASON: Final = "mutual TLS is STRICT"
+"""A part of the reason for each client without a certificate at such a port."""
 
 
 def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> str:
@@ -83,9 +85,7 @@ def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties
 def _strict_mtls_hint(port: int, strict: str) -> str:
     """The end of a sentence about a port whose mutual TLS is mandatory."""
     reason = f", set by {strict}" if strict else ""
-    return (
-        f"mutual TLS is STRICT for port {port}{reason}: call the service through a sidecar, or set the mode PERMISSIVE"
-    )
+    return f"{STRICT_REASON} for port {port}{reason}: call the service through a sidecar, or set the mode PERMISSIVE"
 
 
 def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, port: int) -> str:

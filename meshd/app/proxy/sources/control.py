@@ -9,7 +9,6 @@ import os
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,7 +27,7 @@ from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.graph import CALLS_HEADER
-from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OWN_LISTENER
+from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OWN_LISTENER, REFUSED_CALLER
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, Registration, read, write
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
@@ -120,20 +119,24 @@ class ControlFeed:
         headers = (*ejected, *capabilities, *link, *(() if reporter is None else reporter.headers))
         problems = [
             *self._own_problems(),
-            *((resource, problem) for (resource, _), problem in self._problems.items()),
+            *((resource, problem) for (resource, _), problem in self._problems.items() if resource != REFUSED_CALLER),
         ]
-        if not problems:
+        callers = [(part, text) for (resource, part), text in self._problems.items() if resource == REFUSED_CALLER]
+        if not (problems or callers):
             return headers
         from meshd.protocol.messages.reports import (
             MAX_PROBLEMS,
             PROBLEMS_HEADER,
+            REFUSED_CALLERS_HEADER,
             ProblemReport,
             ReportedProblem,
             one_line,
         )
 
-        rows = (ReportedProblem(one_line(resource), one_line(problem)) for resource, problem in problems)
-        return (*headers, (PROBLEMS_HEADER, write(ProblemReport(tuple(islice(rows, MAX_PROBLEMS))))))
+        for name, pairs in ((PROBLEMS_HEADER, problems), (REFUSED_CALLERS_HEADER, callers)):
+            rows = tuple(ReportedProblem(one_line(resource), one_line(text)) for resource, text in pairs[:MAX_PROBLEMS])
+            headers += ((name, write(ProblemReport(rows))),) if rows else ()
+        return headers
 
     def _own_problems(self) -> Iterator[tuple[str, str]]:
         """The problems of the proxy that its connection to the control plane does not show."""

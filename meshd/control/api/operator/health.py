@@ -21,6 +21,7 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe
 from meshd.config.kinds.fields import grouped
 from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
 from meshd.control.api.context import ApiContext
 from meshd.control.api.handshakes import RootMismatches
 from meshd.control.api.operator.capture import CaptureCheck
@@ -57,6 +58,8 @@ from meshd.protocol.messages.health import (
     label,
     report,
 )
+from meshd.protocol.messages.problems import REFUSED_CALLER
+from meshd.protocol.messages.reports import ReportedProblem
 from meshd.text import format_count
 from meshd.units import MIB
 
@@ -183,6 +186,31 @@ def check_outages(nodes: Iterable[Node]) -> Iterator[Line]:
         yield from label(check, report(PROXIES, state, f"some proxies {text}", details, hint))
 
 
+def check_refused_callers(
+    nodes: Iterable[Node],
+    documents: Iterable[Document] = (),
+    container_at: Callable[[str, str], str] = lambda _proxy, _address: "",
+) -> Iterator[Line]:
+    """Report the callers that STRICT refuses, with the names of their pods or containers."""
+    rows = [(node, row) for node in nodes for row in node.refused_callers.rows]
+    pods = grouped(
+        (each.status.get("podIP"), f"{each.namespace}/{each.name}")
+        for each in (documents if rows else ())
+        if each.kind == "Pod" and not each.resource.get("spec", "hostNetwork")
+    )
+
+    def described(node: Node, row: ReportedProblem) -> str:
+        if container := container_at(node.key.name, row.resource):
+            return f"the container {container} at {row.problem}"
+        names = pods.get(row.resource, ())
+        return f"the pod {names[0]} at {row.problem}" if len(names) == 1 else row.problem
+
+    problems = (_ProxyProblem(node.full_name, described(node, row)) for node, row in rows)
+    details = (_summarize(each) for _, each in sorted(grouped((each.problem, each) for each in problems).items()))
+    check, state, text, hint = OUTAGES[REFUSED_CALLER]
+    yield from label(check, report(PROXIES, state, f"some proxies {text}", details, hint))
+
+
 def _summarize(problems: list[_ProxyProblem]) -> str:
     """Return the problem of one proxy with its name, and the number of the others."""
     name, problem = min(problems)
@@ -257,6 +285,7 @@ class Health:
                 *label(Check.NODE_CAPTURE, self.capture.check()),
                 *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
                 *check_outages(self._connected()),
+                *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
                 *traffic,
             )
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
@@ -267,7 +296,11 @@ class Health:
             )
         problems = (attrs.evolve(line, details=()) for line in local_lines if line.state != OK)
         own_nodes = [node for node in self._connected() if node.key.spiffe_id == identity]
-        outages = (*check_outages(own_nodes), *label(Check.SERVED_CERTIFICATES, self._check_orders(own_nodes)))
+        outages = (
+            *check_outages(own_nodes),
+            *check_refused_callers(own_nodes),
+            *label(Check.SERVED_CERTIFICATES, self._check_orders(own_nodes)),
+        )
         silent = tuple(
             each.node.name
             for each in context.nodes.silent.rows

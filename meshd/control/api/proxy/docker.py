@@ -120,6 +120,14 @@ class DockerApi:
                 log.warning("the hosts of a Docker machine cannot be saved", extra={"node": node, "error": str(error)})
             files.load()
 
+    def container_at(self, proxy: str, address: str) -> str:
+        """The container outside the mesh with an address on the machine of a proxy; "" if there is none."""
+        for machine, (_, each) in self._reports.items():
+            # The name of the proxy is SERVICE-VERSION.CONTAINER.MACHINE.PORT. All machines use the same addresses.
+            if proxy.rpartition(".")[0].endswith(f".{machine}".replace("_", "-")):
+                return dict(each.outsiders).get(address, "")
+        return ""
+
     def check(self) -> Iterator[Line]:
         """The lines of ``meshd check``. Another check reports the agents that are not connected."""
         now = trio.current_time()

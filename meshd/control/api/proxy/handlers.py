@@ -53,6 +53,7 @@ from meshd.protocol.messages.reports import (
     EJECTED_HEADER,
     NO_EJECTIONS,
     PROBLEMS_HEADER,
+    REFUSED_CALLERS_HEADER,
     UNREACHABLE_HEADER,
     FailedLinks,
     ProblemReport,
@@ -370,6 +371,7 @@ class ProxyApi:
         node.counts_calls = headers.get(CALLS_HEADER) is not None
         certificates = _read_report(headers, CERTIFICATES_HEADER, CertificateReport())
         ejections = _read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
+        node.refused_callers = _read_report(headers, REFUSED_CALLERS_HEADER, ProblemReport())
         node.problems = _read_report(headers, PROBLEMS_HEADER, ProblemReport())
         node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
         node.link_problem = one_line((headers.get(LINK_PROBLEM_HEADER) or b"").decode("ascii", "replace"))

@@ -125,3 +125,11 @@ async def test_the_tokens_of_a_machine_have_a_limit(control):
 def test_only_certificates_of_a_machine_have_its_prefix() -> None:
     assert prefix_of(f"{machine_prefix('a')}12") == machine_prefix("a") != machine_prefix("b")
     assert machine_prefix("") == prefix_of(40 * "1") == ""
+
+
+async def test_an_address_names_a_container_only_on_the_machine_of_the_proxy(control):
+    for number in (1, 2):
+        report = {"outsiders": [["172.18.0.3", f"proxy-{number}"]]}
+        await client(control, f"meshd/node/docker-{number}").ask("PUT", "/v1/node/containers", report)
+    assert control.docker.container_at("web.shop-web-1.docker-2.80", "172.18.0.3") == "proxy-2"
+    assert control.docker.container_at("web.other.80", "172.18.0.3") == ""
