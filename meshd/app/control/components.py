@@ -522,7 +522,11 @@ def _open_domains(
 async def _fetch_bundle(deps: ProcessDependencies, endpoint: Endpoint) -> bytes:
     trust = Trust(endpoint.roots or None, spiffe_id=endpoint.spiffe_id)
     service = Service(
-        f"the bundle endpoint {endpoint.url}", endpoint.url, trust=trust, limits=Limits(body=MAX_BUNDLE_SIZE)
+        f"the bundle endpoint {endpoint.url}",
+        endpoint.url,
+        trust=trust,
+        limits=Limits(body=MAX_BUNDLE_SIZE),
+        external=True,
     )
     with closing(ServiceClient(service, client_context(deps))) as client:
         return (await client.request("GET")).body
