@@ -423,6 +423,9 @@ def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
     steps: list[Step] = []
     for key in sorted(keys, key=str):
         old, new = before.get(key), after.get(key)
+        if old is not None and in_force.get(key, old.origin.file) != old.origin.file:
+            # The last valid version of another text is in force instead.
+            old = None
         if new is not None:
             action = Action.CONFIGURED if old is None and key in in_force else action_of(old, new)
             steps.append(Step(key, action, new.origin.file, old, new))

@@ -475,3 +475,11 @@ def test_a_rollback_does_not_delete_a_file_that_was_only_unreadable(store):
     store.edit("z.yaml", {"b": "y"})
     store.rollback(2)
     assert "a" in store.model
+
+
+def test_a_rollback_reports_the_end_of_a_last_valid_version(store):
+    store.edit("a.yaml", {"a": "x"})
+    store.edit("z.yaml", {"a": "y"})
+    store.append(1, "  a: [")
+    store.rollback(1)
+    assert store.model == {"a": "x"}
