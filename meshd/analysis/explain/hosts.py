@@ -44,7 +44,8 @@ def resolve_call_address(config: MeshConfiguration, proxy: DecidingProxy, call: 
     if address := _service_address(config, call, service):
         return attrs.evolve(call, address=address)
     has_virtual_address = any(map(needs_virtual, first_clusters(config.view(proxy.scope).clusters(service)).values()))
-    return attrs.evolve(call, service=service.host) if has_virtual_address or service.headless else call
+    is_named = has_virtual_address or (service.headless and _is_request(call, service))
+    return attrs.evolve(call, service=service.host) if is_named else call
 
 
 def _find_service(config: MeshConfiguration, proxy: DecidingProxy, name: str) -> Service | None:
@@ -59,11 +60,17 @@ def _find_service(config: MeshConfiguration, proxy: DecidingProxy, name: str) ->
     return service and view.services.get(view.aliases.get(service.host, ""), service)
 
 
+def _is_request(call: Call, service: Service) -> bool:
+    """Whether a sidecar reads the call as HTTP."""
+    port = service.port(call.port)
+    is_http = call.protocol is not Protocol.TCP and call.tls is Tls.PLAINTEXT
+    return is_http and (port is None or port.protocol.may_be_http)
+
+
 def _service_address(config: MeshConfiguration, call: Call, service: Service) -> str:
     if not service.headless:
         return next(filter(is_ip, service.addresses), "")
-    port = service.port(call.port)
-    if call.protocol is not Protocol.TCP and call.tls is Tls.PLAINTEXT and (port is None or port.protocol.may_be_http):
+    if _is_request(call, service):
         # Requests contain their host. An address would select one workload.
         return ""
     backends = dict(config.mesh.backends[service.host, service.namespace]).get(call.port, ())

@@ -193,7 +193,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     # Older proxies allow only the protocols in ``HttpManager.upgrades``.
     Feature("", 7, "HttpManager.disabled_upgrades", protects=False),
     # The compiler gives older proxies no such listeners.
-    Feature("listeners of single services", 8, "Listener.service", "Listener.addresses", protects=True),
+    Feature("", 8, "Listener.service", "Listener.addresses", protects=True),
     Feature("", 8, "Registration.dns", "Listener.kept_addresses", protects=False),
 )
 

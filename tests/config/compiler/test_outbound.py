@@ -282,7 +282,7 @@ def test_listeners_are_only_for_what_was_captured() -> None:
     http = ConnectionProperties(80, "", "raw_buffer", ("http/1.1",))
     assert chain_of(snapshot, "0.0.0.0_80", http) == "http 80"
     assert chain_of(snapshot, "0.0.0.0_80") == "tcp PassthroughCluster"
-    assert chain_of(snapshot, "0.0.0.0_90") == "tcp outbound|90||web.default.svc.cluster.local"
+    assert chain_of(snapshot, "web.default.svc.cluster.local:90") == "tcp outbound|90||web.default.svc.cluster.local"
 
 
 def test_virtual_outbound_is_a_proxy_for_http_and_passes_the_rest() -> None:
