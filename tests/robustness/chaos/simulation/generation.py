@@ -8,7 +8,10 @@ from __future__ import annotations
 from itertools import count
 from random import Random
 
+import attrs
+
 from meshd.net.http.limits import HttpLimits
+from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.limits import ProxyLimits
 from meshd.units import HOURS, KIB, MIB
 from tests.robustness.chaos.simulation.scenario import (
@@ -41,7 +44,7 @@ CHAINS = (
 )
 FILTERS = ("authorizer", "lua_body", "lua_chunks", "lua_call", "compression", "buffer")
 LIMITING_FEATURES = frozenset({"timeout", "try_timeout", "breakers"})
-FAULTS = ("cut", "stall", "kill", "stop", "reconfigure", "deny")
+FAULTS = ("cut", "stall", "kill", "stop", "reconfigure", "deny", "deny", "outage")
 
 
 def generate(seed: int, *, sockets: bool = False) -> Scenario:
@@ -90,17 +93,33 @@ class _Generator:
         self.numbers = count()
         self.is_calm = rng.random() < 0.15
         # Only large pieces reach splice(2), and the sizes that are constants of the proxy.
-        self.unit = rng.choice((8, 4 * KIB, 64 * KIB, 128 * KIB) if sockets else (*[8] * 9, 300, 4 * KIB, 32 * KIB))
+        self.unit = rng.choice(
+            (8, 4 * KIB, 64 * KIB, 128 * KIB) if sockets else (*[8] * 7, 300, 4 * KIB, 32 * KIB, 64 * KIB)
+        )
         self.peer_faults = rng.sample(PEER_FAULTS, rng.randint(1, 3))
         self.client_fault_rate = 0 if self.is_calm else rng.choice((0, 0, 0.2, 0.6))
         self.server_fault_rate = 0 if self.is_calm else rng.choice((0, 0.2, 0.6))
         self.stall_rate = rng.choice((0, 0, 0.05, 0.25))
+        self.buffers = self.choose_buffers()
+
+    def choose_buffers(self) -> Buffers:
+        rng, unit = self.rng, self.unit
+        return Buffers(
+            windows=rng.choice(((64 * KIB,), (64 * KIB,), (unit, 8 * unit, 64 * KIB), (2 * unit,))),
+            read_sizes=rng.choice(((64 * KIB,), (64 * KIB,), (unit // 2 - 1, 2 * unit, 64 * KIB))),
+            latencies=rng.choice(((0.0,), (0.0,), (0.0, TICK))),
+            h2_window=rng.choice((unit, 65535)),
+            spool_piece_size=rng.choice((unit, 2 * unit)),
+            spool_size=rng.choice((4 * unit, 32 * MIB)),
+            mirror_size=rng.choice((4 * unit, 32 * MIB, 32 * MIB)),
+        )
 
     def scenario(self) -> Scenario:
         rng, unit = self.rng, self.unit
         limits = ProxyLimits(
             replay_bytes=rng.choice((1, unit, 2 * unit, 4 * unit, MIB)),
             drain_timeout=rng.choice((2 * TICK, 1.0)),
+            endpoint_wait=rng.choice((0.0, 0.0, 1.0)),
             relay_pipes=rng.choice((1, 64)),
             body_timeout=self.limit(1.0, 0.0),
             tcp_half_close_timeout=self.limit(1.0, 1.0 * HOURS, chance=0.5),
@@ -115,18 +134,9 @@ class _Generator:
             idle_timeout=self.limit(2 * TICK, 1.0 * HOURS),
             stream_idle_timeout=self.limit(1.0, 1.0 * HOURS),
         )
-        buffers = Buffers(
-            windows=rng.choice(((64 * KIB,), (64 * KIB,), (unit, 8 * unit, 64 * KIB), (2 * unit,))),
-            read_sizes=rng.choice(((64 * KIB,), (64 * KIB,), (unit // 2 - 1, 2 * unit, 64 * KIB))),
-            latencies=rng.choice(((0.0,), (0.0,), (0.0, TICK))),
-            h2_window=rng.choice((unit, 65535)),
-            spool_piece_size=rng.choice((unit, 2 * unit)),
-            spool_size=rng.choice((4 * unit, 32 * MIB)),
-            mirror_size=rng.choice((4 * unit, 32 * MIB, 32 * MIB)),
-        )
         clients = tuple(self.client() for _ in range(rng.randint(1, 3)))
         must_succeed = self.is_calm and LIMITING_FEATURES.isdisjoint(self.setup.features)
-        return Scenario(self.seed, self.setup, limits, http_limits, buffers, clients, self.faults(), must_succeed)
+        return Scenario(self.seed, self.setup, limits, http_limits, self.buffers, clients, self.faults(), must_succeed)
 
     def limit(self, tight: float, wide: float, chance: float = 0.12) -> float:
         return tight if not self.is_calm and self.rng.random() < chance else wide
@@ -191,6 +201,9 @@ class _Generator:
         if rng.random() < fault_rate / 4:
             steps.insert(rng.randint(0, len(steps)), Step(Action.GOAWAY, self.pause()))
         script = self.script(steps, framing, fault_rate, first_fault=0)
+        # A proxy sends the first piece of a body before it reads the response.
+        if min(*self.buffers.windows, self.buffers.h2_window) > MAX_FIRST_PIECE_SIZE and rng.random() < 0.5:
+            script = attrs.evolve(script, reads_late=True)
         if kind != "tcp" and rng.random() < fault_rate / 2:
             return Reaction(script, rng.choice(("error", "refuse", "relay")))
         return Reaction(script)

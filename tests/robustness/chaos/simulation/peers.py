@@ -53,6 +53,7 @@ class Player:
         self._is_client = side.service == "client"
         self._opens_tunnel = False
         self._may_receive, self._has_head, self._has_received = trio.Event(), trio.Event(), trio.Event()
+        self._has_paused = trio.Event()
 
     async def play(self, head: Head, *, opens_tunnel: bool = False) -> None:
         self._opens_tunnel = opens_tunnel
@@ -64,6 +65,7 @@ class Player:
                 await self._send(head)
             except ERRORS as error:
                 self._note(f"cannot send: {error!r}")
+            self._has_paused.set()
             if not self._may_receive.is_set():
                 self._side.received.end = "never began"
                 nursery.cancel_scope.cancel()
@@ -79,6 +81,7 @@ class Player:
                 case Action.DATA | Action.END:
                     await self._send_data(self._rng.randbytes(step.size), end=step.action is Action.END)
                 case Action.WAIT:
+                    self._has_paused.set()
                     # A client sends nothing into a tunnel that was refused.
                     if self._opens_tunnel or ":protocol" not in self._side.received.head:
                         await self._has_received.wait()
@@ -126,6 +129,8 @@ class Player:
     async def _receive(self) -> None:
         received, pauses = self._side.received, iter(self._script.read_pauses)
         await self._may_receive.wait()
+        if self._script.reads_late:
+            await self._has_paused.wait()
         try:
             if self._is_client and self._side.call.kind != "tcp":
                 received.head = await self._stream.receive_head()
@@ -151,7 +156,7 @@ class Peers:
     def __init__(self, scenario: Scenario, history: History, network, nursery: trio.Nursery) -> None:
         self._scenario, self._history, self._network, self._nursery = scenario, history, network, nursery
         self._setup, self._calls = scenario.setup, scenario.calls
-        self._resources = []
+        self._resources, self._listeners = [], {}
         self._http2_connections: list[Http2Connection] = []
 
     def close(self) -> None:
@@ -215,13 +220,21 @@ class Peers:
     def start_server(self, service: str, host: str) -> None:
         listener = self._network.for_peer(host).listen(Address("", PORT))
         self._resources.append(listener)
+        self._listeners[host] = listener
 
         async def accept() -> None:
-            while True:
-                self._resources.append(connection := await listener.accept())
-                self._nursery.start_soon(self._serve, service, host, connection)
+            with suppress(*ERRORS):
+                while True:
+                    self._resources.append(connection := await listener.accept())
+                    self._nursery.start_soon(self._serve, service, host, connection)
 
         self._nursery.start_soon(accept)
+
+    async def refuse_connections(self, host: str, duration: Pause) -> None:
+        if (listener := self._listeners.pop(host, None)) is not None:
+            listener.close()
+            await wait(duration)
+            self.start_server("app", host)
 
     async def _serve(self, service: str, host: str, connection) -> None:
         with suppress(*ERRORS):

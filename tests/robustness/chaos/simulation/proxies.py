@@ -7,15 +7,19 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import cache
 from random import Random
 from unittest.mock import patch
 
+import attrs
 import trio
 
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.errors import first_error
 from meshd.net.address import Address
+from meshd.net.http.h2.state import DEFAULT_WINDOW
+from meshd.net.http.limits import HttpLimits
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.http.mirror import MirrorBuffer
 from meshd.proxy.tls.handshakes import TlsKeys
@@ -51,7 +55,7 @@ class BugHandler(logging.Handler):
         self._history = history
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.exc_info:
+        if record.exc_info and not _SOCKETS.get(_Sockets(None)).is_killed:
             self._history.violations.append(describe_crash("a proxy logged a bug", record.exc_info[1]))
 
 
@@ -79,10 +83,15 @@ class _Sockets(ProcessNetwork):
     def __init__(self, network) -> None:
         super().__init__(network)
         self.connections = []
+        self.is_killed = False
+        """The tasks of a killed proxy still run until their cancellation. Their errors do not count."""
 
     def hold(self, connection):
         self.connections.append(connection)
         return super().hold(connection)
+
+
+_SOCKETS: ContextVar[_Sockets] = ContextVar("the sockets of the proxy that runs this task")
 
 
 class Proxy:
@@ -94,6 +103,7 @@ class Proxy:
     async def run(self, snapshot_of: Callable, task_status=trio.TASK_STATUS_IGNORED) -> None:
         scenario = self._scenario
         self._sockets = sockets = _Sockets(self._network.for_proxy(self.host))
+        _SOCKETS.set(sockets)
         try:
             async with trio.open_nursery() as process_nursery:
                 running = await RunningProxy.start(
@@ -103,16 +113,24 @@ class Proxy:
                     rng=Random(f"{scenario.seed} {self.name}"),
                     bindings=self._bindings(),
                     limits=scenario.limits,
-                    http_limits=scenario.http_limits,
+                    http_limits=self._http_limits(),
                 )
                 running.apply(snapshot_of(self))
                 self.running, self._first_tasks = running, Counter(_task_names(process_nursery))
                 task_status.started()
         except ExceptionGroup as group:
-            self._history.violations.append(describe_crash("a proxy ended", group))
-            self.running = None
+            if not sockets.is_killed:
+                self._history.violations.append(describe_crash("a proxy ended", group))
+                self.running = None
         finally:
             sockets.die()
+
+    def _http_limits(self) -> HttpLimits:
+        limits = self._scenario.http_limits
+        if self.role == self._scenario.setup.chain[0]:
+            return limits
+        # Users cannot set a smaller window, and the previous proxy relies on it for the first piece of a body.
+        return attrs.evolve(limits, h2_stream_window=max(limits.h2_stream_window, DEFAULT_WINDOW))
 
     def _bindings(self) -> Bindings:
         ports = {"virtualInbound": INBOUND_PORT, "virtualOutbound": OUTBOUND_PORT}
@@ -123,6 +141,7 @@ class Proxy:
     def kill(self) -> None:
         """End the process, as SIGKILL does."""
         running, self.running = self.running, None
+        self._sockets.is_killed = True
         running.nursery.cancel_scope.cancel()
         for connection in self._sockets.connections:
             self._network.close_as_kernel(connection)
@@ -134,6 +153,7 @@ class Proxy:
         counters = {"window budget": engine.deps.window_budget.taken}
         for name in ("active", "pending", "retries"):
             counters[name] = sum(abs(getattr(each.usage, name)) for each in engine.upstreams.values())
+        counters["waiting calls"] = sum(each.connector.waiting_calls for each in engine.upstreams.values())
         hosts = (host for upstream in engine.upstreams.values() for host in upstream.hosts.values())
         return counters | {"requests of hosts": sum(abs(host.active) for host in hosts)}
 

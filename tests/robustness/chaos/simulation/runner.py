@@ -120,7 +120,7 @@ class _Run:
                 for client in self.scenario.clients:
                     nursery.start_soon(peers.run_client, client)
                 for fault in self.scenario.faults:
-                    nursery.start_soon(self.inject, fault)
+                    nursery.start_soon(self.inject, fault, peers)
 
     async def settle(self, is_busy: Callable[[], object]) -> None:
         for pause in SETTLE_PAUSES:
@@ -143,7 +143,7 @@ class _Run:
         for name, value in counters().items():
             self.history.violations.append(Violation("Released", f"not zero: {name}", str(value)))
 
-    async def inject(self, fault: Fault) -> None:
+    async def inject(self, fault: Fault, peers: Peers) -> None:
         await wait(fault.start)
         match fault.kind:
             case "cut" | "stall" if wires := self.network.wires:
@@ -157,6 +157,10 @@ class _Run:
                     wire.resume()
             case "kill" | "stop" if self.running:
                 await self.restart(self.running[fault.target % len(self.running)], fault)
+            case "outage":
+                host = configuration.REPLICAS[fault.target % self.setup.replicas]
+                self.history.note("fault", f"outage {host}")
+                await peers.refuse_connections(host, fault.duration)
             case "reconfigure":
                 self.is_changed = not self.is_changed
                 self.apply(fault)

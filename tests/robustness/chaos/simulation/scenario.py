@@ -64,6 +64,8 @@ class Script:
     """``none`` (no body), ``length``, ``chunks``, ``trailers`` (after chunks), or ``close``."""
     read_pauses: tuple[Pause, ...] = ()
     """The pauses before the first reads."""
+    reads_late: bool = False
+    """Whether it reads nothing before ``WAIT`` or its last step, as a server with one thread."""
 
     @property
     def size(self) -> int:
@@ -124,7 +126,8 @@ class Fault:
     """An event in the network or in a proxy."""
 
     kind: str
-    """``cut`` or ``stall`` a connection; ``kill`` or ``stop`` a proxy; ``reconfigure``; ``deny`` all calls."""
+    """``cut`` or ``stall`` a connection; ``kill`` or ``stop`` a proxy; ``reconfigure``; ``deny`` all calls; an ``outage``
+    in which an application refuses connections."""
     start: Pause
     duration: Pause
     target: int
