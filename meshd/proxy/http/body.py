@@ -5,7 +5,7 @@ A body consists of the bytes that the current attempt has taken, then ``unsent``
 ========  ==============================================================================  ==========================
 state     meaning                                                                         follows
 ========  ==============================================================================  ==========================
-WHOLE     ``unsent`` is everything, without trailers. Each attempt sends it with its head  the start, ``settle``
+WHOLE     ``unsent`` is everything, without trailers. It stays there for every attempt     the start, ``settle``
 ARRIVING  no attempt has the body, so filters can hold or change it                       ``open``, ``rewind``
 KEPT      an attempt sends it, and the sent bytes are kept for another attempt            ``start_sender``
 STREAMED  the beginning is no longer kept, so no other attempt is possible                ``add``, above the limit
@@ -167,8 +167,9 @@ class RequestBody:
 
     def start_sender(self, max_kept_size: int) -> Sender:
         """Give the body to an attempt."""
-        assert self.state is ARRIVING
-        self.state = KEPT
+        if self.state is not WHOLE:
+            assert self.state is ARRIVING
+            self.state = KEPT
         self.sender = sender = Sender(max_kept_size)
         return sender
 
@@ -195,6 +196,8 @@ class RequestBody:
         if self.state is KEPT:
             assert self.sender is not None
             self.state, self.unsent = ARRIVING, bytes(self.sender.kept) + self.unsent
+            self.stop_sender()
+        elif self.state is WHOLE:
             self.stop_sender()
         return self.state is WHOLE or self.state is ARRIVING
 

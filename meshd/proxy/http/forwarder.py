@@ -34,7 +34,7 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
-from meshd.proxy.http.upload import count_requests, count_responses, start_upload
+from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, count_requests, count_responses, start_upload
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import (
     UNKNOWN_SIZE,
@@ -174,7 +174,7 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
                 raise exchange.failure
             head, started = _begin_attempt(exchange, host, lease.pooled), exchange.config.now()
             body = exchange.request_body
-            if body.state is WHOLE:
+            if body.state is WHOLE and (body.nursery is None or len(body.unsent) <= MAX_FIRST_PIECE_SIZE):
                 # After a request for another protocol, the stream stays open for that protocol.
                 await stream.send_head(head, body.unsent, end=not head.upgrade and head.method != b"CONNECT")
             else:

@@ -176,7 +176,7 @@ async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
             exchange.uploaded = exchange.config.now()
 
 
-# Sends a body that is not whole.
+# Sends a body that is not whole, or too long to go with its head.
 
 MAX_FIRST_PIECE_SIZE: Final = 60 * KIB
 """Bytes of a body that are sent before the proxy reads the response. They fit into the first window of TCP and of HTTP/2.
@@ -200,14 +200,34 @@ async def start_upload(
         raise error
     # Also without retries, a request is sent again if its connection was closing.
     sender = body.start_sender(exchange.manager.http.buffer_limit or exchange.config.limits.replay_bytes)
+    assert body.nursery is not None
+    if body.state is WHOLE:
+        await stream.send_head(head, body.unsent[:MAX_FIRST_PIECE_SIZE], end=False)
+        body.nursery.start_soon(_upload_whole, body.unsent, stream, sender)
+        return
     data = body.take(sender, MAX_FIRST_PIECE_SIZE)
     is_last = body.is_last()
     await stream.send_head(head, data, end=is_last)
     if is_last:
         sender.ended.set()
     else:
-        assert body.nursery is not None
         body.nursery.start_soon(_upload, exchange, stream, sender, on_end)
+
+
+async def _upload_whole(data: bytes, stream: ClientStream, sender: Sender) -> None:
+    """Send what follows the first piece of a body that a filter has held."""
+    sender.size = MAX_FIRST_PIECE_SIZE
+    try:
+        with sender.scope:
+            while sender.size < len(data) and not sender.scope.cancel_called:
+                piece = data[sender.size : sender.size + MAX_FIRST_PIECE_SIZE]
+                sender.size += len(piece)
+                await stream.send(piece, end=sender.size == len(data))
+    except _CLOSED_ERRORS:
+        # As in ``_send_next``.
+        pass
+    finally:
+        sender.ended.set()
 
 
 async def _upload(exchange: ProxyExchange, stream: ClientStream, sender: Sender, on_end: Callable[[], None]) -> None:

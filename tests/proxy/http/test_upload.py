@@ -25,8 +25,8 @@ from meshd.proxy.http.upload import LATE_RESPONSE_TIMEOUT, MAX_FIRST_PIECE_SIZE,
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
 from tests.support.builders import exchanges
-from tests.support.builders.snapshots import A, forward, gateway, gateway_to, route
-from tests.support.fakes.backends import answer, echo
+from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, route
+from tests.support.fakes.backends import answer, early, echo
 from tests.support.fakes.connections import both
 from tests.support.fakes.telemetry import samples
 from tests.support.mesh.engine import RunningProxy, with_backend
@@ -74,6 +74,23 @@ async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_cloc
     (received,) = backend.requests
     assert (received.body, received.whole) == (b"abc", True)
     assert tuple(received.trailers.items() if received.trailers is not None else ()) == trailers
+
+
+@pytest.mark.parametrize("http2", [False, True])
+async def test_a_long_held_body_reaches_a_server_that_responds_while_it_reads(
+    nursery, autojump_clock, seen, monkeypatch, http2
+):
+    body = bytes(range(251)) * 4000
+    monkeypatch.setitem(globals(), "MOST", len(body))
+    routes, clusters = route(forward("a", retry=RetryPolicy(attempts=1, on=("5xx",)))), [cluster("a", http2=http2)]
+    behaviours = [echo(), early(503)]
+    proxy, _ = await with_backend(
+        nursery,
+        gateway(routes, clusters=clusters, endpoints={"a": [A]}, filters=(HeaderEdit(),)),
+        lambda *arguments: behaviours.pop()(*arguments),  # noqa: PLW0108 - each request takes the next one
+    )
+    got = await proxy.request("POST", "/", parts=[body])
+    assert (got.status, got.body == body) == (200, True)
 
 
 @pytest.mark.parametrize("seen", [True], indirect=True)
