@@ -269,7 +269,7 @@ class Http2Stream:
         self._head: Head | None = None
         self._pieces: deque[bytes] = deque()
         self._unsent: int | None = None
-        """The rest of the declared length."""
+        """The rest of the declared length, until the end."""
         self.trailers: Head = {}
         self.error = ""
 
@@ -308,7 +308,7 @@ class Http2Stream:
 
     async def send(self, data: bytes, *, end: bool = False, trailers: Head | None = None) -> None:
         if self._unsent is not None:
-            self._unsent -= len(data)
+            self._unsent = None if end else self._unsent - len(data)
         if end and not data and not trailers:
             self._h2.end_stream(self._number)
         while data:
