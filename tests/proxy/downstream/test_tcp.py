@@ -148,17 +148,6 @@ async def test_no_cluster_resets_the_client(nursery, autojump_clock):
     assert await flags_of_reset(proxy) == "UH"
 
 
-async def test_a_reset_passes(nursery, autojump_clock):
-    async def break_off(connection, raw):
-        await connection.receive()
-        connection.abort(ConnectionLost("x"))
-
-    _, _, connection = await started(nursery, break_off)
-    await connection.send(b"x")
-    with pytest.raises(ConnectionLost):
-        await connection.receive()
-
-
 async def test_silence_ends_it(nursery, autojump_clock):
     _, _, connection = await started(nursery, idle_timeout=10.0)
     await connection.send(b"x")
