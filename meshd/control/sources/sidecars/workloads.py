@@ -48,6 +48,7 @@ from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
 
 ORIGIN = Origin("registration")
 HTTP_PORT = 80
+HTTP_PORT_NAME = "http"
 UNREADY = "meshd.dev/unready"
 """Annotation of a generated Service: none of its containers is ready."""
 
@@ -298,6 +299,9 @@ def _service_ports(members: Sequence[Workload]) -> tuple[_Port, ...]:
     comes last, because the first port with the same target determines the protocol.
     """
     ports: dict[int, _Port] = {}
+    # An instance whose application does not run must not change the protocol for those that serve.
+    serving = {member.registration.protocol for member in _preferred_members(members)}
+    members = sorted(members, key=lambda member: member.registration.protocol not in serving)
     for member in members:
         number = _port_number(member)
         protocol = member.registration.protocol or "app"
@@ -305,14 +309,16 @@ def _service_ports(members: Sequence[Workload]) -> tuple[_Port, ...]:
     if _has_container(members):
         # Each container has an address of its own, so all versions can use the same port.
         return tuple(port for _, port in sorted(ports.items()))
-    protocols = {member.registration.protocol for member in members}
-    if protocols <= {"", "http"}:
-        ports.pop(HTTP_PORT, None)
-    ordered = tuple(port for _, port in sorted(ports.items()))
-    if not protocols <= {"", "http"}:
-        return ordered
-    app_protocol = "" if "http" in protocols else ANY_HTTP
-    return (*ordered, _Port(HTTP_PORT, "http", members[0].registration.app_port, app_protocol))
+    first = next((member for member in members if _speaks_http(member) or _port_number(member) == HTTP_PORT), None)
+    if first is None or not _speaks_http(first):
+        return tuple(port for _, port in sorted(ports.items()))
+    ordered = (port for number, port in sorted(ports.items()) if number != HTTP_PORT)
+    app_protocol = "" if any(member.registration.protocol == "http" for member in members) else ANY_HTTP
+    return (*ordered, _Port(HTTP_PORT, HTTP_PORT_NAME, first.registration.app_port, app_protocol))
+
+
+def _speaks_http(member: Workload) -> bool:
+    return member.registration.protocol in {"", "http"}
 
 
 def _port_number(member: Workload) -> int:
@@ -328,7 +334,9 @@ def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: boo
     registration = workload.registration
     labels = Map({WORKLOAD_NAME: workload.name} | dict(workload.labels))
     numbers = (registration.app_port,) if registration.ports else (HTTP_PORT, _port_number(workload))
-    member_ports = [port for port in ports if port.number in numbers]
+    member_ports = [
+        port for port in ports if port.number in numbers and (port.name != HTTP_PORT_NAME or _speaks_http(workload))
+    ]
     # A container has one entry for each port.
     suffix = f".{registration.app_port}" if registration.ports else ""
     annotations = {INBOUND_PORT: str(registration.inbound_port), APP_PORT: str(registration.app_port)}

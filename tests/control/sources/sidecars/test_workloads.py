@@ -145,6 +145,18 @@ def test_another_protocol_has_no_port_80() -> None:
     assert [(port.port, port.name) for port in service.ports] == [(9080, "tcp-9080")]
 
 
+@pytest.mark.parametrize("protocol", ["http2", "tcp"])
+@pytest.mark.parametrize(
+    ("port", "problem"), [(8082, ""), (8082, "not running"), (9080, "not running"), (80, "not running")]
+)
+def test_an_instance_with_another_protocol_leaves_port_80_to_the_others(protocol, port, problem):
+    made = documents(
+        [workload("a", protocol=protocol, app_port=port, inbound_port=15007, problem=problem), workload("b")]
+    )
+    assert [each.port for each in endpoints(made, "outbound|80||reviews.default.svc.cluster.local")] == [15006]
+    assert {"app-9080", "http"} <= {each.name for each in made[-1].resource.ports}
+
+
 def test_a_declared_service_is_not_made_again() -> None:
     declared = Document.of(Service((ServicePort(9080, name="http"),), selector=Map({"app": "reviews"})), "reviews")
     entry = Document.of(ServiceEntry(hosts=("reviews.default.svc.cluster.local",)), "se")
