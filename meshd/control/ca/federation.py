@@ -77,12 +77,19 @@ class FederatedDomains:
     _due: dict[str, float] = attrs.field(factory=dict, init=False)
     _others: FederatedTrust = attrs.field(factory=FederatedTrust, init=False)
     _problems: dict[str, str] = attrs.field(factory=dict, init=False)
+    _fetches: dict[str, trio.CancelScope] = attrs.field(factory=dict, init=False)
+    _first_roots: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    _too_large: tuple[str, ...] = attrs.field(default=(), init=False)
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
-        """A finding for each domain whose roots cannot be fetched."""
-        return tuple(
+        """A finding for each domain whose roots cannot be fetched, or are too large."""
+        hint = f"all trust domains together can have {MAX_PEM_SIZE} bytes of roots, and this one has the most"
+        ignored = (
+            Finding(UNREACHABLE, Level.WARNING, f"the roots of {each} are ignored: {hint}") for each in self._too_large
+        )
+        return tuple(ignored) + tuple(
             Finding(
                 UNREACHABLE,
                 Level.WARNING,
@@ -105,29 +112,78 @@ class FederatedDomains:
         for url in self._due.keys() - urls:
             del self._due[url]
             self._bundles.pop(url, None)
+            self._problems.pop(url, None)
+            self._first_roots.pop(url, None)
+            self._cancel_fetch(url)
+        for url in urls:
+            self._follow_first_roots(url)
         self._update_trust()
         self._wake.set()
 
+    def _cancel_fetch(self, url: str) -> None:
+        if (scope := self._fetches.pop(url, None)) is not None:
+            scope.cancel()
+
+    def _follow_first_roots(self, url: str) -> None:
+        """Drop a downloaded bundle when MeshConfig gets a new first root.
+
+        The bundle authenticates its own successor, so nothing else ends the trust in a lost or leaked root.
+        """
+        named = {each for entry in self._entries if entry.spiffeBundleUrl == url for each in entry.trustDomains}
+        domains = named & self.endpoint_ids.keys()
+        if not domains:
+            return
+        given = "".join(
+            _ca_certificates(each.pem or "") for each in self._entries if domains.intersection(each.trustDomains)
+        )
+        path = self._path(url).with_suffix(".pem")
+        try:
+            # Releases up to 0.2.0 did not store the first roots. Another control plane may have stored the new ones.
+            before = self._first_roots[url] if url in self._first_roots else files.read(path)
+            self._first_roots[url] = given.encode()
+            if given and before is not None and any(root.encode() not in before for root in split_pem(given)):
+                self._bundles.pop(url, None)
+                self._cancel_fetch(url)
+                self._due[url] = -math.inf
+                files.remove(self._path(url))
+            if given.encode() != before:
+                files.ensure_directory(self.directory)
+                files.write(path, given.encode())
+        except (OSError, MeshdError) as error:
+            log.warning("the first roots of another trust domain cannot be stored", extra={"error": str(error)})
+
     async def run(self) -> None:
         """Fetch published bundles regularly, until cancelled. Errors are logged, and the fetch is repeated."""
-        while True:
-            self._wake = trio.Event()
-            now, jumps = trio.current_time(), clock_jumps.count()
-            # A hung endpoint must not delay the others. ``_refresh`` handles the expected errors.
-            async with trio.open_nursery() as fetch_nursery:
-                for url in [url for url, due in self._due.items() if due <= now]:
-                    fetch_nursery.start_soon(self._refresh, url)
-            with clock_jumps.move_on_after(max(0.0, min(self._due.values(), default=math.inf) - trio.current_time())):
-                await self._wake.wait()
-            if clock_jumps.count() != jumps:
-                # The other domains may have replaced their roots while this machine slept.
-                self._due = dict.fromkeys(self._due, -math.inf)
+        # A hung endpoint must not delay the others. ``_refresh`` handles the expected errors.
+        async with trio.open_nursery() as fetch_nursery:
+            while True:
+                self._wake = trio.Event()
+                now, jumps = trio.current_time(), clock_jumps.count()
+                for url in [url for url, due in self._due.items() if due <= now and url not in self._fetches]:
+                    self._fetches[url] = trio.CancelScope()
+                    fetch_nursery.start_soon(self._run_fetch, url, self._fetches[url])
+                next_due = min((due for url, due in self._due.items() if url not in self._fetches), default=math.inf)
+                with clock_jumps.move_on_after(max(0.0, next_due - now)):
+                    await self._wake.wait()
+                if clock_jumps.count() != jumps:
+                    # The other domains may have replaced their roots while this machine slept.
+                    self._due = dict.fromkeys(self._due, -math.inf)
+
+    async def _run_fetch(self, url: str, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                await self._refresh(url)
+        finally:
+            if self._fetches.get(url) is scope:
+                del self._fetches[url]
+            self._wake.set()
 
     async def _refresh(self, url: str) -> None:
         if url not in self._due:
             return
         try:
             source = await self.fetch(self._endpoint(url))
+            await trio.lowlevel.checkpoint_if_cancelled()
             bundle = read_bundle(source)
         except MeshdError as error:
             previous = self._bundles.get(url)
@@ -200,8 +256,10 @@ class FederatedDomains:
         for domain, pem in self._roots():
             roots[domain] = roots.get(domain, "") + pem
         local_roots = roots.pop(self.trust_domain, "")
+        foreign = _limit_roots(roots)
+        self._too_large = tuple(sorted(roots.keys() - foreign.keys()))
         others = FederatedTrust(
-            split_pem(local_roots) if local_roots else (), _limit_roots(roots), tuple(self._tokens())
+            split_pem(local_roots) if local_roots else (), write_federated_roots(foreign), tuple(self._tokens())
         )
         if others != self._others:
             self._others = others
@@ -234,10 +292,10 @@ def _ca_certificates(pem: str) -> str:
         return ""
 
 
-def _limit_roots(roots: Mapping[str, str]) -> str:
-    """Leave out the roots that exceed the limit of the proxies."""
+def _limit_roots(roots: Mapping[str, str]) -> dict[str, str]:
+    """Leave out the largest domains if the roots exceed the limit of the proxies."""
     unique: dict[str, str] = {}
-    for domain in sorted(roots):
+    for domain in sorted(roots, key=lambda each: (len(roots[each]), each)):
         text = write_federated_roots({**unique, domain: roots[domain]})
         if len(text) > MAX_PEM_SIZE:
             log.error(
@@ -246,4 +304,4 @@ def _limit_roots(roots: Mapping[str, str]) -> str:
             )
             continue
         unique[domain] = roots[domain]
-    return write_federated_roots(unique)
+    return unique

@@ -141,3 +141,39 @@ async def test_the_roots_are_fetched_again_after_a_sleep_of_the_machine(autojump
         federation.publisher.answer = write_bundle([root.pem], number, refresh=3600)
         await trio.sleep(5)
     assert (federation.roots, len(federation.publisher.asked)) == ({"other.example": SECOND.pem}, 2)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_only_a_new_first_root_replaces_the_downloaded_ones(autojump_clock, make, restarts):
+    federation = make(other_example="spiffe://other.example/bundles")
+    federation.publisher.answer = write_bundle([SECOND.pem], 1)
+    federation.domains.adopt((PUBLISHED, GIVEN))
+    await trio.sleep(1)
+    for given, trusted in (((GIVEN,), SECOND), ((), SECOND), ((attrs.evolve(GIVEN, pem=OWN.pem),), OWN)):
+        federation = make(other_example="spiffe://other.example/bundles") if restarts else federation
+        federation.domains.adopt((*given, PUBLISHED))
+        assert federation.roots == {"other.example": trusted.pem}
+
+
+async def test_a_hung_endpoint_does_not_delay_the_next_fetch_of_another(autojump_clock, make):
+    federation = make()
+
+    async def fetch(endpoint):
+        if endpoint.url != URL:
+            await trio.sleep_forever()
+        return await federation.publisher.fetch(endpoint)
+
+    federation.domains.fetch = fetch
+    federation.domains.adopt((PUBLISHED, CertificateData(spiffeBundleUrl="https://a.test/", trustDomains=("a.test",))))
+    for root in (FIRST, SECOND):
+        federation.publisher.answer = write_bundle([root.pem], 1, refresh=10)
+        await trio.sleep(11)
+        assert federation.roots == {"other.example": root.pem}
+
+
+async def test_a_domain_with_too_many_roots_displaces_no_other(autojump_clock, make, monkeypatch):
+    monkeypatch.setattr("meshd.control.ca.federation.MAX_PEM_SIZE", len(SECOND.pem + OWN.pem) + 100)
+    federation = make()
+    federation.domains.adopt((GIVEN, CertificateData(pem=SECOND.pem + OWN.pem, trustDomains=("a.test",))))
+    assert federation.roots == {"other.example": FIRST.pem}
+    assert "the roots of a.test are ignored" in federation.domains.findings[0].message
