@@ -18,8 +18,8 @@ from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 
 REQUEST_INTERVAL: Final = 0.025
 """Seconds between two requests: the control plane accepts fifty a second from each proxy."""
-TIMEOUT: Final = 2.0
-"""Seconds."""
+TIMEOUT: Final = 1.5
+"""Seconds. Less than the caller's ``RESPONSE_TIMEOUT``, because a cancelled request does not cause a failover."""
 MAX_BATCH_SIZE: Final = MAX_MESSAGE_SIZE // 2
 """Bytes of combined requests. A lease can be four times as long as its report."""
 UPGRADE_CHECK_INTERVAL: Final = 60.0

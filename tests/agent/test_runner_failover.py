@@ -12,6 +12,7 @@ import trio
 from meshd.certs.authority import Lifetimes
 from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
+from meshd.policy.limits.leases.client import RESPONSE_TIMEOUT
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
 from tests.support.mesh.control import CONTROL, Launch, RunningControl, mark_of, snapshot
 
@@ -142,6 +143,19 @@ async def test_all_count_at_the_same_one(control: RunningControl, second: Runnin
                 Allowance("RateLimit default/x rule 0", 5, 1.0), (LeaseReport("k", "h", 1),)
             )
     assert [asked(each, "/v1/leases") for each in (control, second)] == [6, 0]
+
+
+async def test_the_next_one_counts_if_the_first_one_hangs(control, second, launch):
+    async def hang(_request):
+        await trio.sleep_forever()
+
+    control.api._by_path[b"POST", "/v1/leases"] = hang
+    sidecar = launch(control, **BOTH)
+    await trio.sleep(2)
+    for _ in range(2):
+        with suppress(MeshdError), trio.move_on_after(RESPONSE_TIMEOUT):
+            await sidecar.agent.pool.request_leases(Allowance("Quota default/x", 5), (LeaseReport("k", "h", 1),))
+    assert [asked(each, "/v1/leases") for each in (control, second)] == [1, 1]
 
 
 async def test_who_was_restarted_is_asked_again(
