@@ -222,6 +222,8 @@ def check(nursery, tmp_path, monkeypatch):
     monkeypatch.setattr("os.fdatasync", lambda _descriptor: None, raising=False)
 
     async def check(pool, seed):
+        monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
+        monkeypatch.setattr("trio._core._run._r", Random(seed))
         history = History(seed, pool, nursery)
         monkeypatch.setattr(ledger, "MAX_SHARES", history.rng.choice([1, 2, 100]))
         is_strict = history.quota.failure_deny or not history.is_lossy
