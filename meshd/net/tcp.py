@@ -716,8 +716,6 @@ async def relay_until_end(
             # After a small piece, more small ones are likely.
             await receive_while(source, forward, wakes_tasks=socket_of(sink) is None)
     if source.truncated:
-        # Some programs never send close_notify. The reset must not destroy the end of their data.
-        await wait_delivered(sink)
         raise ConnectionLost(f"{source.peer} ended the connection without a TLS close_notify, so data may be missing")
 
 

@@ -406,4 +406,8 @@ class _Relay:
             if source in self._finished_sinks:
                 # The other side has sent everything and closed. The reset must not destroy the end of its data.
                 await wait_delivered(source)
+            sock = socket_of(source)
+            if sock is not None and not sock.is_closed:
+                # The data may be complete: some programs never send close_notify, which an earlier proxy makes a reset.
+                await wait_delivered(sink)
             self._fail(error)

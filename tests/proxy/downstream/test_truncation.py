@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.linger import wait_delivered
 from meshd.net.network import SocketNetwork
 from meshd.net.tcp import CHUNK, Pipes, relay_until_end, socket_of
 from tests.support.builders.snapshots import tcp
@@ -94,3 +95,39 @@ async def test_an_urgent_byte_neither_ends_nor_stalls_a_stream(nursery, has_ende
             with trio.fail_after(20):
                 assert await receive_exactly(server, CHUNK + 5) == bytes(CHUNK) + b"after"
             relaying.cancel_scope.cancel()
+
+
+@needs_linux
+async def test_a_reset_follows_the_data_that_has_arrived_before_it(nursery):
+    """Another proxy sends such a reset for a program that closes TLS without close_notify."""
+    mesh, data = LoopbackMesh(nursery, await open_sockets(nursery)), bytes(400_000)
+    with closing(mesh.network.listen(LOOPBACK)) as listener:
+        proxy = await mesh.proxy(tcp(("c", 1), endpoints={"c": [str(listener.address)]}))
+        with closing(await proxy.connect()) as client, closing(await listener.accept()) as server:
+            await server.send(data)
+            await wait_delivered(server)
+            server.abort(ConnectionLost("no close_notify"))
+            await trio.sleep(0.1)
+            assert await receive_exactly(client, len(data)) == data
+            with pytest.raises(ConnectionLost):
+                await client.receive()
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_a_late_response_to_a_half_closed_client(nursery, is_killed):
+    mesh, (request, response) = LoopbackMesh(nursery, await open_sockets(nursery)), STREAMS["http/1.0"]
+    with closing(mesh.network.listen(LOOPBACK)) as listener:
+        proxy = await mesh.gateway(listener.address.port)
+        with closing(await proxy.connect(request)) as client, closing(await listener.accept()) as server:
+            await client.send_eof()
+            assert (await client.receive()).startswith(b"H")
+            await server.send(response + b"~")
+            while not (await client.receive()).endswith(b"~"):
+                pass
+            if is_killed:
+                client_side(proxy).close()
+                with pytest.raises(ConnectionLost):
+                    await client.receive()
+            else:
+                await server.send_eof()
+                assert await client.receive() == b""

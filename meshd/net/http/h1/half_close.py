@@ -25,6 +25,7 @@ from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.body import ChunkedEncoder, Encoder
 from meshd.net.http.h1.connection import H1Transport
+from meshd.net.tcp import socket_of
 
 RESPONSE_PREFIX = b"HTTP/1."
 """The beginning of every response, for both HTTP versions."""
@@ -45,6 +46,8 @@ class PartiallySentConnection:
         self.local: Address = inner.local
         self.peer: Address = inner.peer
         self.tls: TlsInfo | None = inner.tls
+        self.transport = socket_of(inner)
+        """For ``socket_of``."""
 
     @property
     def on_hangup(self) -> Callable[[], None] | None:
