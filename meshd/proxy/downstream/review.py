@@ -38,11 +38,20 @@ class ConnectionReview:
         self._timer: Timer | None = None
 
     def schedule(self, deadline: float) -> None:
-        """Review all connections by ``deadline`` (trio's clock), with the configuration of that moment."""
-        if self._context.admitted and (self._timer is None or deadline < self._timer.deadline):
+        """Review all connections by ``deadline`` (trio's clock), with the configuration of that moment.
+
+        Other changes, such as new endpoints, must not start the time, or a later policy would get only the rest of it.
+        """
+        if (self._timer is None or deadline < self._timer.deadline) and self._is_needed():
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._context.deps.timers.at(deadline, self._begin)
+
+    def _is_needed(self) -> bool:
+        config = self._context.active_config.current
+        # Most connections are alike, and a comparison of policies takes long.
+        kinds = {_kind_of(each): each for each in self._context.admitted.values()}
+        return any(_is_affected(each, config) for each in kinds.values())
 
     def _begin(self) -> None:
         self._timer = None
@@ -64,6 +73,20 @@ class ConnectionReview:
             await trio.lowlevel.checkpoint()
 
 
+def _kind_of(admitted: AdmittedConnection) -> tuple[object, ...]:
+    """All that ``_is_affected`` reads."""
+    info = admitted.info
+    return id(admitted.filters), info.listener, info.chain, info.destination_port, info.server_name, info.local.host
+
+
+def _is_affected(admitted: AdmittedConnection, config: CompiledSnapshot) -> bool:
+    info = admitted.info
+    listener = config.listeners.get(info.listener)
+    if listener is None or (chain := listener.chains.get(info.chain)) is None:
+        return False
+    return admitted.filters != chain.chain.filters or _lacks_tls(listener.listener, info)
+
+
 async def review_connection(context: DownstreamContext, admitted: AdmittedConnection, config: CompiledSnapshot) -> bool:
     """Reset a connection that the configuration refuses. Returns whether it stays open."""
     info = admitted.info
@@ -72,7 +95,7 @@ async def review_connection(context: DownstreamContext, admitted: AdmittedConnec
     if listener is None or chain is None:
         # The drain of its chain ends it.
         return True
-    if info.direction is Direction.INBOUND and not info.tls and _requires_tls(listener.listener, info):
+    if _lacks_tls(listener.listener, info):
         context.refuse(admitted.connection, info.listener, "no_filter_chain", REMOVED_REASON)
         return False
     before, admitted.filters = admitted.filters, chain.chain.filters
@@ -82,8 +105,10 @@ async def review_connection(context: DownstreamContext, admitted: AdmittedConnec
     return denial is None
 
 
-def _requires_tls(listener: Listener, info: ConnectionInfo) -> bool:
-    """Whether the proxy terminates TLS on every new connection to the same destination."""
+def _lacks_tls(listener: Listener, info: ConnectionInfo) -> bool:
+    """Whether it is plaintext, while the sidecar terminates TLS on every new connection to the same destination."""
+    if info.direction is not Direction.INBOUND or info.tls:
+        return False
     for transport, protocols in (("raw_buffer", ("http/1.1",)), ("raw_buffer", ()), ("tls", ())):
         properties = ConnectionProperties(
             info.destination_port, info.server_name, transport, protocols, info.local.host

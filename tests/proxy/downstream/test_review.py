@@ -108,13 +108,27 @@ async def test_a_removed_chain_has_the_policies_of_its_last_configuration(nurser
     assert (await connection.receive()).startswith(b"HTTP/1.1 403")
 
 
-async def test_a_change_in_two_steps_keeps_a_connection(nursery, autojump_clock):
+@pytest.mark.parametrize("earlier", [(), (OPEN,)], ids=["alone", "after another change"])
+@pytest.mark.parametrize("change", ["deny", "strict-port"])
+async def test_a_change_in_two_steps_keeps_a_connection(nursery, autojump_clock, earlier, change):
     proxy, connection, received = await connect(nursery)
     await connection.send(b"\0")
-    for text in (OPEN + DENY, OPEN):
+    for text in (*earlier, CHANGES[change], OPEN):
         await trio.sleep(1)
         proxy.load(text)
     await trio.sleep(10)
     await connection.send(b"more")
     await trio.sleep(1)
     assert received == b"\0more"
+
+
+@pytest.mark.parametrize("change", ["deny", "strict-port"])
+async def test_other_changes_neither_shorten_nor_extend_the_time(nursery, autojump_clock, change):
+    proxy, connection, _ = await connect(nursery)
+    await connection.send(b"\0")
+    for text in (OPEN, CHANGES[change], CHANGES[change]):
+        await trio.sleep(1)
+        proxy.load(text)
+    with trio.fail_after(10), pytest.raises(ConnectionLost):
+        await connection.receive()
+    assert trio.current_time() == pytest.approx(2 + DRAIN, abs=0.1)
