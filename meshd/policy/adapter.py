@@ -19,6 +19,7 @@ from urllib.parse import parse_qsl
 
 import attrs
 
+from meshd.errors import MeshdError
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.request.exchange import Exchange
@@ -206,21 +207,36 @@ class _HeldBody:
     def __init__(self, rest: Body) -> None:
         self.data = bytearray()
         self.rest = rest
+        self._error: MeshdError | None = None
+
+    @property
+    def is_read(self) -> bool:
+        return self._error is None and self.rest.ended
 
     @property
     def ended(self) -> bool:
-        return not self.data and self.rest.ended
+        return not self.data and self.is_read
 
     @property
     def trailers(self) -> Headers | None:
         return self.rest.trailers
 
     async def receive(self) -> bytes:
-        return self.receive_nowait() if self.data else await self.rest.receive()
+        return self.receive_nowait() if self.data else await self.read_rest()
+
+    async def read_rest(self) -> bytes:
+        """The next piece. An adapter may ignore an error, but the body must not continue after it."""
+        if self._error is not None:
+            raise self._error
+        try:
+            return await self.rest.receive()
+        except MeshdError as error:
+            self._error = error
+            raise
 
     def receive_nowait(self) -> bytes:
         data, self.data = bytes(self.data), bytearray()
-        return data or self.rest.receive_nowait()
+        return data if data or self._error is not None else self.rest.receive_nowait()
 
 
 class Response:
@@ -243,9 +259,9 @@ class Response:
         if not isinstance(response.body, _HeldBody):
             response.body = _HeldBody(response.body)
         buffered = response.body
-        while not buffered.rest.ended and max(len(buffered.data), response.head.length or 0) <= most:
-            buffered.data += await buffered.rest.receive()
-        return bytes(buffered.data) if buffered.rest.ended and len(buffered.data) <= most else None
+        while not buffered.is_read and max(len(buffered.data), response.head.length or 0) <= most:
+            buffered.data += await buffered.read_rest()
+        return bytes(buffered.data) if buffered.is_read and len(buffered.data) <= most else None
 
     def set_body(self, data: bytes) -> None:
         """Send this body instead of the one that ``body`` returned.
@@ -254,7 +270,7 @@ class Response:
             ValueError: ``body`` has not returned the whole body.
         """
         response = self._response
-        if response is None or not isinstance(response.body, _HeldBody) or not response.body.rest.ended:
+        if response is None or not isinstance(response.body, _HeldBody) or not response.body.is_read:
             raise ValueError("set_body needs the whole body: call `await response.body()` first")
         response.body.data = bytearray(data)
         # With a length, HTTP/1.1 cannot send trailers.

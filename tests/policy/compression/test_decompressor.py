@@ -7,7 +7,10 @@ import gzip
 import pytest
 
 from meshd.errors import ConnectionLost
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.policy import adapter
 from meshd.policy.compression.decompressor import CHUNK_SIZE, DecompressedBody
+from meshd.request.exchange import Response
 
 
 class Pieces:
@@ -47,3 +50,17 @@ async def test_parts_have_a_limited_size(length: int, size: int) -> None:
 async def test_invalid_data_is_an_error(data: bytes) -> None:
     with pytest.raises(ConnectionLost, match="gzip"):
         await parts_of(data, 3)
+
+
+async def test_a_response_stays_incomplete_if_an_adapter_ignores_its_error():
+    response = Response(
+        ResponseHead(200, Headers()), DecompressedBody(Pieces(gzip.compress(bytes(range(99)))[:60], 20))
+    )
+    view = adapter.Response(200, response.head.headers, None, response)
+    for _ in range(2):
+        with pytest.raises(ConnectionLost):
+            await view.body()
+    assert response.body.receive_nowait()
+    assert (response.body.receive_nowait(), response.body.ended) == (b"", False)
+    with pytest.raises(ConnectionLost):
+        await response.body.receive()
