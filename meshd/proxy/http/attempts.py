@@ -438,6 +438,9 @@ class UpstreamAttempts:
         exchange = self.exchange
         if not exchange.config.limits.endpoint_wait or self.is_pinned or exchange.entry is None:
             return False
+        if self.started == math.inf and 0 < self.timeout <= exchange.config.now() - exchange.started:
+            # The timeout starts at the end of the body, which nothing reads during the wait.
+            return False
         self._wait = wait = self._wait or EndpointWait(self.upstream)
         self._is_waiting = exchange.failure is None and wait.enter(self.upstream) and exchange.request_body.rewind()
         return self._is_waiting

@@ -117,3 +117,11 @@ async def test_a_tcp_connection_waits_too(nursery, autojump_clock):
     with pytest.raises(ConnectionLost):
         await (await proxy.connect()).receive()
     assert (trio.current_time(), proxy.engine.upstreams["c"].connector.waiting_calls) == (3 + WAIT, 0)
+
+
+async def test_a_timeout_also_ends_the_wait_of_an_unread_upload(nursery, autojump_clock):
+    proxy = await without_instance(nursery, timeout=1)
+    stream = await proxy.begin(RequestHead(b"POST", b"/", b"a", length=None), b"first ", end=False)
+    await trio.sleep(0.1)
+    await stream.send(b"second", end=True)
+    assert ((await read_answer(stream)).status, trio.current_time()) == (503, pytest.approx(1))
