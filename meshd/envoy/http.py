@@ -160,7 +160,7 @@ def report_failures() -> Json:
     """The HTTP filter with which a sidecar tells the caller that its application has not responded.
 
     The caller then retries as it would without the sidecar. Only responses of the application have a service time.
-    A reason that the application has forwarded is replaced, because the caller would repeat an executed request.
+    A reason that the application has forwarded is replaced at any status, or the caller would repeat an executed request.
     """
 
     def has_header(name: str, pattern: str) -> Json:
@@ -171,9 +171,9 @@ def report_failures() -> Json:
 
     reason = {"append": header_option("x-meshd-reason", "%RESPONSE_FLAGS%", "OVERWRITE_IF_EXISTS_OR_ADD")}
     edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
-    ordinary = [has_header("x-envoy-upstream-service-time", ".+"), {"not_matcher": has_header("x-meshd-reason", ".+")}]
-    others = [{"not_matcher": has_header(":status", "503")}, {"and_matcher": {"predicate": ordinary}}]
-    return _with_skip_matcher({"or_matcher": {"predicate": others}}, edit)
+    others = [{"not_matcher": has_header(":status", "503")}, has_header("x-envoy-upstream-service-time", ".+")]
+    ordinary = [{"or_matcher": {"predicate": others}}, {"not_matcher": has_header("x-meshd-reason", ".*U[CFR].*")}]
+    return _with_skip_matcher({"and_matcher": {"predicate": ordinary}}, edit)
 
 
 def add_websocket_key() -> Json:

@@ -319,7 +319,7 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
         UpstreamError: the endpoint accepted a WebSocket with a wrong key (an HTTP/2 client cannot check this itself).
     """
     exchange.detail = "via_upstream"
-    if (head.status >= 400 or exchange.grpc) and head.headers.has(REASON_HEADER):
+    if REASON_HEADER in head.headers.names:
         _edit_reason(exchange, head)
     if head.status == 101 or (exchange.request.method == b"CONNECT" and 200 <= head.status < 300):
         request = exchange.request

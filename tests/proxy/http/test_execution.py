@@ -66,9 +66,11 @@ async def test_only_a_sidecar_s_own_response_is_a_proof(
     assert len(backend.requests) == attempts
 
 
-async def test_a_sidecar_removes_the_flags_that_its_application_forwards(nursery, autojump_clock):
+@pytest.mark.parametrize("status", [200, 502, 503])
+async def test_a_sidecar_removes_the_flags_that_its_application_forwards(nursery, autojump_clock, status):
+    """A caller with Envoy repeats a request for these flags, whatever the status is."""
     mesh = await SidecarPair().start(nursery)
-    mesh.app.default = answer(503, headers=[UNREACHABLE])
+    mesh.app.default = answer(status, headers=[UNREACHABLE])
     reason = (await mesh.call()).headers.get(b"x-meshd-reason")
     assert reason == b"-; the application has forwarded: UF; connection refused"
 
