@@ -19,17 +19,21 @@ from meshd.request.exchange import Exchange, Next, Response
 
 CHUNK_SIZE: Final = 64 * 1024
 """Maximum number of bytes that are decompressed at once."""
+_GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
+_MEMBER_START: Final = b"\x1f"
 _GZIP: Final = b"gzip"
 
 
 class DecompressedBody:
     """The content of a body with gzip (``Body``). Its methods raise ``ConnectionLost`` if the data is invalid."""
 
-    __slots__ = ("_body", "_decompressor", "_has_more", "ended")
+    __slots__ = ("_body", "_decompressor", "_has_more", "_rest", "ended")
 
     def __init__(self, body: Body) -> None:
         self._body = body
-        self._decompressor = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
+        self._decompressor = zlib.decompressobj(_GZIP_FORMAT)
+        self._rest = b""
+        """The first data after the end of a member."""
         self._has_more = False
         """Whether the received data may have more content."""
         self.ended = False
@@ -51,12 +55,18 @@ class DecompressedBody:
 
     def _next_part(self, data: bytes) -> bytes:
         decompressor = self._decompressor
-        # Envoy also ignores the data after the first member.
+        if decompressor.eof:
+            # Another member may follow (RFC 1952 section 2.2). Other data is ignored, as by gzip itself.
+            self._rest = self._rest or data
+            if self._rest.startswith(_MEMBER_START):
+                data, self._rest = self._rest, b""
+                decompressor = self._decompressor = zlib.decompressobj(_GZIP_FORMAT)
         try:
             part = b"" if decompressor.eof else decompressor.decompress(decompressor.unconsumed_tail + data, CHUNK_SIZE)
         except zlib.error as error:
             raise ConnectionLost(f"the response is not valid gzip: {error}") from error
-        self._has_more = len(part) == CHUNK_SIZE and not decompressor.eof
+        self._rest = self._rest or decompressor.unused_data
+        self._has_more = self._rest.startswith(_MEMBER_START) if decompressor.eof else len(part) == CHUNK_SIZE
         self.ended = self._body.ended and not self._has_more
         if self.ended and not decompressor.eof:
             raise ConnectionLost("the response ends before the end of its gzip data")

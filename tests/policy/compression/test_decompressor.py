@@ -46,6 +46,13 @@ async def test_parts_have_a_limited_size(length: int, size: int) -> None:
     assert max(map(len, parts)) <= CHUNK_SIZE
 
 
+@pytest.mark.parametrize("size", [1, 10, 100_000])
+@pytest.mark.parametrize("rest", [b"", b"\n\x1f"])
+async def test_all_members_arrive(size, rest):
+    members = [b"first", b"", bytes(2 * CHUNK_SIZE), b"last"]
+    assert b"".join(await parts_of(b"".join(map(gzip.compress, members)) + rest, size)) == b"".join(members)
+
+
 @pytest.mark.parametrize("data", [b"plain text", gzip.compress(b"text")[:-1]], ids=["plain", "incomplete"])
 async def test_invalid_data_is_an_error(data: bytes) -> None:
     with pytest.raises(ConnectionLost, match="gzip"):
