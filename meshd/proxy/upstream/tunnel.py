@@ -92,6 +92,7 @@ class TunnelledConnection:
         self._client.close()
 
     async def aclose(self) -> None:
+        mark_complete(self._client.connection)
         self.close()
 
 
