@@ -122,11 +122,18 @@ def _listener(snapshot: Snapshot, bind: ServiceBind) -> Listener:
     listener = next((each for each in snapshot.listeners if each.name == wanted), None)
     if listener is None:
         return Listener(name, bind.port, Direction.OUTBOUND, (_direct_chain(bind, host, cluster),))
-    chains, default = listener.chains, listener.default_chain
+    chains, default = tuple(_with_virtual_host(each, host) for each in listener.chains), listener.default_chain
     if default is not None and default.name == PASSTHROUGH_CHAIN:
         # A port for HTTP has no other destination here, and so needs no detection.
         chains, default = (attrs.evolve(chains[0], match=FilterChainMatch()),), None
     return Listener(name, bind.port, Direction.OUTBOUND, chains, default_chain=default)
+
+
+def _with_virtual_host(chain: FilterChain, host: VirtualHost | None) -> FilterChain:
+    """If the name of a service selects its routes, that of the bind counts. The Host header has a local address."""
+    if host is None or chain.http is None or chain.http.virtual_host:
+        return chain
+    return attrs.evolve(chain, http=attrs.evolve(chain.http, virtual_host=host.name))
 
 
 def _direct_chain(bind: ServiceBind, host: VirtualHost | None, cluster: Cluster | None) -> FilterChain:
@@ -153,7 +160,8 @@ def _service_cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
         and cluster.name.startswith("outbound|")
         and wanted in names_of_service(cluster)
     ]
-    return min(clusters, key=lambda each: _distance(snapshot, bind, each), default=None)
+    own = [each for each in clusters if each.service_namespace == snapshot.telemetry.node.namespace]
+    return min(own or clusters, key=lambda each: _distance(snapshot, bind, each), default=None)
 
 
 def _distance(snapshot: Snapshot, bind: ServiceBind, cluster: Cluster) -> int:

@@ -181,7 +181,16 @@ def chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
             and set(chains.protocols) <= set(match.application_protocols)
         )
 
-    return test
+    if not (chains.server_name or chains.transport):
+        return test
+    # The listener of a service needs no server name, but its chain stands for the one that has it at the port.
+    by_server_name = {
+        chain.name
+        for listener in snapshot.listeners
+        for chain in listener.chains
+        if chain.match.server_names and test(listener, chain)
+    }
+    return lambda listener, chain: test(listener, chain) or (bool(listener.service) and chain.name in by_server_name)
 
 
 def _inbound_test(clusters: Clusters, targets: tuple[Target, ...]) -> ChainTest:

@@ -5,7 +5,7 @@ It depends only on the service and its rules, so other services change neither i
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -13,12 +13,12 @@ import attrs
 
 from meshd.config.compiler.http import with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP
-from meshd.config.compiler.routes.hosts import egress_cluster
+from meshd.config.compiler.routes.hosts import egress_cluster, service_host
 from meshd.config.compiler.routes.http import BoundVirtualService
 from meshd.config.compiler.routes.tcp import tcp_chains, tls_chains
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.services import Port, Protocol, Service
-from meshd.config.model.hosts import NameIndex, is_ip
+from meshd.config.model.hosts import NameIndex, is_ip, is_wildcard
 from meshd.config.model.routing.scope import Egress, SidecarScope
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.addresses import canonical_ip
@@ -67,11 +67,18 @@ class _HttpSettings:
     manager: HttpManager
     detection_timeout: float
     fallback: str
+    by_host: bool = False
+    """Whether the Host header selects the routes."""
 
 
 def compile_service_listeners(view: ProxyView, scope: SidecarScope, tables: Iterable[RouteTable]) -> Iterator[Listener]:
     """The listeners of all services that a sidecar imports. ``tables`` are its route tables."""
-    virtual_hosts = {host.name for table in tables if table.name.isdecimal() for host in table.virtual_hosts}
+    hosts = [(int(table.name), host) for table in tables if table.name.isdecimal() for host in table.virtual_hosts]
+    virtual_hosts = {host.name for _, host in hosts}
+    rule_domains: defaultdict[int, set[str]] = defaultdict(set)
+    for number, host in hosts:
+        if not host.service and host.domains != ("*",):
+            rule_domains[number].update(host.domains)
     settings = {
         each: _HttpSettings(view.manager(""), detection_timeout(view, waypoint=each), egress_cluster(scope.policy))
         for each in (False, True)
@@ -81,19 +88,33 @@ def compile_service_listeners(view: ProxyView, scope: SidecarScope, tables: Iter
     for service, port, rules, ips in ports:
         has_routes = port.protocol.may_be_http and names.virtual_host(service.host, port.number) in virtual_hosts
         http = settings[has_waypoint(view, service)] if has_routes else None
+        if http is not None and _has_domain(view, service, port, rule_domains[port.number]):
+            # A VirtualService for a name such as ``web.shop`` has its own virtual host, which must not be bypassed.
+            http = attrs.evolve(http, by_host=True)
         if not port.protocol.http:
             chains = _connection_chains(service, port, rules.find(service, port))
             yield view.flow.call(_tcp_listener, service.host, port.number, ips, chains, http)
         elif http is not None:
             # The Host header must select among services with the same address, and limits the names that are resolved.
-            own = () if service.dynamic else tuple(ip for ip in ips if owners[ip, port.number] == 1)
+            has_many_hosts = service.dynamic or is_wildcard(service.host)
+            own = () if has_many_hosts else tuple(ip for ip in ips if owners[ip, port.number] == 1)
             yield view.flow.call(_http_listener, service.host, port.number, own, port.protocol, http)
+
+
+def _has_domain(view: ProxyView, service: Service, port: Port, domains: set[str]) -> bool:
+    """Whether one of the domains is a name, an alias or an address of a service."""
+    if not domains:
+        return False
+    host = view.flow.call(service_host, service, port.number, view.scope.namespace, view.aliases_of(service), ())
+    return not domains.isdisjoint(host.domains)
 
 
 def _imported_ports(view: ProxyView, scope: SidecarScope) -> Iterable[tuple[Service, Port, ConnectionRules]]:
     """Each port with the rules of the first egress listener that imports it. That listener may set its protocol."""
     ports: dict[tuple[str, int], tuple[Service, Port, ConnectionRules]] = {}
     for egress in sorted(scope.egress, key=lambda each: each.proxy):
+        if egress.bind.startswith("unix:"):
+            continue
         rules, declared = ConnectionRules(view, egress), None if egress.proxy else egress.port
         for service in egress.services:
             for port in () if service.host in view.aliases else service.ports:
@@ -118,7 +139,7 @@ def _http_chain(host: str, port: int, protocol: Protocol, http: _HttpSettings) -
     manager = attrs.evolve(
         http.manager,
         route_table=str(port),
-        virtual_host=names.virtual_host(host, port),
+        virtual_host="" if http.by_host else names.virtual_host(host, port),
         filters=with_grpc_web(http.manager.filters, protocol),
     )
     return FilterChain(names.listener("", port), SNIFFED_HTTP, http=manager)

@@ -16,6 +16,7 @@ from meshd.config.extensions.abc import ServiceCluster
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.hosts import DOMAIN, resolve
 from meshd.config.model.mesh import Mesh
+from meshd.protocol.messages.docker import service_address
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 
 ISSUER_CLUSTERS_SINCE: Final = 8
@@ -47,6 +48,9 @@ def _issuer_cluster(view: ProxyView, rule: TokenRule) -> ServiceCluster | None:
 def _find_issuer(mesh: Mesh, host: str, namespace: str) -> Service | None:
     for name in (resolve(host, namespace), f"{host}.svc.{DOMAIN}", f"{host}.{DOMAIN}"):
         if (service := mesh.service(name, namespace)) is not None:
+            if host.count(".") == 1 and service.namespace != namespace and service_address(name) in service.addresses:
+                # In Docker, a directory gives a namespace its name, and ``nas.lan`` may be a real host.
+                return None
             # Otherwise every namespace could supply the keys of any issuer with a ServiceEntry.
             is_trusted = service.registry or service.namespace in (namespace, mesh.root_namespace)
             return service if is_trusted and not service.external and service.source is not Source.CLIENT else None

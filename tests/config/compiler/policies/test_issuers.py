@@ -7,16 +7,19 @@ import json
 import attrs
 import pytest
 
+from meshd.protocol.messages.docker import service_address
 from meshd.testing import respond
 from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.resources import app_service, peer_authentication, resource
 from tests.support.builders.tokens import Signer
 
 ENTRY = "{hosts: [%s], location: MESH_INTERNAL, resolution: DNS, ports: [{name: http, number: 80, protocol: HTTP}]}"
+CONTAINER = {"clusterIP": service_address("nas.lan.svc.cluster.local"), "ports": [{"name": "http", "port": 80}]}
 SERVICES = (
     app_service("login", "{name: http, port: 80}")
     + resource("ServiceEntry", "own", ENTRY % "own.test")
     + resource("ServiceEntry", "other", ENTRY % "other.test", namespace="other")
+    + resource("Service", "nas", CONTAINER, namespace="lan")
 )
 
 
@@ -30,6 +33,8 @@ def authentication(**rule):
         ("http://login.default/", 8, True),
         ("http://own.test/", 8, True),
         ("http://other.test/", 8, False),
+        ("http://nas.lan/", 8, False),
+        ("http://nas.lan.svc/", 8, True),
         ("https://login:80/", 8, False),
         ("http://login:81/", 8, False),
         ("http://login/", 7, False),
