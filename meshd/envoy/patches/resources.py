@@ -87,6 +87,10 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     result: list[Json] = []
     # In Envoy, the listener for captured IPv6 is a second address of that for IPv4.
     translated = tuple(each for each in addressed_listeners(snapshot) if each.name != VIRTUAL_OUTBOUND_IPV6)
+    # The listener of a service needs no server name, but its chain stands for the one that has it at the port.
+    with_names = {
+        one.name: one for each in translated if not each.bound for one in each.chains if one.match.server_names
+    }
     for spec, listener in zip(translated, _content(resources.others[LISTENERS]), strict=True):
         place = listener_place(spec, translated)
         port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0
@@ -94,7 +98,8 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
         specs += [(spec.default_chain, 0)] if spec.default_chain is not None else []
         chains = []
         for chain, (chain_spec, policy_port) in zip(_chains(listener), specs, strict=True):
-            chains.append((chain, chain_place(place, chain_spec, policy_port)))
+            named = chain_spec if chain_spec.match.server_names else with_names.get(chain_spec.name, chain_spec)
+            chains.append((chain, chain_place(place, named, policy_port)))
             tables |= {name: _table_place(spec, chain_spec, place.ports) for name in _table_names(chain)}
         if listeners.patch_listener(listener, place, chains, attempt):
             result.append(listener)

@@ -18,7 +18,9 @@ from meshd.envoy.patches.merge import get
 from meshd.envoy.patches.resources import apply_patches
 from meshd.envoy.resources import LISTENERS
 from meshd.net.address import Address
+from meshd.protocol.snapshot.addresses import allocate
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.dns.leases import AddressLeases
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, guard, login
@@ -69,8 +71,9 @@ def compiled(text: str, kind: Any = "gateway", *, envoy: bool = True) -> Snapsho
 class Result:
     """What the Envoy of one proxy gets."""
 
-    def __init__(self, text: str, kind: str = "gateway", rejected: tuple[str, ...] = ()) -> None:
+    def __init__(self, text: str, kind: str = "gateway", rejected: tuple[str, ...] = (), *, dns=False) -> None:
         snapshot = with_ipv6_outbound(compiled(text, kind))
+        snapshot = AddressLeases().adapt(snapshot) if dns else snapshot
         addresses = {each.name: Address("127.0.0.1", 20000 + each.port) for each in snapshot.listeners if each.bound}
         plain = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "").translate(snapshot, addresses, None)
         self.omitted: list[str] = []
@@ -290,3 +293,17 @@ def test_durations_have_the_units_that_istio_reads(given, seconds):
     value = {"connect_timeout": given, "alt_stat_name": given}
     cluster = Result(envoy_filter(patch("CLUSTER", "MERGE", value, "GATEWAY"))).clusters[WEB]
     assert (cluster["connect_timeout"], cluster["alt_stat_name"]) == (seconds, given)
+
+
+def test_a_patch_for_a_server_name_applies_at_the_virtual_address():
+    ports = [{"number": 443, "name": "tls", "protocol": "TLS"}]
+    entry = {"hosts": ["a.test", "b.test"], "resolution": "DNS", "ports": ports}
+    config = {"@type": "type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC", "stat_prefix": "a"}
+    denial = {
+        "applyTo": "NETWORK_FILTER",
+        "match": {"context": "SIDECAR_OUTBOUND", "listener": {"filterChain": {"sni": "a.test"}}},
+        "patch": {"operation": "INSERT_FIRST", "value": {"name": "denial", "typed_config": config | {"rules": {}}}},
+    }
+    text = guard("networking.istio.io/v1", "ServiceEntry", entry) + "\n---\n" + envoy_filter(denial)
+    listeners, addresses = Result(text, "sidecar", dns=True).listeners, allocate(entry["hosts"])
+    assert [host for host, ip in addresses.items() if "denial" in str(listeners[f"{ip}_443"])] == ["a.test"]
