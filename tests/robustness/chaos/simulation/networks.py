@@ -110,8 +110,7 @@ class _PeerNetwork:
 
     async def connect(self, address: Address) -> PeerSocket:
         # On the loopback interface, this does not wait.
-        sock = socket.create_connection((address.host, address.port))
-        return PeerSocket(trio.socket.from_stdlib_socket(sock))
+        return PeerSocket(socket.create_connection((address.host, address.port)))
 
     def listen(self, address: Address, *, backlog: int) -> _PeerListener:
         return _PeerListener(socket.create_server((address.host, address.port), backlog=backlog))
@@ -123,12 +122,15 @@ class _PeerListener:
         self.address, self.close = Address(*sock.getsockname()), self._socket.close
 
     async def accept(self) -> PeerSocket:
-        return PeerSocket((await self._socket.accept())[0])
+        accepted, _ = await self._socket.accept()
+        return PeerSocket(socket.socket(fileno=accepted.detach()))
 
 
 class PeerSocket:
-    def __init__(self, sock: trio.socket.SocketType) -> None:
-        self._socket, self.close = sock, sock.close
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = trio.socket.from_stdlib_socket(sock)
+        # Trio's ``send`` would let the receiver run before it raises its error.
+        self._send_nowait, self.close = sock.send, self._socket.close
         self._is_reset = False
         with suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -141,13 +143,15 @@ class PeerSocket:
 
     async def send(self, data: bytes, flags: int = 0) -> None:
         unsent = memoryview(data)
-        try:
-            while unsent:
-                unsent = unsent[await self._socket.send(unsent, flags) :]
-        except ConnectionResetError:
-            # The kernel reports a reset only once. After that, it looks like a clean end.
-            self._is_reset = True
-            raise
+        while unsent:
+            try:
+                unsent = unsent[self._send_nowait(unsent, flags) :]
+            except BlockingIOError:
+                await trio.lowlevel.wait_writable(self._socket)
+            except ConnectionResetError:
+                # The kernel reports a reset only once. After that, it looks like a clean end.
+                self._is_reset = True
+                raise
 
     async def send_eof(self) -> None:
         self._socket.shutdown(socket.SHUT_WR)
