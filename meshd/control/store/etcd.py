@@ -137,7 +137,7 @@ class EtcdStore:
             revision = await self._read_head(client)
 
     async def _read_head(self, client: EtcdClient) -> int:
-        """Read the head. Return the revision of etcd at that moment."""
+        """Read the head. Return the revision of etcd up to which all changes are known."""
         before = self._revision
         head, revision = await client.get(self._head_key)
         if head is None and before:
@@ -151,9 +151,10 @@ class EtcdStore:
         if head is None or head.revision != before:
             await self._fetch(client, history)
             await self._parse_texts(history)
-            # A change made here in the meantime is newer. The watch reports it immediately.
-            if self._revision == before:
-                self._adopt(history, 0 if head is None else head.revision)
+            if self._revision != before:
+                # A change made here in the meantime can be newer or older. The watch reports what follows it.
+                return self._revision
+            self._adopt(history, 0 if head is None else head.revision)
         return revision
 
     async def _parse_texts(self, history: ConfigurationHistory) -> None:
@@ -231,32 +232,37 @@ class EtcdStore:
                 f"one resource file has {max(sizes)} bytes; the limit of etcd is {MAX_VALUE_SIZE}: split the file"
             )
         fresh = {digest_of(text): text for text in texts.values() if text is not None}
-        before = {*self._texts}
+        # The watch can bring another head during each of the following requests.
+        before, base, base_version = {*self._texts}, self._revision, self.shared.version
         try:
             await self._put(client, fresh)
-            revision = await client.change([Compare(self._head_key, self._revision)], {self._head_key: head})
+            revision = await client.change([Compare(self._head_key, base)], {self._head_key: head})
             if revision is None:
-                revision = await self._revision_of(client, head)
+                await self._confirm(client, history, base_version)
+                return
         except ServiceError as error:
             raise NotWritable(
                 f"{error}. It is unknown whether the configuration was changed: check it with `meshd history`"
             ) from error
-        self._texts |= fresh
-        self._adopt(history, revision)
+        if self._revision == base:
+            self._texts |= fresh
+            self._adopt(history, revision)
         with suppress(ServiceError):
-            await self._sweep(client, before - self._texts.keys())
+            await self._sweep(client, before - self._texts.keys(), revision)
 
     def _head_after(self, texts: Mapping[str, bytes | None]) -> ConfigurationHistory:
         """Return the head after a change."""
         digests = {name: digest for name, digest in self.shared.digests.items() if name not in texts}
         digests |= {name: digest_of(text) for name, text in texts.items() if text is not None}
-        marks = dict(self.recorded.marks)
+        # The change of another control plane is recorded here only when it is in force.
+        latest = self.recorded if self.recorded.digests == self.shared.digests else self.shared
+        marks = dict(latest.marks)
         for name in texts:
             for document in self._documents(name, self.read_text(name)):
                 marks.pop(object_id(document), None)
         for name, text in texts.items():
             marks |= object_digests(self._documents(name, text))
-        known = attrs.evolve(self.recorded, digests=self.shared.digests)
+        known = attrs.evolve(latest, digests=self.shared.digests)
         history = extend_history(known, marks, digests, self._announced, now=self.wall_clock(), release=__version__)
         # Store the new digests also after a change without an effect, for example in a comment.
         history = attrs.evolve(history, digests=digests)
@@ -272,22 +278,22 @@ class EtcdStore:
         for part in split_by_size(texts, lambda digest: len(texts[digest]), MAX_VALUE_SIZE, MAX_KEYS_PER_REQUEST):
             await client.change((), {f"{self.prefix}texts/{digest}": texts[digest] for digest in part})
 
-    async def _revision_of(self, client: EtcdClient, head: bytes) -> int:
-        """Return the revision that wrote this head, after a lost response.
+    async def _confirm(self, client: EtcdClient, history: ConfigurationHistory, base_version: str) -> None:
+        """Check that a head was written, although its response was lost. Other changes may have followed it.
 
         Raises:
             ConcurrentChange: another control plane has written a different head.
         """
-        found, _ = await client.get(self._head_key)
-        if found is None or found.value != head:
+        with suppress(ConfigError):
+            await self._read_head(client)
+        is_listed = history.version != base_version and history.changes[0] in self.shared.changes
+        if not is_listed and pack_head(self.shared) != pack_head(history):
             raise ConcurrentChange(CONFLICT_MESSAGE)
-        return found.revision
 
-    async def _sweep(self, client: EtcdClient, digests: Iterable[str]) -> None:
+    async def _sweep(self, client: EtcdClient, digests: Iterable[str], since: int) -> None:
         """Delete texts that nothing uses any more, unless another control plane is about to use them."""
         for digest in digests:
             key = f"{self.prefix}texts/{digest}"
-            since = self._revision
             await client.change([Compare(self._head_key, since), Compare(key, since, "LESS")], {}, [key])
 
     # Methods of ``HistoryStorage``.

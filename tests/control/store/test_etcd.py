@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -150,6 +151,65 @@ async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
         assert reported
         for reader in both:
             await eventually(lambda reader=reader: len(reader.names) == 10 - len(reported))  # type: ignore[misc]
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_exactly_the_confirmed_changes_survive_late_and_lost_responses(clock, monkeypatch, seed):
+    rng, confirmed = Random(seed), []
+
+    def delayed(real):
+        async def send(client, *arguments):
+            await trio.sleep(rng.random() ** 4)
+            client.loses_answer = rng.random() < 0.3
+            response = await real(client, *arguments)
+            await trio.sleep(2 * rng.random() ** 4)
+            return response
+
+        return send
+
+    async def change(store, name):
+        await trio.sleep(4 * rng.random())
+        with suppress(ConcurrentChange):
+            await store.replace({name: SERVICE.replace(b"web", name.encode())}, {name: ABSENT_DIGEST})
+            confirmed.append(name)
+
+    async with planes(FakeEtcd(), count=3) as readers:
+        await eventually(lambda: all(reader.names == [] for reader in readers))
+        for method in ("get", "change"):
+            monkeypatch.setattr(FakeClient, method, delayed(getattr(FakeClient, method)))
+        for turn in range(5):
+            async with trio.open_nursery() as nursery:
+                for index, reader in enumerate(readers):
+                    nursery.start_soon(change, reader.store, f"s{turn}{index}")
+            await trio.sleep(30)
+            assert len(confirmed) > turn
+            for reader in readers:
+                in_history = [name for each in reader.store.shared.changes for name in each.texts]
+                assert reader.names == sorted(confirmed) == sorted(in_history)
+
+
+async def test_the_cleanup_spares_a_text_that_another_change_uses_again(clock, monkeypatch):
+    etcd, real = FakeEtcd(), FakeClient.change
+    texts = {name: SERVICE.replace(b"web", name.encode()) for name in "ab"}
+    commented = {name: text + b"# a comment\n" for name, text in texts.items()}
+    async with planes(etcd) as (one, other):
+        await eventually(lambda: one.names == other.names == [])
+        await one.store.replace(texts, {})
+        await one.store.catch_up()
+        await one.store.replace(commented, {})
+        await one.store.catch_up()
+
+        async def change(client, compares, puts, deletes=()):
+            if deletes:
+                monkeypatch.setattr(FakeClient, "change", real)
+                await other.store.catch_up()
+                await other.store.replace(commented, {})
+                await one.store.catch_up()
+            return await real(client, compares, puts, deletes)
+
+        monkeypatch.setattr(FakeClient, "change", change)
+        await one.store.replace(texts, {})
+        assert {*commented.values()} <= {each.value for each in etcd.items.values()}
 
 
 @needs_etcd
@@ -341,7 +401,7 @@ async def test_a_change_needs_a_head_of_limited_size(clock, monkeypatch):
     async with planes(server := FakeEtcd(), count=1) as (one,):
         await one.store.catch_up()
         with pytest.raises(ConcurrentChange):
-            await one.store._revision_of(FakeClient(server), b"")
+            await one.store._confirm(FakeClient(server), ConfigurationHistory({"x": "y"}), "")
         monkeypatch.setattr("meshd.control.store.etcd.MAX_VALUE_SIZE", 1)
         with pytest.raises(NotWritable, match="the limit of etcd"):
             await one.store.replace({"web": None}, {})

@@ -398,6 +398,13 @@ def test_a_directory(explore):
 @needs_etcd
 def test_etcd(explore, tmp_path):
     with Etcd(tmp_path) as server:
+        with started(EtcdKeys(server)) as store:
+            # A restore keeps the history, so a rollback can revert it.
+            store.apply({"a": "x"})
+            store.back_up_or_restore()
+            store.apply({"a": "y", "b": "y"})
+            store.back_up_or_restore()
+            store.rollback(2)
         explore(partial(EtcdKeys, server), 4, 12)
 
 
