@@ -34,6 +34,7 @@ from meshd.control.store.history import HistoryStorage
 from meshd.control.store.kubernetes.errors import (
     NOT_TRIED,
     OWNED_BY_OTHER,
+    WARNED,
     conflicting_fields,
     error_findings,
     finding_at_field,
@@ -334,7 +335,7 @@ class ClusterStore:
                 return await self._try_apply(client, step, step.after, options)
             assert existing is not None
             await client.remove(existing, dry=True)
-            return DryRunStepResult(step, PlannedObjectWrite(None, existing))
+            return DryRunStepResult(step, PlannedObjectWrite(None, existing), found=_finalizer_findings(step, existing))
         except ServiceError as error:
             right = missing_right(error)
             if right is not None and options.dry_run:
@@ -472,6 +473,14 @@ def _with_result(step: Step, becomes: WrittenResource | None) -> Step:
 
 def _foreign_kind_problem(key: Key) -> str:
     return "" if is_of_mesh(key.group) else "belongs to Kubernetes: change it with kubectl"
+
+
+def _finalizer_findings(step: Step, existing: Value) -> tuple[Finding, ...]:
+    """The server confirms the deletion of an object with finalizers, but keeps the object."""
+    if not (finalizers := existing["metadata"].get("finalizers")):
+        return ()
+    message = f"the resource stays in force until its finalizers are removed: {', '.join(finalizers)}"
+    return (Finding(WARNED, Level.WARNING, message, str(step.key), Origin(step.name)),)
 
 
 def _skip_dry_run(step: Step, client: ObjectClient, reason: str) -> DryRunStepResult:

@@ -253,7 +253,17 @@ async def test_a_real_server(deps: ProcessDependencies, tmp_path: Path) -> None:
         access = str(real.kubeconfig(real.token("control")))
         await tell_who_may_not(cluster.open(lambda: read_service(access, os.environ), outside))
         await tell(cluster, cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
-    keep(cluster)
+        keep(cluster)
+        await _with_finalizer(cluster, cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
+
+
+async def _with_finalizer(cluster: Cluster, store: ClusterStore) -> None:
+    cluster.do("PATCH", f"{GROUP}/shop", {"metadata": {"finalizers": ["example.com/dns"]}})
+    deletion = await store.validate(plan_delete([KEY], await store.present([KEY])), ApplyOptions())
+    await deletion.write()
+    assert cluster.do("GET", f"{GROUP}/shop", None)["metadata"]["deletionTimestamp"]
+    (warning,) = content(deletion)
+    assert warning.endswith("stays in force until its finalizers are removed: example.com/dns")
 
 
 def _define(real: RealCluster) -> None:
