@@ -38,7 +38,8 @@ def search(first: int, count: float, seconds: float, *, sockets: bool) -> bool:
     while seed - first < count and time.process_time() - started < seconds:
         try:
             violations = simulate(seed, sockets=sockets).violations
-        except KeyboardInterrupt:
+        except (KeyboardInterrupt, BaseExceptionGroup):
+            # Trio puts Ctrl-C into a group. All errors become violations.
             break
         if violations:
             # The other violations of a run are often consequences of the first.
