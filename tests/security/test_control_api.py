@@ -41,6 +41,7 @@ PERMISSIONS = {
     # None of the callers is named in a flag.
     "a node agent in `--docker-nodes`": set(),
     "a registered proxy": {"proxy"},
+    "a registered proxy, or one that drains": {"proxy"},
     "a registered proxy, or one that has just stopped": {"proxy"},
     "a proxy whose configuration names it": {"proxy"},
 }

@@ -206,7 +206,8 @@ class RetryPlan:
             return self.refused_stream or self.before_request or self.any_reset
         if error.flag in _CONNECT_FLAGS:
             return self.connect_failure or self.before_request or self.any_reset
-        if unexecuted:
+        # A server that speaks another protocol fails before the request, and would do so again.
+        if unexecuted and not error.sent:
             return self.before_request or self.any_reset
         # For the caller, a connection that ended without a response means that the server was not reached.
         return self.any_reset or (self.connect_failure and isinstance(error, NoResponseError))
