@@ -175,7 +175,7 @@ def chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
             (chains.http if chain.http is not None else chains.tcp)
             and chains.port in {0, *ports}
             and chains.listener in {"", *listener_names}
-            and chains.name in {"", chain.name}
+            and chains.name in {"", *chain.patch_names}
             and chains.server_name in {"", *match.server_names}
             and chains.transport in {"", transport}
             and set(chains.protocols) <= set(match.application_protocols)

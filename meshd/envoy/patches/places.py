@@ -24,7 +24,7 @@ class ChainPlace:
     """A filter chain, as the conditions of patches see it."""
 
     ports: frozenset[int]
-    name: str = ""
+    names: tuple[str, ...] = ()
     server_names: tuple[str, ...] = ()
     transport: str = ""
     protocols: tuple[str, ...] = ()
@@ -33,7 +33,7 @@ class ChainPlace:
         """Whether a patch for its listener selects it."""
         return (
             {condition.port, condition.destination_port} <= {0, *self.ports}
-            and condition.chain in {"", self.name}
+            and condition.chain in {"", *self.names}
             and condition.server_name in {"", *self.server_names}
             and condition.transport in {"", self.transport}
             and set(condition.protocols) <= set(self.protocols)
@@ -112,7 +112,7 @@ def chain_place(listener: ListenerPlace, chain: FilterChain, port: int = 0) -> C
     match = chain.match
     return ChainPlace(
         frozenset({match.destination_port or port}) if listener.virtual else listener.ports,
-        chain.name,
+        chain.patch_names,
         match.server_names,
         match.transport_protocol or ("tls" if chain.tls is not None or match.server_names else ""),
         match.application_protocols,

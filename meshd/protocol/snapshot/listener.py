@@ -220,6 +220,11 @@ class FilterChain:
         """
         return f"{self.name} {'http' if self.http is not None else 'tcp'}{'+tls' if self.tls is not None else ''}"
 
+    @property
+    def patch_names(self) -> tuple[str, ...]:
+        """The names by which an EnvoyFilter selects it. Before format 8, detected HTTP had the chain ``PORT-http``."""
+        return (self.name,) if self.http is None else (self.name, f"{self.http.route_table}-http")
+
 
 @attrs.frozen
 class Listener:

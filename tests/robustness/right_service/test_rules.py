@@ -59,15 +59,23 @@ async def test_a_rule_for_one_host_of_a_wildcard_applies(reached):
     assert await reached(WEB, text, *calls) == [REFUSED, OTHER]
 
 
-@pytest.mark.parametrize("way", ["dns", "bind", "connect"])
-async def test_a_patch_for_a_server_name_applies(reached, way):
+def denial(chain):
     rbac = "'@type': type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC, stat_prefix: a, rules: {}"
     patch = (
-        "applyTo: NETWORK_FILTER, match: {context: SIDECAR_OUTBOUND, listener: {filterChain: {sni: a.example}}}, "
+        "applyTo: NETWORK_FILTER, match: {context: SIDECAR_OUTBOUND, listener: {filterChain: {" + chain + "}}}, "
         f"patch: {{operation: INSERT_FIRST, value: {{name: rbac, typed_config: {{{rbac}}}}}}}"
     )
-    text = resource("EnvoyFilter", "a", f"configPatches: [{{{patch}}}]").replace("/v1", "/v1alpha3")
-    text += "".join(entry(each, f"{each}.example", 80, "TLS", OTHER) for each in "ab")
+    return resource("EnvoyFilter", "a", f"configPatches: [{{{patch}}}]").replace("/v1", "/v1alpha3")
+
+
+@pytest.mark.parametrize(("name", "server"), [("0.0.0.0_80", REFUSED), ("80-http", REFUSED), ("81-http", WEB.server)])
+async def test_a_patch_selects_a_chain_by_its_name_in_each_release(reached, name, server):
+    assert await reached(WEB, denial(f"name: {name}"), Call("dns", "web", 80, "http", "web")) == [server]
+
+
+@pytest.mark.parametrize("way", ["dns", "bind", "connect"])
+async def test_a_patch_for_a_server_name_applies(reached, way):
+    text = denial("sni: a.example") + "".join(entry(each, f"{each}.example", 80, "TLS", OTHER) for each in "ab")
     calls = (Call(way, each, 80, "tls", each) for each in ("a.example", "b.example"))
     assert await reached(WEB, text, *calls) == [REFUSED, OTHER]
 
