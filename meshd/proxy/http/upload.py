@@ -250,10 +250,11 @@ async def _upload(exchange: ProxyExchange, stream: ClientStream, sender: Sender,
         if monitor is not None:
             monitor.end()
         sender.ended.set()
-    if body.error is not None and exchange.failure is None:
+    error = body.error
+    if error is not None and exchange.failure is None:
         # A server that waits for the rest of an invalid body would never finish its response.
         await trio.sleep(LATE_RESPONSE_TIMEOUT)
-        exchange.abort(body.error)
+        exchange.abort(error)
 
 
 async def _read_next(exchange: ProxyExchange, sender: Sender, wait: ClientWaitTime, on_end: Callable[[], None]) -> None:
