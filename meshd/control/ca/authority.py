@@ -267,6 +267,8 @@ class Authority:
             self._sign_with(ca)
         else:
             self._roots.remember(ca.bundle.roots[0])
+            # After a restart the old key is gone, and the new CA signs at once.
+            cross_sign_root(self._roots, self.signer, ca.bundle.roots[0])
             self.next_signer = ca
             log.info(
                 "a CA with a new root will sign as soon as every proxy trusts that root",

@@ -9,11 +9,12 @@ import time
 from pathlib import Path
 from random import Random
 
+import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject
+from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject, verify_mtls_handshake
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
@@ -282,3 +283,12 @@ def test_only_a_new_root_waits_and_can_be_withdrawn(tmp_path: Path) -> None:
     authority.offer(CertificateAuthority(CaMaterial(other.pem, other.key_pem, other.pem), "cluster.local", time.time))
     authority.activate()
     assert (tmp_path / "state" / SIGNING_ROOT).read_text() == other.pem
+
+
+def test_a_restart_while_a_new_root_waits_locks_no_proxy_out(tmp_path: Path) -> None:
+    old, new = (CaMaterial(ca.pem, ca.key_pem) for ca in (make_ca("old"), make_ca("new")))
+    authority = open_at(tmp_path / "s", plugin=StaticSource(old))
+    authority.offer(CertificateAuthority(new, "cluster.local", time.time))
+    assert authority.next_signer is not None
+    identity = open_at(tmp_path / "s", plugin=StaticSource(new)).make_identity(ME)
+    verify_mtls_handshake(attrs.evolve(identity, bundle_pem=old.certificate_pem), time.time)
