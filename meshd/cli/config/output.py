@@ -70,8 +70,16 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
             raise typer.Exit(NOT_DONE)
     elif wait:
         wait_for_proxies(control, response.version, timeout)
-    elif any(change.action != "unchanged" for change in response.changes):
+    elif any(change.action != "unchanged" for change in response.changes) and not confirmation_warnings(response):
         print_message(f"version {response.version}")
+
+
+def confirmation_warnings(response: ChangeResponse) -> list[Finding]:
+    """The warnings that a change may not be in force. The response may then have the previous version."""
+    from meshd.cli.config.client import findings_of
+    from meshd.config.model.findings import NOT_CONFIRMED
+
+    return [each for each in findings_of(response.findings) if each.code == NOT_CONFIRMED]
 
 
 def print_rejection(changes: Sequence[ObjectChange], findings: Sequence[Finding]) -> None:

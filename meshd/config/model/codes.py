@@ -169,6 +169,13 @@ CONFIG_CODES: Final = (
         "effect, add .bak to its name.",
     ),
     Code(
+        "MD0198",
+        "ChangeNotConfirmed",
+        Level.WARNING,
+        "The control plane has written a change to its store, but has not read it back in time.",
+        "Run `meshd wait`. If it fails, check the store with `meshd check`.",
+    ),
+    Code(
         "MD0199",
         "NotAnalyzedYet",
         Level.INFO,

@@ -15,7 +15,7 @@ from meshd.config.documents.text import WrittenResource, read_written, stamp_of
 from meshd.config.documents.version import pause_after_move
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import DEFINED_TWICE, Finding
+from meshd.config.model.findings import DEFINED_TWICE, NOT_CONFIRMED, Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
@@ -405,7 +405,7 @@ class ConfigurationChanger:
                     "refused", "nothing was changed, because the change would cause these errors", reported
                 )
             if plan.texts:
-                await self._write(result, options)
+                reported += await self._write(result, options)
             return ChangeResult(plan, reported)
 
     def _verify(self, plan: Plan, present: StoreView, options: ChangeOptions) -> tuple[Finding, ...]:
@@ -468,7 +468,8 @@ class ConfigurationChanger:
             after = restore_generated_services(after, self.deps.registered())
         return await self.deps.work(lambda: self.deps.analyze(before, after))
 
-    async def _write(self, result: DryRunResult, options: ChangeOptions) -> None:
+    async def _write(self, result: DryRunResult, options: ChangeOptions) -> tuple[Finding, ...]:
+        """Write a plan. Without a confirmation, return a warning, because an error means that nothing has changed."""
         plan = result.plan
         digests = {name: digest_of(text) for name, text in plan.texts.items()}
         objects = [f"{step.action} {step.key}" for step in plan.steps if step.action is not Action.UNCHANGED]
@@ -488,8 +489,11 @@ class ConfigurationChanger:
             self.deps.record("configuration_not_changed", by=options.operator.name, how=options.how, reason=str(error))
             raise
         self.deps.refresh()
-        if not await self._wait_settled():
-            log.warning("a change is written, but the store has not been read since")
+        if await self._wait_settled():
+            return ()
+        log.warning("a change is written, but the store has not been read since")
+        message = f"the change is written, but may not be in force yet: it was not read back within {APPLY_TIMEOUT:g} s"
+        return (Finding(NOT_CONFIRMED, Level.WARNING, message),)
 
 
 def _raise_on_errors(findings: tuple[Finding, ...]) -> None:

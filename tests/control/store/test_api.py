@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ import trio
 
 from meshd.app.control import program as control_program
 from meshd.app.control import stores
+from meshd.cli.config.output import finish_change
+from meshd.cli.propose.command import print_changes
 from meshd.config.documents.text import STAMP_PREFIX
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role
 from meshd.control.api.requests import Refusal
@@ -20,6 +23,7 @@ from meshd.control.sources.files import PollingWatcher
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import (
     ChangeRequest,
+    ChangeResponse,
     HistoryRequest,
     ObjectName,
     ObjectsRequest,
@@ -27,7 +31,7 @@ from meshd.protocol.messages.operator import (
     SentText,
     WaitRequest,
 )
-from meshd.protocol.messages.proxy import write
+from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import Mesh
 from meshd.testing.config import MemoryStore
@@ -325,3 +329,15 @@ async def test_a_rollback_without_the_earlier_text_deletes_nothing(mesh: Mesh, o
     monkeypatch.setattr("meshd.control.store.history.History.text", lambda *_: None)
     with pytest.raises(Refusal, match="not stored any more"):
         await shop.ask("rollback", RollbackRequest())
+
+
+async def test_a_change_that_was_not_read_back_has_a_warning(mesh: Mesh, open_shop: Open, capsys) -> None:
+    shop = await open_shop(mesh)
+    changer = mesh.control.components.api.operator_handlers.changes.changer
+    changer.deps = attrs.evolve(changer.deps, settled=lambda: not (shop.store / "applied").exists())
+    response = read(ChangeResponse, json.dumps(await shop.apply(ROUTE)).encode())
+    for show in (print_changes, partial(finish_change, control="", dry_run=False, wait=False, timeout=0)):
+        show(response)
+        output = " ".join("".join(capsys.readouterr()).split())
+        assert "may not be in force yet" in output
+        assert response.version not in output
