@@ -27,6 +27,7 @@ from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import ACME
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.secrets import acme_grants
 from meshd.control.autosave import load_json, save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
@@ -46,6 +47,7 @@ PROPAGATION_DELAY: Final = 4 * SECONDS
 LEASE_TTL: Final = 300 * SECONDS
 """The time for which a control plane has the right to order. After its end, another one continues."""
 LEASE_FILE: Final = "turn.json"
+OWNERS_FILE: Final = "owners.json"
 HOSTS_FILE_PREFIX: Final = "hosts-"
 """The beginning of the names of files with the hosts of one control plane."""
 
@@ -138,17 +140,50 @@ class GatewayCertificates:
     """The hosts with an automatic certificate, for each kind of gateway."""
     _secrets: dict[str, SecretMaterial] = attrs.field(factory=dict, init=False)
     """The certificates of all hosts, also without a gateway. The first snapshot of a gateway must have them."""
+    _owners: tuple[tuple[str, str], ...] = attrs.field(default=(), init=False)
+    _generation: int = attrs.field(default=0, init=False)
+    """The published configuration for which the owners are stored."""
 
     def load(self) -> None:
         """Put the stored certificates into force. This must happen before the first snapshot."""
         self._secrets = {secret.name: secret for secret in self.certificates.stored()}
+        self._owners = self._stored_owners()
         self._report()
+
+    def _stored_owners(self) -> tuple[tuple[str, str], ...]:
+        return load_json(self.components.state / ACME / OWNERS_FILE, tuple[tuple[str, str], ...]) or ()
+
+    def _update_owners(self) -> None:
+        """Remember who has the key of each host, so that a Gateway of another namespace cannot take it away."""
+        publisher = self.components.publisher
+        if publisher.mesh is None or publisher.generation == self._generation:
+            return
+        # Another control plane may have seen an earlier configuration.
+        stored = self._stored_owners()
+        known = {host: namespace for namespace, host in (*self._owners, *stored)}
+        previous = ((namespace, host) for host, namespace in known.items())
+        granted = acme_grants(publisher.mesh.gateways, publisher.mesh.root_namespace, previous)
+        owners = tuple(
+            (namespace, host)
+            for namespace, host in sorted(granted)
+            if known.get(host) == namespace or f"{ACME_CERTIFICATE}{host}" in self._secrets
+        )
+        if owners != self._owners:
+            self._owners = owners
+            self._report()
+        try:
+            if owners != stored:
+                path = files.ensure_directory(self.components.state / ACME) / OWNERS_FILE
+                save_json(path, tuple[tuple[str, str], ...], owners)
+            self._generation = publisher.generation
+        except (OSError, ConfigError) as error:
+            logger.debug("the owners of the hosts cannot be stored: %s", error)
 
     def _report(self) -> None:
         certificates = self.certificates
         issued = {name: secret for name, secret in self._secrets.items() if not name.startswith(ACME_CHALLENGE)}
         self._secrets = issued | {name: each for name in certificates.names() if (each := certificates.secret(name))}
-        self.on_change(OrderedCertificates(self._secrets, certificates.additions.http_challenges))
+        self.on_change(OrderedCertificates(self._secrets, certificates.additions.http_challenges, self._owners))
 
     async def run(self) -> None:
         """Order the certificates of connected gateways until cancelled."""
@@ -165,6 +200,7 @@ class GatewayCertificates:
                     # The record of a new host may have a challenge, or a certificate of another control plane.
                     self.certificates.set_hosts(hosts)
                     self._report()
+                self._update_owners()
                 await trio.sleep(POLL_INTERVAL)
 
     def _hosts_of(self, scope: ProxyAttributes) -> tuple[str, ...]:

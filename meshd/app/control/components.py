@@ -402,7 +402,7 @@ class _SecretFinder:
             return find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
         if self._generation != self.publisher.generation:
             self._generation = self.publisher.generation
-            self._acme_grants = acme_grants(mesh.gateways, mesh.root_namespace)
+            self._acme_grants = acme_grants(mesh.gateways, mesh.root_namespace, mesh.ordered_certificates.owners)
         if not may_have_key(scope.namespace, scope.service_account, name, self._acme_grants):
             return None
         return SecretResponse(name, secret.version, secret.certificate_pem, secret.key_pem)

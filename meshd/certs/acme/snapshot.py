@@ -66,6 +66,8 @@ class OrderedCertificates:
     secrets: Mapping[str, SecretMaterial] = attrs.field(factory=dict, repr=False)
     """The certificates of hosts and of TLS challenges, by their names in a snapshot."""
     http_challenges: tuple[tuple[str, str], ...] = ()
+    owners: tuple[tuple[str, str], ...] = ()
+    """The namespaces, each with a host whose key it already may have."""
 
     def only(self, is_allowed: Callable[[str], bool]) -> OrderedCertificates:
         """The same with the secrets whose names are allowed. HTTP challenges are public."""

@@ -151,7 +151,7 @@ def _with_ordered_certificates(mesh: Mesh, scope: ProxyAttributes, flow: MeshDat
     half: SnapshotHalf = flow.call(_compile_own_part, flow.mesh, scope, flow).half
     if mesh.ordered_certificates is None:
         return half
-    granted = acme_grants(mesh.gateways, mesh.root_namespace)
+    granted = acme_grants(mesh.gateways, mesh.root_namespace, mesh.ordered_certificates.owners)
     allowed = mesh.ordered_certificates.only(
         lambda name: may_have_key(scope.namespace, scope.service_account, name, granted)
     )

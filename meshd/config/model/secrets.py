@@ -65,18 +65,22 @@ def may_have_key(namespace: str, service_account: str, name: str, granted: Colle
     return is_private and (namespace, name) in granted
 
 
-def acme_grants(gateways: Iterable[NamedResource[Gateway]], root_namespace: str) -> frozenset[tuple[str, str]]:
+def acme_grants(
+    gateways: Iterable[NamedResource[Gateway]], root_namespace: str, owners: Iterable[tuple[str, str]]
+) -> frozenset[tuple[str, str]]:
     """The namespaces, each with a host whose automatic certificate it may have.
 
-    A host that several namespaces name belongs to none of them. Otherwise a new Gateway could take another site's key.
+    A host that several namespaces name stays with its previous owner (``OrderedCertificates.owners``), or else belongs
+    to none of them. The age of a Gateway cannot decide, because its author can write any time into a file.
     """
-    owners: dict[str, set[str]] = {}
+    named: dict[str, set[str]] = {}
     for gateway in gateways:
         for server in gateway.resource.servers:
             for host in server.hosts if names_no_certificate(server.tls) else ():
-                owners.setdefault(host.rpartition("/")[2].lower(), set()).add(gateway.namespace)
-    owned = ((namespaces.pop(), host) for host, namespaces in owners.items() if len(namespaces) == 1)
-    return frozenset({(GATEWAY_NAMESPACE, _ALL_HOSTS), (root_namespace, _ALL_HOSTS), *owned})
+                named.setdefault(host.rpartition("/")[2].lower(), set()).add(gateway.namespace)
+    kept = ((namespace, host) for namespace, host in owners if namespace in named.get(host, ()))
+    owned = ((min(namespaces), host) for host, namespaces in named.items() if len(namespaces) == 1)
+    return frozenset({(GATEWAY_NAMESPACE, _ALL_HOSTS), (root_namespace, _ALL_HOSTS), *kept, *owned})
 
 
 def find_secret(

@@ -17,7 +17,6 @@ from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
 from meshd.app.settings import AcmeSettings
 from meshd.certs.acme.records import CertificateRecord, IssuedCertificate
-from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import StateFiles
 from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.served_certs import CertificateJudge
@@ -85,10 +84,11 @@ IDENTITIES = ("istio-system/any", "shop/any", "dev/istio-ingressgateway", "defau
 OWNERS = {
     ("istio-system",): set(),
     ("shop",): {"shop/any"},
+    ("dev", "shop"): {"shop/any"},
     ("default",): {"default/istio-ingressgateway"},
     ("shop", "dev"): set(),
 }
-"""By the namespaces of a host's Gateways: who gets its key, apart from istio-system."""
+"""By the namespaces of a host's Gateways, one change after the other: who gets its key, apart from istio-system."""
 
 
 async def test_only_the_certificate_of_a_proxy_unlocks_private_material(mesh: Mesh) -> None:
@@ -128,7 +128,7 @@ async def test_only_the_certificate_of_a_proxy_unlocks_private_material(mesh: Me
             ("acme:shop.test", "acme:challenge:shop.test"),
             components.publisher.mesh.ordered_certificates.secrets["acme:shop.test"],
         )
-        pipeline.on_certificates(OrderedCertificates(secrets))
+        pipeline.on_certificates(attrs.evolve(components.publisher.mesh.ordered_certificates, secrets=secrets))
         for name in secrets:
             assert await receivers(name) == {"istio-system/any", *owners}, (namespaces, name)
 
@@ -149,6 +149,21 @@ async def test_only_the_certificate_of_a_proxy_unlocks_private_material(mesh: Me
     assert await receivers("kubernetes://web") == {"shop/any"}
     assert await receivers("kubernetes-gateway://shop/web") == {"shop/any", "istio-system/any"}
     assert await receivers("htpasswd://shop/web") == await receivers("configmap://shop/web") == set()
+
+
+async def test_a_host_stays_with_its_owner_after_a_restart(mesh: Mesh) -> None:
+    await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
+    server = "{port: {number: 443, name: https, protocol: HTTPS}, hosts: [shop.test, new.test], tls: {mode: SIMPLE}}"
+    for namespace in ("shop", "dev"):
+        mesh.put(gateway(server, namespace=namespace), f"{namespace}.yaml")
+        await mesh.sleep(2)
+    await mesh.control.restart()
+    components = mesh.control.components
+    for namespace in ("shop", "dev"):
+        scope = SimpleNamespace(namespace=namespace, service_account="any")
+        assert bool(components.api_context.secrets(scope, "acme:shop.test")) == (namespace == "shop")
+    # To name a host before it has a certificate gives no right.
+    assert components.publisher.mesh.ordered_certificates.owners == (("shop", "shop.test"),)
 
 
 async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -> None:

@@ -25,7 +25,9 @@ def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[Serv
     now, ttl = trio.current_time(), context.nodes.limits.ttl
     mesh = context.publisher.mesh
     granted = (
-        acme_grants(mesh.gateways, mesh.root_namespace) if isinstance(mesh, Mesh) and mesh.ordered_certificates else ()
+        acme_grants(mesh.gateways, mesh.root_namespace, mesh.ordered_certificates.owners)
+        if isinstance(mesh, Mesh) and mesh.ordered_certificates
+        else ()
     )
     for node in nodes:
         # A proxy without a configuration serves nothing, and has a line of its own.
