@@ -45,6 +45,7 @@ _OUTSIDE: Final = "they leave the mesh"
 _AT_GATEWAY: Final = "they came to a gateway from outside the mesh"
 _REFUSED: Final = "they were refused"
 _NO_SERVICE: Final = "the configuration does not have their service"
+_HIDDEN: Final = "their caller does not see the service of the mesh with this host"
 _OTHER_SERVICE: Final = "their service gets no policy"
 _NO_PATTERN: Final = "their paths are too many, too long or not valid; add rules for them, or they may be refused"
 _REWRITTEN: Final = "a route changes some paths in an unknown way, so their service gets no policy"
@@ -177,6 +178,12 @@ def _arrival(
     service = next(iter(config.mesh.by_host.get(kind.service, ())), None)
     if kind.gateway or kind.refused:
         return _AT_GATEWAY if kind.gateway else _REFUSED
+    # A record has only the host, and the caller may have reported a call to another server of that name.
+    if service is not None and not service.registry and kind.caller:
+        seen = config.mesh.service(kind.service, namespace_of(kind.caller))
+        if service.selector and not (seen and seen.selector):
+            return _HIDDEN
+        service = seen
     if service is None or not service.selector:
         return _NO_SERVICE if service is None and ".svc." in kind.service else _OUTSIDE
     if not is_wanted(service) or not has_rule(kind):

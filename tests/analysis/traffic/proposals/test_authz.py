@@ -11,7 +11,7 @@ from meshd.analysis.traffic.proposals.authz import PolicyProposal, propose_polic
 from meshd.analysis.traffic.proposals.paths import path_patterns
 from meshd.analysis.traffic.proposals.yaml import proposal_yaml
 from meshd.protocol.messages.calls import CallKind
-from tests.support.builders.resources import http_gateway
+from tests.support.builders.resources import http_gateway, resource
 from tests.support.builders.traffic import (
     GATEWAY,
     GET,
@@ -138,3 +138,16 @@ def test_selectors_with_the_same_names() -> None:
     kinds = [GET, attrs.evolve(GET, service=HOST.replace("reviews", "reviews2"))]
     names = [each.name for each in propose_policies(configuration(SERVICES, other), recorded(*kinds)).policies]
     assert names == ["reviews2", "reviews", "allow-nothing"]
+
+
+def test_a_call_gives_no_access_to_a_private_service_of_another_namespace() -> None:
+    spec = (
+        "{hosts: [db.test], exportTo: [.], location: MESH_INTERNAL, resolution: STATIC, "
+        "workloadSelector: {labels: {app: db}}, ports: [{number: 5432, name: tcp, protocol: TCP}]}"
+    )
+    config = configuration(*(resource("ServiceEntry", "db", spec, namespace=each) for each in "ab"))
+    callers = {each: f"cluster.local/ns/{each}/sa/web" for each in "abc"}
+    proposal = propose_policies(config, recorded(*(CallKind("db.test", 5432, each) for each in callers.values())))
+    rules = {each.namespace: rule.callers for each in proposal.policies for rule in each.rules}
+    assert rules == {each: (callers[each],) for each in "ab"}
+    assert any("does not see" in each for each in proposal.notes)
