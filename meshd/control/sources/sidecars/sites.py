@@ -6,7 +6,7 @@ All projects share the Gateway. So each label is checked alone, and a newer one 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from http import HTTPStatus
 from typing import Final
@@ -23,7 +23,7 @@ from meshd.config.documents.publish import (
 from meshd.config.documents.source import Entry, read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
-from meshd.config.model.hosts import is_ip, service_host
+from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.workloads import Workload
@@ -138,12 +138,17 @@ class PublishedSites:
                     self._without_https.add(site.host)
         return dict.fromkeys(self._closed_paths(refused, routes), HTTPStatus.NOT_FOUND) | routes
 
-    def _closed_paths(self, refused: Iterable[_Label], published: Iterable[Site]) -> Iterator[Site]:
-        """The paths for HTTPS that a shorter path of the same project would publish in plaintext."""
+    def _closed_paths(self, refused: Iterable[_Label], published: Collection[Site]) -> Iterator[Site]:
+        """The paths for HTTPS that a shorter path or a wildcard of the same project would publish in plaintext."""
         plain = {(each.host, self._owners[each.host + each.path].namespace) for each in published if not each.https}
+        hosts = {each.host for each in published}
+        wildcards = sorted(filter(is_wildcard, hosts), key=len, reverse=True)
         for label in refused:
             site = attrs.evolve(label.site, https=False)
-            if (site.host, label.namespace) in plain and not self._find_problem(site):
+            host = (
+                site.host if site.host in hosts else next((each for each in wildcards if covers(each, site.host)), "")
+            )
+            if (host, label.namespace) in plain and not self._find_problem(site):
                 yield site
 
     def _wants_https(self, site: Site) -> bool:

@@ -100,3 +100,16 @@ def test_no_label_of_another_project_affects_a_published_host(has_acme):
         entries = sites.entries([attrs.evolve(container("other", "".join(parts)), namespace="a"), shop])
         assert all(each.document for each in entries), parts
         assert plain_receiver(entries, "shop.test", "/") == "shop", parts
+
+
+@pytest.mark.parametrize("wildcard", ["*", "*.example.com"])
+@pytest.mark.parametrize("path", ["", "/admin"])
+def test_a_wildcard_does_not_publish_a_refused_host_of_its_project_in_plaintext(wildcard, path):
+    def statuses(*workloads):
+        resources = (each.document.resource for each in PublishedSites(allow_all).entries(workloads))
+        rules = (rule for each in resources if getattr(each, "hosts", ()) == ("a.b.example.com",) for rule in each.http)
+        return [each.directResponse.status for each in rules]
+
+    shop = container("shop", f"http://{wildcard}", f"https://a.b.example.com{path}")
+    assert statuses(shop) == [404]
+    assert not statuses(shop, attrs.evolve(container("blog", "*.b.example.com"), namespace="other"))
