@@ -94,8 +94,9 @@ def make_override(project: Project) -> Override:
     lines += _network_lines(project.networks, sorted({name for each in members.values() for name in each.networks}))
     warnings = [f"{name} stays outside the mesh: {reason}" for name, reason in outside.items()]
     warnings += [f"{name} {TOO_MANY_PORTS}" for name, each in members.items() if _has_too_many_ports(each)]
+    opened = {name for name in members if _opens_all_ports(exemptions[name])}
     warnings += [
-        f"{name} accepts callers without mutual TLS at {'all ports' if each.ports == ALL_PORTS else each.ports}: {each.reason}"
+        f"{name} accepts callers without mutual TLS at {'all ports' if name in opened else each.ports}: {each.reason}"
         for name, each in calls
     ]
     return Override("\n".join(lines) + "\n", tuple(map(printable, warnings)))
@@ -184,6 +185,11 @@ def _has_too_many_ports(service: Service) -> bool:
     return _count_ports(_published_tcp(service)) > MAX_PERMISSIVE_PORTS
 
 
+def _opens_all_ports(exemptions: Iterable[Exemption]) -> bool:
+    ranges = join_ranges(each.ports for each in exemptions if each.label == PERMISSIVE_PORTS)
+    return _count_ports(ranges) > MAX_PERMISSIVE_PORTS
+
+
 def _count_ports(ranges: Iterable[PortRange]) -> int:
     return sum(each.last - each.first + 1 for each in ranges)
 
@@ -225,7 +231,7 @@ def _port_label_lines(service: Service, label: str, exemptions: Sequence[Exempti
     items = service.labels.get(label, "").replace(",", " ").split()
     path, is_permissive = f"services.{service.name}.labels.{label}", label == PERMISSIVE_PORTS
     labelled = join_ranges(ALL_PORTS if is_permissive and each == "*" else parse_ports(each, path) for each in items)
-    if is_permissive and _count_ports(needed) > MAX_PERMISSIVE_PORTS:
+    if _opens_all_ports(exemptions):
         needed = [ALL_PORTS]
     wanted = join_ranges((*needed, *labelled))
     by_reason: defaultdict[str, list[PortRange]] = defaultdict(list)

@@ -34,3 +34,9 @@ def test_only_the_called_ports_are_opened_with_a_warning(caller, db, ports):
     override = override_of(services)
     assert any(each.startswith("db accepts callers without") for each in override.warnings) == bool(ports)
     assert override_of(services | {"db": db | {"labels": {PERMISSIVE_PORTS: ports or ""}}}) == override
+
+
+@pytest.mark.parametrize("db", [{"expose": ["1-200"]}, {"expose": [200], "ports": ["1-128:1-128"]}])
+def test_the_warning_says_that_too_many_ports_open_all(db):
+    warnings = override_of({"vpn": VPN | {"depends_on": ["db"]}, "db": db}).warnings
+    assert any(each.startswith("db accepts callers without mutual TLS at all ports") for each in warnings)
