@@ -24,7 +24,8 @@ An application that still listens after this time gets calls again."""
 @attrs.define
 class _Replacement:
     peer: Peer
-    is_sole: bool
+    sole_addresses: set[str]
+    """Its addresses if it is the only container of its service, except those that another one has got since."""
     started: float
     ended: float = math.inf
 
@@ -45,9 +46,12 @@ class Replacements:
             elif run not in present and each.ended == math.inf:
                 each.ended = now
                 changed.append(each.peer)
+            if run not in present:
+                each.sole_addresses.difference_update(*(peer.addresses for peer in peers))
         for peer in peers:
             if peer.is_replaced and peer.addresses and peer.run not in self._by_run:
-                self._by_run[peer.run] = _Replacement(peer, peer in find_sole_replaced(peers), now)
+                addresses = peer.addresses if peer in find_sole_replaced(peers) else ()
+                self._by_run[peer.run] = _Replacement(peer, set(addresses), now)
                 changed.append(peer)
         return changed
 
@@ -64,4 +68,4 @@ class Replacements:
 
     def find_sole(self, host: str, now: float) -> Peer | None:
         """The only container of a service that has or had this address. A call to it can only mean its service."""
-        return next((each.peer for each in self._recent(now) if each.is_sole and host in each.peer.addresses), None)
+        return next((each.peer for each in self._recent(now) if host in each.sole_addresses), None)

@@ -423,3 +423,14 @@ async def test_a_replacement_redirects_no_call_to_another_instance(caller, autoj
     caller.see(web_peer(SECOND, is_replaced=True))
     caller.see(attrs.evolve(web_peer(SECOND), run="next"))
     assert (caller.resolve("web"), await caller.reached(SECOND)) == ((SECOND,), {SECOND})
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_an_address_no_longer_means_a_replaced_service_after_another_has_got_it(
+    caller, autojump_clock, is_replaced
+):
+    other = "api.shop.svc.cluster.local"
+    caller.see(web_peer(FIRST, is_replaced=True))
+    caller.see(attrs.evolve(web_peer(FIRST, is_replaced=is_replaced), run="next", service=other))
+    caller.see()
+    assert (await caller.destination(FIRST)).host == (service_address(other) if is_replaced else FIRST)
