@@ -16,11 +16,17 @@ from meshd.errors import MeshdError
 FIELDS: Final = {4: "IPv4Address", 6: "IPv6Address"}
 
 
-def fixed_addresses(summaries: Iterable[Summary]) -> frozenset[str]:
-    """The addresses that the containers of users ask for, also the stopped ones."""
+def fixed_addresses(summaries: Iterable[Summary], networks: Iterable[Summary]) -> dict[str, frozenset[str]]:
+    """The addresses that the containers of users ask for, also the stopped ones, by the name of the network."""
+    ids = {each["Name"]: each["Id"] for each in networks}
+    fixed: dict[str, frozenset[str]] = {}
     settings = (each.get("NetworkSettings") or {} for each in summaries if OWNER not in each["Labels"])
-    wanted = (network.get("IPAMConfig") or {} for each in settings for network in (each.get("Networks") or {}).values())
-    return frozenset(_canonical(each.get(field) for each in wanted for field in FIELDS.values()))
+    for key, endpoint in (item for each in settings for item in (each.get("Networks") or {}).items()):
+        if wanted := frozenset(_canonical(map((endpoint.get("IPAMConfig") or {}).get, FIELDS.values()))):
+            # Before its first start, a container may name a network by the beginning of its ID.
+            name = key if key in ids else next((each for each in ids if ids[each].startswith(key)), key)
+            fixed[name] = wanted.union(fixed.get(name, ()))
+    return fixed
 
 
 def address_choices(network: Summary, fixed: Collection[str]) -> list[dict[str, str]]:

@@ -14,8 +14,14 @@ from meshd.capture.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
-from meshd.protocol.messages.docker import ALL_PERMISSIVE, MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS, permissive_label
-from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, Registration
+from meshd.protocol.messages.docker import (
+    ALL_PERMISSIVE,
+    MAX_PERMISSIVE_PORTS,
+    PERMISSIVE_PORTS,
+    ContainerService,
+    permissive_label,
+)
+from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_SITES, Registration
 
 INJECT: Final = "sidecar.istio.io/inject"
 HOST: Final = "meshd.dev/host"
@@ -350,7 +356,7 @@ def workload_of(container: Container) -> ContainerWorkload:
         raise ConfigError(f"it runs as user {SIDECAR_USER}, like its sidecar: use another user")
     if any(each in container.runtime for each in SANDBOX_RUNTIMES):
         raise ConfigError(f"its runtime {container.runtime} bypasses a sidecar: remove it, or the label {INJECT}")
-    service = _name(labels, SERVICE, labels.get(COMPOSE_SERVICE) or container.name)
+    namespace, service = _service_key(container)
     excluded, udp_inbound = _excluded_ports(labels, EXCLUDED_INBOUND)
     excluded_outbound, udp_outbound = _excluded_ports(labels, EXCLUDED_OUTBOUND)
     selectable = (each for each in labels.items() if _is_selectable(*each))
@@ -359,7 +365,7 @@ def workload_of(container: Container) -> ContainerWorkload:
     if taken := [each.number for each in ports if each.number in PROXY_PORTS]:
         raise ConfigError(f"its port {taken[0]} is reserved for the sidecar: use a port outside of 15000 to 15090")
     workload = ContainerWorkload(
-        namespace=_name(labels, NAMESPACE, container.project or "default"),
+        namespace=namespace,
         service=service,
         service_account=_name(labels, SERVICE_ACCOUNT, service),
         labels=tuple(sorted({*selectable, *_permissive_labels(labels)})),
@@ -374,6 +380,21 @@ def workload_of(container: Container) -> ContainerWorkload:
     # This checks the limits. Without one of its labels, a container could escape from a policy.
     Registration(labels=workload.labels, sites=workload.sites)
     return workload
+
+
+def stopped_service(container: Container) -> ContainerService:
+    """The service of a container that cannot get a sidecar.
+
+    Raises:
+        ConfigError: it has no valid name.
+    """
+    sites = tuple(_items(container.labels.get(HOST, ""))[:MAX_SITES])
+    return ContainerService(*_service_key(container), sites, is_running=False)
+
+
+def _service_key(container: Container) -> tuple[str, str]:
+    service = _name(container.labels, SERVICE, container.labels.get(COMPOSE_SERVICE) or container.name)
+    return _name(container.labels, NAMESPACE, container.project or "default"), service
 
 
 def closed_ports(container: Container, workload: ContainerWorkload) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Final
 from urllib.parse import quote
@@ -88,14 +88,14 @@ class DockerGateway:
     _container: Container | None = attrs.field(default=None, init=False)
     _networks: frozenset[str] | None = attrs.field(default=None, init=False)
     """The networks of the published containers that run. None: no container is published."""
-    _fixed_addresses: frozenset[str] = attrs.field(factory=frozenset, init=False)
+    _fixed_addresses: Mapping[str, frozenset[str]] = attrs.field(factory=dict, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
         self._link = ProxyLink(self.context)
 
-    def avoid(self, addresses: frozenset[str]) -> None:
-        """Leave these addresses to the containers that ask for them."""
+    def avoid(self, addresses: Mapping[str, frozenset[str]]) -> None:
+        """Leave these addresses of each network to the containers that ask for them."""
         if addresses != self._fixed_addresses:
             self._fixed_addresses = addresses
             self._changed.set()
@@ -224,7 +224,8 @@ class DockerGateway:
         """The gateway is only in the networks that it needs. Docker cannot remove a network that it still uses."""
         present = dict((await self._inspect(identifier)).networks)
         present.pop(_public_network(self.name), None)
-        kept = {name for name in wanted & present.keys() if self._fixed_addresses.isdisjoint(present[name])}
+        fixed = self._fixed_addresses
+        kept = {name for name in wanted & present.keys() if set(present[name]).isdisjoint(fixed.get(name, ()))}
         for name in sorted(present.keys() - kept):
             await self.context.engine.attempt("POST", f"/networks/{quote(name)}/disconnect", {"Container": identifier})
         problem = self._ipv6_problem
@@ -240,7 +241,7 @@ class DockerGateway:
     async def _join(self, identifier: str, name: str) -> None:
         engine, path = self.context.engine, f"/networks/{quote(name)}"
         network = await engine.attempt("GET", path)
-        for addresses in address_choices(network, self._fixed_addresses) if network else ():
+        for addresses in address_choices(network, self._fixed_addresses.get(name, ())) if network else ():
             # A network with IPv6 would otherwise take over the published ports. Docker before 28 ignores the priority.
             settings = {"GwPriority": -1, "IPAMConfig": addresses or None}
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
@@ -167,19 +168,20 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
     members = {each.id: each for each in _find_members(state)}
     undecided = [each for each in state.candidates if each["Id"] not in state.details]
     owners = names.find_owners(history, [each for each in state.candidates if containers.is_labelled(each["Labels"])])
-    accepted, refused = [], {}
+    accepted, faulty, refused = [], [], {}
     for container in members.values():
         try:
             names.check_namespace(container, owners)
             accepted.append((container, containers.workload_of(container)))
         except ConfigError as error:
+            faulty.append(container)
             if container.pid:
                 refused[container.id] = str(error)
     serving = [(container, each) for container, each in accepted if not container.is_one_off]
     services = {ContainerService(each.namespace, each.service, each.sites, bool(it.pid)) for it, each in serving}
     inside = {*members, *(each["Id"] for each in undecided)}
     outsiders = [each for each in state.summaries if each["Id"] not in inside]
-    services.update(_former_members(outsiders, history))
+    services.update(_former_members(outsiders, history), _faulty_services(faulty, owners))
     found = {each["Name"]: Bridge.of(each, outsiders) for each in state.networks if each["Driver"] == "bridge"}
     bridges = {name: each for name, each in found.items() if rules.is_plain_name(each.interface)}
     managed = {name: each for name, each in bridges.items() if state.is_responsible(each.labels)}
@@ -195,6 +197,16 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
         history=NameHistory(tuple(owners.values()), names.find_networks(history, serving)),
         services=None if undecided else tuple(sorted(services)),
     )
+
+
+def _faulty_services(
+    faulty: Iterable[Container], owners: Mapping[str, names.NamespaceOwner]
+) -> Iterator[ContainerService]:
+    """A service with a faulty label is not removed, or a copy of its project would get its visitors."""
+    for container in (each for each in faulty if not each.is_one_off):
+        with suppress(ConfigError):
+            names.check_namespace(container, owners)
+            yield containers.stopped_service(container)
 
 
 def _former_members(outsiders: Iterable[Summary], history: NameHistory) -> Iterator[ContainerService]:

@@ -53,8 +53,8 @@ from meshd.protocol.messages.docker import (
     MAX_REPORTED_OUTSIDERS,
     MAX_REPORTED_PROBLEMS,
     EngineReport,
+    fit_report,
 )
-from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -95,6 +95,7 @@ class EngineWatcher:
     """The creator sets it when the control plane has responded. Until then, applications would wait for sidecars."""
     holds_others: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when the rules concern a network outside of the agent's project."""
+    _full_report: EngineReport = attrs.field(factory=EngineReport, init=False)
     _firewall: Firewall = attrs.field(init=False)
     _firewall_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _gateway: DockerGateway = attrs.field(init=False)
@@ -307,7 +308,7 @@ class EngineWatcher:
             return
         state = self._state = await self._read_engine()
         wanted = self._plan = plan.make_plan(state, self._plan.history)
-        self._gateway.avoid(fixed_addresses(state.summaries))
+        self._gateway.avoid(fixed_addresses(state.summaries, state.networks))
         for identifier in state.details.keys() - wanted.members.keys():
             self._lookups.release(identifier)
         await self._capture_members(nursery, is_full=is_full)
@@ -495,14 +496,11 @@ class EngineWatcher:
         names += [self._gateway.name] if self._plan.needs_gateway else []
         if self._has_read_engine and len(names) <= MAX_REPORTED_CONTAINERS:
             report = attrs.evolve(report, containers=tuple(names), is_complete=True)
-        complete = attrs.evolve(report, services=self._plan.services)
-        if complete == self.report or len(write(complete)) <= MAX_MESSAGE_SIZE:
-            report = complete
-        report = attrs.evolve(report, outsiders=self._find_outsiders())
-        if report != self.report:
-            for problem in sorted({*errors, *warnings} - {*self.report.errors, *self.report.warnings}):
+        report = attrs.evolve(report, services=self._plan.services, outsiders=self._find_outsiders())
+        if report != self._full_report:
+            for problem in sorted({*errors, *warnings} - {*self._full_report.errors, *self._full_report.warnings}):
                 logger.warning("%s", problem)
-            self.report = report
+            self._full_report, self.report = report, fit_report(report)
             self.reported.set()
             self.reported = trio.Event()
 

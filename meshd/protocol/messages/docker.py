@@ -9,7 +9,7 @@ from itertools import islice
 
 import attrs
 
-from meshd.protocol.messages.proxy import MAX_SITES
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, MAX_SITES, write
 from meshd.protocol.messages.validators import at_most
 
 MAX_REPORTED_PROBLEMS = 32
@@ -69,6 +69,19 @@ class EngineReport:
     """The addresses of the containers outside the mesh, each with its name."""
     services: tuple[ContainerService, ...] | None = None
     """None if the agent does not know all of them, or they do not fit into a message."""
+
+
+def fit_report(report: EngineReport) -> EngineReport:
+    """Shorten a report to the size of a message. The services decide the owners of hosts, so they stay the longest."""
+    short = attrs.evolve(report, outsiders=(), notes=(), errors=report.errors[:4], warnings=report.warnings[:4])
+    warning = (
+        "the agent cannot report so many services, so the owners of hosts are not updated: remove unused containers"
+    )
+    incomplete = attrs.evolve(short, services=None, warnings=(warning, *short.warnings))
+    for each in (report, attrs.evolve(report, outsiders=()), short, incomplete):
+        if len(write(each)) <= MAX_MESSAGE_SIZE:
+            return each
+    return attrs.evolve(incomplete, containers=(), is_complete=False)
 
 
 def service_address(host: str) -> str:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from ipaddress import ip_network
+from unittest.mock import AsyncMock
 
 import pytest
 
 from meshd.capture.docker.addresses import address_choices, fixed_addresses
 from meshd.capture.docker.containers import OWNER
+from meshd.capture.docker.gateway import DockerGateway
+from meshd.capture.docker.settings import DockerSettings
 from meshd.errors import MeshdError
+from tests.support.builders.containers import NETWORKS, container
 
 
 def network(*pools, driver="bridge", **fields):
@@ -42,4 +46,17 @@ def test_the_gateway_does_not_avoid_its_own_address():
     def summary(address, **labels):
         return {"Labels": labels, "NetworkSettings": {"Networks": {"a": {"IPAMConfig": {"IPv6Address": address}}}}}
 
-    assert fixed_addresses([summary("FD00:0::1"), summary("x"), summary("fd00::2", **{OWNER: ""})]) == {"fd00::1"}
+    summaries = [summary("FD00:0::1"), summary("x"), summary("fd00::2", **{OWNER: ""}), summary("fd00::3")]
+    assert fixed_addresses(summaries, ()) == {"a": {"fd00::1", "fd00::3"}}
+
+
+@pytest.mark.parametrize(("name", "changes"), [("back", 2), ("b0", 2), ("removed", 0)])
+async def test_the_gateway_leaves_a_network_only_for_a_fixed_address_in_it(name, changes):
+    summary = {"Labels": {}, "NetworkSettings": {"Networks": {name: {"IPAMConfig": {"IPv4Address": "10.0.0.3"}}}}}
+    context = AsyncMock()
+    context.engine.inspect_running.return_value = container("gateway", networks={"back": ("10.0.0.3",)})
+    context.engine.attempt.return_value = network({"Subnet": "10.0.0.0/24"})
+    gateway = DockerGateway("gateway", "", context, DockerSettings(), lambda: None)
+    gateway.avoid(fixed_addresses([summary], NETWORKS))
+    await gateway._connect("gateway", frozenset({"back"}))
+    assert sum(each.args[0] == "POST" for each in context.engine.attempt.call_args_list) == changes

@@ -8,8 +8,10 @@ from meshd.capture.docker.containers import (
     COMPOSE_NUMBER,
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
+    HOST,
     INJECT,
     NAMESPACE,
+    PORTS,
     shadowed_names,
     workload_of,
 )
@@ -78,3 +80,12 @@ def test_a_service_that_loses_its_label_is_not_removed():
     plain = member("b", "lan", {INJECT: "false", COMPOSE_NUMBER: "1"})
     assert last_plan([plain]).services == ()
     assert last_plan([member("a", "lan")], [plain]).services == (ContainerService("lan", "nas", is_running=False),)
+
+
+@pytest.mark.parametrize("fault", [{PORTS: "x"}, {HOST: "a.test,b.test:80"}])
+def test_a_service_with_a_faulty_label_counts_as_stopped_and_so_keeps_its_host(fault):
+    labels = {HOST: "a.test"} | fault
+    others = member("b", "lan_", {HOST: "c.test"}), member("c", "lan", {NAMESPACE: "?"})
+    plan = last_plan([member("a", "lan", labels), *others])
+    assert plan.refused.keys() == {"a", "b", "c"}
+    assert plan.services == (ContainerService("lan", "nas", tuple(labels[HOST].split(",")), is_running=False),)

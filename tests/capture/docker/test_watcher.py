@@ -19,6 +19,8 @@ from meshd.capture.docker.proxies import ProxyContext
 from meshd.capture.docker.rules import Hold, NftFeatures, chain_of, table_of
 from meshd.capture.docker.settings import DockerSettings
 from meshd.errors import ConnectionLost, DeadlineExceeded, StartError
+from meshd.protocol.messages.docker import ContainerService, EngineReport
+from meshd.protocol.messages.proxy import read, write
 from tests.support.builders.containers import LABELLED, NETWORKS, container, state_of
 from tests.support.fakes.docker import FakeMachine
 from tests.support.system.programs import needs_linux
@@ -494,3 +496,18 @@ async def test_an_untested_engine_is_a_note_because_its_user_cannot_change_that(
     engine.info["OperatingSystem"] = "Docker Desktop"
     report = (await engine.start_agent()).report
     assert ("Desktop" in str(report.notes), "Desktop" in str(report.warnings)) == (True, False)
+
+
+@pytest.mark.parametrize(("count", "problems", "has_services"), [(430, 0, True), (400, 32, True), (600, 32, False)])
+async def test_a_report_fits_into_a_message_and_names_what_is_missing(engine, count, problems, has_services):
+    agent = engine.create_agent()
+    services = tuple(ContainerService("a" * 60, f"{each:060}") for each in range(count))
+    network = {"NetworkSettings": {"Networks": {"back": {"IPAddress": "10.0.0.2"}}}, "Labels": {}}
+    agent._state = attrs.evolve(agent._state, summaries=[network | {"Id": f"{each:040}"} for each in range(128)])
+    agent._plan = attrs.evolve(agent._plan, services=services)
+    agent._plan_warnings = tuple(f"{each:0400}" for each in range(problems))
+    agent._update_report()
+    report = read(EngineReport, write(agent.report))
+    assert report.services == (services if has_services else None)
+    assert any("owners of hosts" in each for each in report.warnings) != has_services
+    assert bool(report.warnings) == bool(problems)
