@@ -92,7 +92,7 @@ class Acceptor:
                         self.listening = False
                         continue
                     # Counted here and not in the task, so that the limit also holds for a burst of connections.
-                    has_room = not admission.full(self) or await admission.make_room(self)
+                    has_room = not admission.full(self) or await self._make_room(connection)
                     source = admission.enter(self, self._client_host(connection)) if has_room else None
                     if source is None:
                         self._close_over_limit(connection, "source_limit" if has_room else "limit")
@@ -106,6 +106,14 @@ class Acceptor:
             for unserved in self._queue:
                 unserved.abort(ConnectionLost("the proxy stops"))
             self.done.set()
+
+    async def _make_room(self, connection: net.Connection) -> bool:
+        try:
+            return await self._context.admission.make_room(self)
+        except trio.Cancelled:
+            # No task owns the connection yet, so its client would wait for ever.
+            connection.abort(ConnectionLost("the proxy stops"))
+            raise
 
     def _close_over_limit(self, connection: net.Connection, reason: str) -> None:
         # ``ConnectionLimits`` has already counted it.

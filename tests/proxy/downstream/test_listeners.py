@@ -182,3 +182,13 @@ async def test_metrics_count_connections(nursery, autojump_clock):
     page = proxy.metrics()
     assert 'meshd_downstream_connections_total{listener="0.0.0.0_80"} 1' in page
     assert 'meshd_downstream_connections{listener="0.0.0.0_80"} 1' in page
+
+
+async def test_the_end_of_a_drain_resets_a_client_that_waits_for_room(nursery, autojump_clock):
+    proxy, _ = await with_backend(nursery, BUSY, answer(delay=10), limits=ProxyLimits(connections=1, drain_timeout=0.1))
+    for _ in range(2):
+        connection = await proxy.connect(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        await trio.sleep(0.1)
+    proxy.apply(attrs.evolve(BUSY, listeners=(), version="2"))
+    with trio.fail_after(5), pytest.raises(ConnectionLost):
+        await connection.receive()
