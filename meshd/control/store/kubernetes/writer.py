@@ -413,7 +413,8 @@ class ClusterStore:
                 left = await self._undo(server, attempted, digests)
                 raise (_partial_write_error(problem, left) if left else problem) from error
             except trio.Cancelled:
-                await self._undo(server, attempted, digests)
+                with trio.move_on_after(UNDO_TIMEOUT, shield=True):
+                    await self._undo(server, attempted, digests)
                 raise
             await self._wait_watch(digests)
 
