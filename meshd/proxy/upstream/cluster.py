@@ -235,8 +235,7 @@ class Upstream(Members):
         pool, connections, usage = host.pool, self._connections, self.usage
         self._assign(host, share=usage.remaining_connections() <= 0 and not pool.connecting)
         if host.retired:
-            for pooled in list(pool.idle):
-                connections.drop(host, pooled)
+            connections.drop_free(host)
         connections.grow(host)
 
     def _share(self, host: Host) -> None:

@@ -447,10 +447,7 @@ class Connections:
         else:
             pooled.client.connection.on_hangup = lambda: self._hung_up(host, pooled)
             self.keep_idle(host, pooled)
-        if host.retired and not host.pool.waiters:
-            self.drop(host, pooled)
-        else:
-            self._serve(host)
+        self._serve(host)
         if not (pooled.client.requests or pooled.mtls or pooled.multiplexed):
             self._connector.timers.after(UNUSED_TIMEOUT, partial(self._drop_unused, host, pooled))
 

@@ -411,3 +411,13 @@ async def test_an_endpoint_that_stays_keeps_its_clients_connections(nursery, aut
     proxy.apply(snapshot(A, version="3"))
     assert (await ask(connection)).endswith(" 2")
     assert backend.connections == [str(connection.local)]
+
+
+async def test_a_removed_cluster_keeps_no_connection_whose_request_has_ended(nursery, autojump_clock):
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=True, timeout=0.02))
+    proxy.network.on_wire = lambda wire: setattr(wire, "latency", 0.03 * (str(wire.client.peer) == A))
+    answers = proxy.get_soon(nursery)
+    await trio.sleep(0.01)
+    proxy.apply(gateway(version="2"))
+    await trio.sleep(10)
+    assert (answers[0].status, backend.connections, backend.open) == (504, 1, 0)
