@@ -29,6 +29,7 @@ from tests.robustness.chaos.simulation.scenario import PEER_FAULTS, TICK, Action
 from tests.robustness.chaos.simulation.tls import PeerTls, client_context, server_context
 
 CLIENT_HOST = "203.0.113.1"
+TLS_HANDSHAKE = 0x16
 FIRST_TCP_CALL = 0x80
 """The first byte of a TCP stream is this plus the number of its call."""
 WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -246,6 +247,8 @@ class Peers:
                     raise ConnectionLost("closed before a request")
                 data += more
             if self._setup.protocol == "TCP":
+                if data[0] == TLS_HANDSHAKE and any(fault.kind == "stall" for fault in self._scenario.faults):
+                    raise ConnectionLost("a PERMISSIVE sidecar has taken a late handshake for plaintext")
                 side = self._history.add_side(self._calls[data[0] - FIRST_TCP_CALL], service, is_http2=False)
                 script = side.call.reactions[service][0].script
                 await Player(self._history, side, script, TcpStream(connection, data)).play({})

@@ -97,9 +97,12 @@ class _Run:
             async with trio.open_nursery() as peers_nursery:
                 peers = Peers(self.scenario, self.history, self.network, peers_nursery)
                 await self.run_calls(peers)
-                await self.settle(lambda: any(side.received.end == OPEN for side in self.history.sides))
+                await self.settle(self.has_open_side)
                 if not self.on_sockets:
                     await self.expect_zero(lambda: self.request_counters() + Counter(credit=peers.missing_credit()))
+                if self.has_open_side():
+                    # A slow mirror has got its request only now.
+                    await self.settle(self.has_open_side)
                 peers_nursery.cancel_scope.cancel()
             peers.close()
             await self.expect_zero(self.all_counters)
@@ -127,6 +130,9 @@ class _Run:
             await trio.sleep(pause)
             if not is_busy():
                 return
+
+    def has_open_side(self) -> bool:
+        return any(side.received.end == OPEN for side in self.history.sides)
 
     def request_counters(self) -> Counter[str]:
         return _nonzero([self.buffers.counters(), *(proxy.request_counters() for proxy in self.running)])
