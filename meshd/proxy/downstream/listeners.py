@@ -410,7 +410,8 @@ class Acceptors:
             self.stop_listening()
 
     def _start(self, acceptor: Acceptor) -> None:
-        if self._nursery is not None:
+        # After ``end``, the nursery closes one step before ``run`` returns.
+        if self._nursery is not None and not self._ended.is_set():
             self._nursery.start_soon(self._accept, acceptor)
 
     async def _accept(self, acceptor: Acceptor) -> None:

@@ -28,6 +28,13 @@ def test_fixed_seeds(first):
     check_seeds(first, 40)
 
 
+@pytest.mark.parametrize(
+    "seed", [602772, 1002756], ids=["response during 100 Continue", "new listener during the stop"]
+)
+def test_seeds_that_have_found_a_fault(seed):
+    assert simulate(seed).violations == []
+
+
 @needs_linux
 def test_fixed_seeds_on_sockets():
     check_seeds(80, 40, sockets=True)

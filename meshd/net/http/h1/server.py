@@ -65,6 +65,7 @@ class H1ServerStream:
 
     __slots__ = (
         "_encoder",
+        "_informed",
         "_on_abort",
         "_transport",
         "body",
@@ -77,6 +78,8 @@ class H1ServerStream:
     def __init__(self, transport: H1Transport, request: RequestHead) -> None:
         self._transport = transport
         self._encoder: Encoder | None = None
+        self._informed: trio.Event | None = None
+        """The end of the informational response that is being sent."""
         self._on_abort: Callable[[Exception], None] | None = None
         self.connection = transport.connection
         self.request = request
@@ -168,7 +171,12 @@ class H1ServerStream:
         """Send an informational response. Sends nothing while another task sends, for a client that does not read."""
         deadlines = self._transport.deadlines
         if deadlines is None or deadlines.write_deadline == math.inf:
-            await self._transport.send(wire)
+            self._informed = informed = trio.Event()
+            try:
+                await self._transport.send(wire)
+            finally:
+                self._informed = None
+                informed.set()
 
     def _begin_response(self) -> bool:
         """Record that the final head is about to be sent. Returns whether another request may follow."""
@@ -183,6 +191,9 @@ class H1ServerStream:
         return not state.last
 
     async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:
+        while self._informed is not None:
+            # The task that reads the body still sends 100 Continue to a slow client.
+            await self._informed.wait()
         assert self._transport.state.answerable, "a request can have only one response"
         transport, request = self._transport, self.request
         if head.status == 101 or (request.method == b"CONNECT" and 200 <= head.status < 300):
