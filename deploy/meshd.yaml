@@ -505,6 +505,9 @@ kind: Deployment
 metadata:
   name: meshd-gateway
   namespace: meshd-system
+  labels:
+    app: meshd-gateway
+    istio: ingressgateway
   annotations:
     meshd.dev/replicas: "2"
 spec:
@@ -523,6 +526,7 @@ spec:
         sidecar.istio.io/inject: "false"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: meshd-state
+        meshd.dev/trust-domain: cluster.local
         prometheus.io/path: /stats/prometheus
         prometheus.io/port: "15090"
         prometheus.io/scrape: "true"

@@ -12,6 +12,12 @@ definitions: true
 # false leaves out those of the Gateway API, for clusters that manage them, such as OpenShift.
 gatewayApiDefinitions: true
 
+# The settings of the mesh, as in {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}. With a value, the chart creates the ConfigMap
+# istio in istio-system, which must exist. An upgrade keeps your edits of the ConfigMap, unless this value has changed.
+meshConfig: {}
+# With a value, the chart refuses an installation in another namespace.
+requiredNamespace: ""
+
 # Labels and annotations of all objects and pods, except the resource definitions.
 commonLabels: {}
 commonAnnotations: {}
@@ -71,6 +77,13 @@ internalGateway:
   replicas: 2
   serviceType: ClusterIP
 
+# A gateway for calls that leave the mesh, with the label istio: egressgateway. It accepts the values of gateway.
+egressGateway:
+  enabled: false
+  name: meshd-egress-gateway
+  replicas: 2
+  serviceType: ClusterIP
+
 # For several clusters in one mesh (docs/operate/multi-cluster.md).
 # What this cluster is called; other clusters know it by this name.
 cluster: ""
@@ -83,11 +96,14 @@ control:
   # A Secret with a CA of your own, in the form of Istio's cacerts. Without one, the control plane creates a root, and keeps
   # it in the Secret meshd-state.
   caSecret: ""
+  # Whether the control plane creates a root if that Secret does not exist at its start.
+  caSecretOptional: false
   replicas: 2
   # The ID of a root whose key is lost. The control plane then creates a new CA (docs/kubernetes/state.md).
   abandonRoot: ""
   # Whether an upgrade takes the state from the volume of an older release. false removes the permissions for this.
   migrateVolume: true
+  # meshConfig.trustDomain has priority.
   trustDomain: cluster.local
   # Whether operators may change the mesh's configuration by meshd apply, delete and rollback: the control plane writes it
   # for them, in all namespaces. Without it they use kubectl.
@@ -128,17 +144,23 @@ validation:
 
 gateway:
   enabled: true
+  # The name of its objects, instead of meshd-gateway. A new name creates a new load balancer.
+  name: ""
+  # The name of its service account, if that differs.
+  serviceAccount: ""
   # An upgrade keeps the number that kubectl or an autoscaler has set, unless this value has changed.
   replicas: 2
   # The labels by which Gateways and policies select the gateway. Yours are added to this one, or replace its value.
-  # The label app is always meshd-gateway.
+  # The label app is always the gateway's name.
   podLabels:
     istio: ingressgateway
   # Whether Envoy handles the traffic of the gateway, for example to run a WasmPlugin.
   envoy: false
   # LoadBalancer, NodePort or ClusterIP.
   serviceType: LoadBalancer
-  # Ports of the Service besides 80 and 443, for TCP servers or tcp-services, as in [{port: 22, nodePort: 30022}].
+  # Ports of the Service instead of 80 and 443, as in [{name: http, port: 80, targetPort: 8080}].
+  ports: []
+  # More ports of the Service, for TCP servers or tcp-services, as in [{port: 22, nodePort: 30022}].
   extraPorts: []
   # What a cloud is told about its load balancer.
   serviceAnnotations: {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple
 from urllib.parse import urlsplit
@@ -59,16 +60,25 @@ class CaFlags(NamedTuple):
             "cert-chain.pem and root-cert.pem, or tls.crt, tls.key and ca.crt.",
         ),
     ] = None
+    ca_dir_optional: Annotated[
+        bool,
+        typer.Option("--ca-dir-optional", help="Ignore --ca-dir if the directory is empty at the start."),
+    ] = False
 
     def files(self) -> CaFiles | None:
         """The files of the operator's CA, or None."""
         if self.ca_dir is not None:
             if self.ca_cert is not None or self.ca_key is not None:
                 raise typer.BadParameter("give either this or --ca-cert and --ca-key", param_hint="--ca-dir")
+            # The volume of a missing Secret has only the hidden entries of Kubernetes. The CA reports other errors.
+            with suppress(OSError):
+                if self.ca_dir_optional and all(each.name.startswith("..") for each in self.ca_dir.iterdir()):
+                    return None
             return CaFiles.inside(self.ca_dir, self.ca_crl)
         if self.ca_cert is not None and self.ca_key is not None:
             return CaFiles(self.ca_cert, self.ca_key, self.ca_chain, self.ca_crl)
         for value, name, missing in (
+            (self.ca_dir_optional or None, "--ca-dir-optional", "--ca-dir"),
             (self.ca_cert, "--ca-cert", "--ca-key"),
             (self.ca_key, "--ca-key", "--ca-cert"),
             (self.ca_chain, "--ca-chain", "--ca-cert and --ca-key"),

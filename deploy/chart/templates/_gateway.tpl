@@ -26,6 +26,39 @@ A request must not be above its limit, so an own value moves the other value of 
 {{- toJson (dict "requests" $requests "limits" $limits) }}
 {{- end }}
 
+{{- /* The values of each gateway by its name, as JSON, without the gateway into a network. */}}
+{{- define "meshd.gateways" }}
+{{- $wanted := dict }}
+{{- if .Values.gateway.enabled }}
+{{- $_ := set $wanted "meshd-gateway" .Values.gateway }}
+{{- end }}
+{{- if .Values.ingressNginxInternalClass }}
+{{- $defaults := dict "replicas" 2 "serviceType" "ClusterIP" "podLabels" (dict "istio" "ingressgateway-internal") }}
+{{- $_ := set $wanted "meshd-internal-gateway" (mergeOverwrite $defaults (.Values.internalGateway | default dict)) }}
+{{- end }}
+{{- if (.Values.egressGateway).enabled }}
+{{- $defaults := dict "replicas" 2 "serviceType" "ClusterIP" "podLabels" (dict "istio" "egressgateway") }}
+{{- $_ := set $wanted "meshd-egress-gateway" (mergeOverwrite $defaults .Values.egressGateway) }}
+{{- end }}
+{{- $gateways := dict }}
+{{- range $default, $values := $wanted }}
+{{- $name := .name | default $default }}
+{{- if hasKey $gateways $name }}{{ fail (printf "two gateways have the name %s: change the value name of one" $name) }}{{ end }}
+{{- $_ := set $gateways $name $values }}
+{{- end }}
+{{- toJson $gateways }}
+{{- end }}
+
+{{- /* The names of the ConfigMaps that the control plane writes for gateways, separated by commas. */}}
+{{- define "meshd.gatewayConfigMaps" }}
+{{- $names := include "meshd.gateways" . | fromJson | keys | sortAlpha }}
+{{- concat (list "meshd-gateway" "meshd-internal-gateway" "meshd-eastwest") $names | uniq | join ", " }}
+{{- end }}
+
+{{- define "meshd.trustDomain" }}
+{{- (.Values.meshConfig).trustDomain | default .Values.control.trustDomain }}
+{{- end }}
+
 {{- /* The objects of a gateway, except its Service. Arguments: the chart's context, its name, its values, and its labels.
 The pod contains what the injection webhook would add, so Kubernetes can create it while no control plane runs. */}}
 {{- define "meshd.gateway" }}
@@ -43,12 +76,15 @@ The pod contains what the injection webhook would add, so Kubernetes can create 
 {{- end }}
 {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "15090" "prometheus.io/path" "/stats/prometheus" }}
 {{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "meshd-state" }}
+{{- /* A proxy gets another trust domain only with a new pod. */}}
+{{- $_ := set $annotations "meshd.dev/trust-domain" (include "meshd.trustDomain" $root) }}
+{{- $account := $values.serviceAccount | default $name }}
 {{- $resources := include "meshd.gatewayResources" (list ($root.Values.sidecar).resources $values.resources) }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $name }}
+  name: {{ $account }}
   namespace: {{ $root.Release.Namespace }}
   {{- include "meshd.metadata" (list $root) }}
 ---
@@ -65,7 +101,7 @@ kind: Deployment
 metadata:
   name: {{ $name }}
   namespace: {{ $root.Release.Namespace }}
-  {{- include "meshd.metadata" (list $root dict (dict "meshd.dev/replicas" $values.replicas)) }}
+  {{- include "meshd.metadata" (list $root (pick $labels "app" "istio") (dict "meshd.dev/replicas" $values.replicas)) }}
 spec:
   {{- include "meshd.replicas" (list $root $name $values) }}
   selector:
@@ -78,7 +114,7 @@ spec:
       annotations:
         {{- include "meshd.strings" (list $scrape $annotations $root.Values.commonAnnotations $values.podAnnotations) | nindent 8 }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $account }}
       {{- with $root.Values.imagePullSecrets }}
       imagePullSecrets: {{ toJson . }}
       {{- end }}
@@ -120,6 +156,9 @@ spec:
         - --state=/var/lib/meshd/proxy
         - --namespace=$(POD_NAMESPACE)
         - --service-account=$(SERVICE_ACCOUNT)
+        {{- with $values.name }}
+        - --name={{ . }}
+        {{- end }}
         {{- if $values.envoy }}
         - --envoy=/var/lib/meshd/envoy
         {{- end }}

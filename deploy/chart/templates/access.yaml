@@ -162,7 +162,7 @@ rules:
 # The environment variables of the chart's gateways
 - apiGroups: [""]
   resources: [configmaps]
-  resourceNames: [meshd-gateway, meshd-internal-gateway, meshd-eastwest]
+  resourceNames: [{{ include "meshd.gatewayConfigMaps" . }}]
   verbs: [update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -100,12 +100,15 @@ spec:
         - --ambient-on-sidecars
         {{- end }}
         - --revision={{ .Values.revision | default "default" }}
-        - --trust-domain={{ .Values.control.trustDomain }}
+        - --trust-domain={{ include "meshd.trustDomain" . }}
         {{- if .Values.cluster }}
         - --cluster={{ .Values.cluster }}
         {{- end }}
         {{- if .Values.control.caSecret }}
         - --ca-dir=/etc/cacerts
+        {{- if .Values.control.caSecretOptional }}
+        - --ca-dir-optional
+        {{- end }}
         {{- end }}
         env:
         {{- $paths := dict "HOME" "/var/lib/meshd" "MESHD_RUNTIME_DIR" "/tmp/meshd" }}
@@ -154,6 +157,9 @@ spec:
       - name: cacerts
         secret:
           secretName: {{ .Values.control.caSecret }}
+          {{- if .Values.control.caSecretOptional }}
+          optional: true
+          {{- end }}
       {{- end }}
       {{- range $name, $value := .Values.control.volumes }}
       - {{ toJson $value }}

@@ -16,7 +16,7 @@ spec:
   ports:
   - name: tls
     port: 15443
-{{- $values := omit .Values.gateway "env" "envoy" "resources" }}
+{{- $values := omit .Values.gateway "name" "serviceAccount" "env" "envoy" "resources" }}
 {{- include "meshd.gateway" (list . "meshd-eastwest" $values (merge (dict "istio" "eastwestgateway") $network)) }}
 ---
 # It passes mutual TLS on as it is, to services of the mesh and nobody else.

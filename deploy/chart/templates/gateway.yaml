@@ -1,12 +1,4 @@
-{{- $gateways := dict }}
-{{- if .Values.gateway.enabled }}
-{{- $_ := set $gateways "meshd-gateway" .Values.gateway }}
-{{- end }}
-{{- if .Values.ingressNginxInternalClass }}
-{{- $defaults := dict "replicas" 2 "serviceType" "ClusterIP" "podLabels" (dict "istio" "ingressgateway-internal") }}
-{{- $_ := set $gateways "meshd-internal-gateway" (mergeOverwrite $defaults (.Values.internalGateway | default dict)) }}
-{{- end }}
-{{- range $name, $values := $gateways }}
+{{- range $name, $values := include "meshd.gateways" . | fromJson }}
 ---
 apiVersion: v1
 kind: Service
@@ -26,10 +18,14 @@ spec:
   selector:
     {{- include "meshd.strings" (list .podLabels (dict "app" $name)) | nindent 4 }}
   ports:
+  {{- range .ports }}
+  - {{ merge (deepCopy .) (dict "name" (printf "tcp-%d" (int .port))) | toJson }}
+  {{- else }}
   - name: http
     port: 80
   - name: https
     port: 443
+  {{- end }}
   {{- range .extraPorts }}
   - {{ merge (deepCopy .) (dict "name" (printf "tcp-%d" (int .port))) | toJson }}
   {{- end }}

@@ -71,7 +71,7 @@ rules:
   verbs: [list]
 - apiGroups: [""]
   resources: [configmaps]
-  resourceNames: [meshd-gateway, meshd-internal-gateway, meshd-eastwest]
+  resourceNames: [{{ include "meshd.gatewayConfigMaps" . }}]
   verbs: [update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
