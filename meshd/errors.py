@@ -12,6 +12,9 @@ from __future__ import annotations
 from enum import Enum, StrEnum, auto
 from typing import Final, Self
 
+BUG, FAILING_JOB, LOST_OUTPUT = "a bug in meshd", "a background job that keeps failing", "the output of the process"
+"""The kinds of problems that every process can report (``net/owners.py``)."""
+
 
 class ResponseFlag(StrEnum):
     """The reason for a response: Envoy's ``%RESPONSE_FLAGS%``."""

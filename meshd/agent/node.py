@@ -46,6 +46,7 @@ from meshd.certs.storage import Keystore
 from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
 from meshd.errors import ConfigError, IdentityError, StartError
 from meshd.net.address import Address
+from meshd.net.owners import process_problems
 from meshd.protocol.messages.node import (
     MAX_ENTRIES_SIZE,
     REPORT_INTERVAL,
@@ -56,6 +57,7 @@ from meshd.protocol.messages.node import (
     read_entries,
 )
 from meshd.protocol.messages.proxy import BUNDLE_HEADER, FORMAT_HEADER, read, write
+from meshd.protocol.messages.reports import PROBLEMS_HEADER, problem_report
 from meshd.protocol.snapshot.formats import FORMAT
 
 log = logging.getLogger(__name__)
@@ -303,6 +305,7 @@ class NodeAgent:
             (b"if-none-match", self._version),
             (b"prefer", b"wait=%d" % wait),
             (BUNDLE_HEADER, self._enrolment.bundle_version.encode()),
+            (PROBLEMS_HEADER, write(problem_report(process_problems().rows()))),
         )
         request = ControlPlaneRequest(
             b"GET",

@@ -20,6 +20,8 @@ from typing import Final
 
 import trio
 
+from meshd.net.owners import Abortable, Owner, abort_owner, name_of, plan_restart, report_bug
+
 SWEEP_THRESHOLD: Final = 1000
 """Number of cancelled entries below which the heap is not cleaned."""
 MAX_RECENT_TIMERS: Final = 256
@@ -35,9 +37,11 @@ def next_tick(interval: float) -> float:
 class Timer:
     """One pending call. Created by ``Timers.at``."""
 
-    __slots__ = ("_callback", "_timers", "deadline")
+    __slots__ = ("_callback", "_failures", "_owner", "_timers", "deadline")
 
-    def __init__(self, deadline: float, callback: Callable[[], None]) -> None:
+    def __init__(self, deadline: float, callback: Callable[[], None], owner: Abortable | None = None) -> None:
+        self._owner = owner
+        self._failures = 0
         self._timers: Timers | None = None
         """The owner of the heap, when the timer has entered it."""
         self._callback: Callable[[], None] | None = callback
@@ -48,7 +52,7 @@ class Timer:
     def cancel(self) -> None:
         """Cancel the call. Idempotent."""
         if self._callback is not None:
-            self._callback = None
+            self._callback = self._owner = None
             self.deadline = math.inf
             if self._timers is not None:
                 self._timers._forget_one()
@@ -56,14 +60,24 @@ class Timer:
     def fire(self) -> None:
         """Make the call now, unless it was cancelled. Only for the owner of the timer."""
         callback, self._callback = self._callback, None
-        if callback is not None:
+        owner, self._owner = self._owner, None
+        if callback is None:
+            return
+        try:
             callback()
+        except Exception as error:  # noqa: BLE001
+            if owner is not None:
+                abort_owner(owner, error, name_of(callback))
+                return
+            report_bug(error, Owner.JOB, name_of(callback))
+            if self._timers is not None:
+                self._timers._retry(self, callback)
 
 
 class Timers:
     """The heap of pending calls; ``run`` belongs in the nursery of the process.
 
-    The called functions are synchronous and quick, and must not raise.
+    The called functions are synchronous and quick.
     """
 
     def __init__(self) -> None:
@@ -74,9 +88,12 @@ class Timers:
         self._due = math.inf
         self._order = count()
 
-    def at(self, deadline: float, callback: Callable[[], None]) -> Timer:
-        """Call ``callback`` when trio's clock reaches ``deadline``."""
-        timer = Timer(deadline, callback)
+    def at(self, deadline: float, callback: Callable[[], None], owner: Abortable | None = None) -> Timer:
+        """Call ``callback`` when trio's clock reaches ``deadline``.
+
+        A bug in it aborts ``owner``. Without an owner it is a background job, and is called again with backoff.
+        """
+        timer = Timer(deadline, callback, owner)
         if len(self._recent) >= MAX_RECENT_TIMERS:
             self._push_recent()
         self._recent.append(timer)
@@ -84,14 +101,23 @@ class Timers:
             self._sleep.deadline = self._due = deadline
         return timer
 
-    def after(self, seconds: float, callback: Callable[[], None]) -> Timer:
+    def after(self, seconds: float, callback: Callable[[], None], owner: Abortable | None = None) -> Timer:
         """Call ``callback`` in ``seconds``."""
-        return self.at(trio.current_time() + seconds, callback)
+        return self.at(trio.current_time() + seconds, callback, owner)
 
     def pending(self) -> int:
         """The number of calls that will be made."""
         self._push_recent()
         return len(self._heap) - self._cancelled
+
+    def _retry(self, timer: Timer, callback: Callable[[], None]) -> None:
+        self._push_recent()
+        timer._failures += 1
+        # A periodic callback may have set its next timer before it failed.
+        if not any(entry[2]._callback == callback for entry in self._heap):
+            timer._callback = callback
+            timer.deadline = trio.current_time() + plan_restart(name_of(callback), timer._failures)
+            self._push(timer)
 
     def _push_recent(self) -> None:
         for timer in self._recent:

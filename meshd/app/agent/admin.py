@@ -11,6 +11,7 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.workload_api.server import WorkloadApiServer
 from meshd.net.timers import Timers
 from meshd.proxy.admin.server import STATS, Action, AllowedHosts, Page, PageServer, json_page, metrics_page, ready_page
+from meshd.telemetry.metrics.process import count_bugs
 from meshd.telemetry.metrics.prometheus import Registry
 
 
@@ -48,6 +49,7 @@ def _entries_page(agent: NodeAgent) -> Page:
 
 def _metrics_registry(agent: NodeAgent, server: WorkloadApiServer) -> Registry:
     registry = Registry()
+    count_bugs(registry)
     for name, text, source in (
         ("ready", "1 when programs can get their identities, else 0.", lambda: not agent.waiting_for()),
         ("entries", "Number of identities that programs of this machine can get.", lambda: len(agent.snapshot.entries)),

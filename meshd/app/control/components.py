@@ -381,6 +381,7 @@ def _api_context(
             update_metrics=callbacks.update_metrics,
             containers=node_agents.docker.check,
             container_at=node_agents.docker.container_at,
+            agent_problems=node_agents.workloads.problems,
             forget_agent=node_agents.workloads.forget,
         ),
     )

@@ -33,6 +33,7 @@ from meshd.net.clients.service import Limits
 from meshd.net.linux import own_addresses
 from meshd.protocol.messages.health import ERROR, OK, WARNING, Check
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE
+from meshd.telemetry.metrics.process import count_bugs
 
 PEERS: Final = "peers"
 """The name of the roster in the state directory and in etcd."""
@@ -122,6 +123,7 @@ class CheckMetrics:
         self._components = components
         self._updated_at = -math.inf
         self._lock = trio.Lock()
+        count_bugs(components.registry)
         gauge = components.registry.gauge
         self._states = gauge(
             "meshd_control_check_state",

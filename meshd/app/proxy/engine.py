@@ -17,6 +17,7 @@ from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Memory
 from meshd.proxy.tls.provider import MeshTls
+from meshd.telemetry.metrics.process import count_bugs
 
 if TYPE_CHECKING:
     from meshd.certs.spiffe.svid import SecretMaterial
@@ -38,6 +39,7 @@ def make_engine(
     ``secrets`` are those of the configuration, without files. ``reserved`` are listeners that are already bound; the
     engine removes those that it uses. ``fields`` are other fields of ``ProxyDependencies``.
     """
+    count_bugs(fields["registry"])
     own_connections = OwnConnections()
     return Engine(
         ProxyDependencies(

@@ -45,6 +45,7 @@ from meshd.internals.clock import make_clock
 from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket, Channel
+from meshd.net.owners import process_problems, run_job
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import decoder, merkle
 from meshd.protocol.snapshot.listener import DownstreamTls
@@ -172,7 +173,8 @@ class Worker:
             if self._log is not None:
                 worker_nursery.start_soon(self._log.run)
             worker_nursery.start_soon(self._report_regularly)
-            worker_nursery.start_soon(self._send_events)
+            worker_nursery.start_soon(run_job, self._send_events)
+            worker_nursery.start_soon(run_job, process_problems().publish, self._on_problem)
             await self._receive_loop(worker_nursery)
             if not self._ending:
                 logger.warning("the supervisor has ended: draining")

@@ -27,6 +27,7 @@ from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodeStatus
+from meshd.protocol.messages.reports import ProblemReport
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
 
@@ -62,6 +63,8 @@ class HealthChecks:
     """Checks the reports of Docker machines."""
     container_at: Callable[[str, str], str] = lambda _proxy, _address: ""
     """See ``DockerApi.container_at``."""
+    agent_problems: Callable[[], Iterable[tuple[str, ProblemReport]]] = tuple
+    """Returns the connected node agents with their problems."""
     forget_agent: Callable[[str], tuple[str, ...]] = lambda _name: ()
     """Removes a node agent that is not connected. Returns the removed names."""
 

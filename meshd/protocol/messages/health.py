@@ -11,6 +11,7 @@ from typing import Final
 
 import attrs
 
+from meshd.errors import BUG, FAILING_JOB, LOST_OUTPUT
 from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_LISTENER, OWN_PROCESS, REFUSED_CALLER
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
@@ -49,10 +50,20 @@ class Check(StrEnum):
     DEPENDENCIES = "dependencies"
     SERVED_CERTIFICATES = "served_certificates"
     REQUESTS = "requests"
+    PROCESSES = "processes"
 
 
 REPAIR_SERVICE: Final = "check that it runs, its address, and the network between it and the proxies"
+REPORT_BUG: Final = "their logs have the traceback; please report it with `meshd bug-report`"
 OUTAGES: Final = {
+    BUG: (Check.PROCESSES, WARNING, "hit a bug in meshd in the last 10 minutes", REPORT_BUG),
+    FAILING_JOB: (
+        Check.PROCESSES,
+        ERROR,
+        "have a job that keeps failing, so policies or certificates may be out of date",
+        f"restart them; {REPORT_BUG}",
+    ),
+    LOST_OUTPUT: (Check.PROCESSES, WARNING, "drop log lines", "check the program or the disk that gets their output"),
     REFUSED_CALLER: (
         Check.REQUESTS,
         WARNING,
@@ -64,7 +75,7 @@ OUTAGES: Final = {
     OWN_PROCESS: (Check.PROXIES, ERROR, "have a process that does not serve", "read the logs of the proxies"),
     OWN_LISTENER: (Check.PROXIES, ERROR, "have a closed listener", "read their logs, and restart them"),
 }
-"""The line for each kind of outage that proxies report. These problems are not about the configuration."""
+"""The line for each kind of outage that processes report. These problems are not about the configuration."""
 
 
 @attrs.frozen

@@ -7,6 +7,9 @@ module, because most proxies never need them.
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import count
 from typing import Final
 
 import attrs
@@ -107,6 +110,13 @@ class FailedLinks:
     """All such control planes of one proxy."""
 
     rows: tuple[FailedLink, ...] = attrs.field(default=(), validator=list_of_at_most(MAX_FAILED_LINKS, "addresses"))
+
+
+def problem_report(problems: Iterable[tuple[str, str]]) -> ProblemReport:
+    """The first pairs of resource and problem. Each resource gets one row before any gets a second."""
+    counts: defaultdict[str, Iterator[int]] = defaultdict(count)
+    first = sorted(problems, key=lambda pair: next(counts[pair[0]]))[:MAX_PROBLEMS]
+    return ProblemReport(tuple(ReportedProblem(one_line(resource), one_line(text)) for resource, text in first))
 
 
 def one_line(text: str) -> str:

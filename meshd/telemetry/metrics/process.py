@@ -1,9 +1,10 @@
-"""Metrics of every meshd process: its version, its configuration and its certificate. Pure."""
+"""Metrics of every meshd process: its version, its configuration, its certificate and its bugs."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from meshd.net.owners import process_problems
 from meshd.telemetry.metrics.prometheus import Registry
 
 
@@ -42,3 +43,9 @@ class ProcessMetrics:
     def rejected(self) -> None:
         """A configuration was rejected."""
         self._rejected.inc()
+
+
+def count_bugs(registry: Registry) -> None:
+    """Add the counter for the bugs of this process."""
+    bugs = registry.counter("meshd_bugs_total", "Unexpected exceptions. Each one is a bug in meshd.").labels()
+    process_problems().on_bug.append(lambda _error: bugs.inc())

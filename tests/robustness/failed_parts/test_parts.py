@@ -38,6 +38,7 @@ COVERAGE = {
     Check.SHARED_STATE: "here",
     Check.REGISTRIES: "here: Consul, Nomad and another cluster",
     Check.SIGNER: "here",
+    Check.PROCESSES: "no part, but bugs: tests/robustness/test_owners.py",
     Check.PROXIES: "here: sidecars, gateways and node agents. Workers and Envoy need processes: tests/app/workers/",
     Check.DEPENDENCIES: (
         "here: Redis, authorizers, rate limit services, key sets and collectors. Except for Redis, only requests show an"

@@ -22,6 +22,7 @@ from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.metrics.process import count_bugs
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.snapshots import A
 from tests.support.fakes.backends import Answer, Behaviour, FakeClient, FakeUpstream, RawUpstream
@@ -81,6 +82,7 @@ class RunningProxy:
         self.network = network
         self.sink = ListSink()
         self.registry = Registry()
+        count_bugs(self.registry)
         self.log_writer = LogWriter(self.sink)
         self.timers = Timers()
         given: dict[str, object] = {

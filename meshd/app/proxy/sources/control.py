@@ -124,18 +124,10 @@ class ControlFeed:
         callers = [(part, text) for (resource, part), text in self._problems.items() if resource == REFUSED_CALLER]
         if not (problems or callers):
             return headers
-        from meshd.protocol.messages.reports import (
-            MAX_PROBLEMS,
-            PROBLEMS_HEADER,
-            REFUSED_CALLERS_HEADER,
-            ProblemReport,
-            ReportedProblem,
-            one_line,
-        )
+        from meshd.protocol.messages.reports import PROBLEMS_HEADER, REFUSED_CALLERS_HEADER, problem_report
 
         for name, pairs in ((PROBLEMS_HEADER, problems), (REFUSED_CALLERS_HEADER, callers)):
-            rows = tuple(ReportedProblem(one_line(resource), one_line(text)) for resource, text in pairs[:MAX_PROBLEMS])
-            headers += ((name, write(ProblemReport(rows))),) if rows else ()
+            headers += ((name, write(problem_report(pairs))),) if pairs else ()
         return headers
 
     def _own_problems(self) -> Iterator[tuple[str, str]]:

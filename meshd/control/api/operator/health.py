@@ -39,6 +39,7 @@ from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address, is_loopback
+from meshd.net.owners import process_problems
 from meshd.protocol.messages.health import (
     CONTROL,
     ERROR,
@@ -59,7 +60,7 @@ from meshd.protocol.messages.health import (
     report,
 )
 from meshd.protocol.messages.problems import REFUSED_CALLER
-from meshd.protocol.messages.reports import ReportedProblem
+from meshd.protocol.messages.reports import ProblemReport, ReportedProblem, problem_report
 from meshd.text import format_count
 from meshd.units import MIB
 
@@ -177,13 +178,16 @@ def check_closed_services(mesh: Mesh) -> Iterator[Line]:
 
 def check_outages(nodes: Iterable[Node]) -> Iterator[Line]:
     """Report the services and the processes that proxies cannot use."""
-    rows = grouped(
-        (row.resource, _ProxyProblem(node.full_name, row.problem)) for node in nodes for row in node.problems.rows
-    )
+    return check_reports(((node.full_name, node.problems) for node in nodes), PROXIES, "proxies")
+
+
+def check_reports(reports: Iterable[tuple[str, ProblemReport]], part: str, programs: str) -> Iterator[Line]:
+    """Yield a line for each kind of ``OUTAGES``. ``reports``: the name of each process with its problems."""
+    rows = grouped((row.resource, _ProxyProblem(name, row.problem)) for name, each in reports for row in each.rows)
     for resource, (check, state, text, hint) in OUTAGES.items():
         by_problem = grouped((each.problem, each) for each in rows.get(resource, ()))
         details = (_summarize(each) for _, each in sorted(by_problem.items()))
-        yield from label(check, report(PROXIES, state, f"some proxies {text}", details, hint))
+        yield from label(check, report(part, state, f"some {programs} {text}", details, hint))
 
 
 def check_refused_callers(
@@ -273,6 +277,9 @@ class Health:
             *self._check_sources(),
             *self._check_links(),
             *self._check_redundancy(),
+            *check_reports(
+                [(context.peers.local().name, problem_report(process_problems().rows()))], CONTROL, "control planes"
+            ),
         )
         traffic = label(Check.REQUESTS, await self._check_traffic(identity))
         restarted = trio.current_time() < self._started_at + RESTART_PERIOD
@@ -285,6 +292,7 @@ class Health:
                 *label(Check.NODE_CAPTURE, self.capture.check()),
                 *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
                 *check_outages(self._connected()),
+                *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
                 *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
                 *traffic,
             )

@@ -182,7 +182,7 @@ class ProxyApi:
                 # It has polled here before, and its polls may hang.
                 node.compare_version(self.version_of(node), trio.current_time())
         self._store_reports(node, request.headers)
-        node.failed_links = _read_report(request.headers, UNREACHABLE_HEADER, FailedLinks())
+        node.failed_links = read_report(request.headers, UNREACHABLE_HEADER, FailedLinks())
         if scope is not None and scope != node.scope:
             self._publisher.wake()
         ttl = max(1, int(self._nodes.limits.ttl))
@@ -369,10 +369,10 @@ class ProxyApi:
         """Store the additional reports of a proxy."""
         self._nodes.set_packs(node, packs=headers.get(PACKS_HEADER) is not None)
         node.counts_calls = headers.get(CALLS_HEADER) is not None
-        certificates = _read_report(headers, CERTIFICATES_HEADER, CertificateReport())
-        ejections = _read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
-        node.refused_callers = _read_report(headers, REFUSED_CALLERS_HEADER, ProblemReport())
-        node.problems = _read_report(headers, PROBLEMS_HEADER, ProblemReport())
+        certificates = read_report(headers, CERTIFICATES_HEADER, CertificateReport())
+        ejections = read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
+        node.refused_callers = read_report(headers, REFUSED_CALLERS_HEADER, ProblemReport())
+        node.problems = read_report(headers, PROBLEMS_HEADER, ProblemReport())
         node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
         node.link_problem = one_line((headers.get(LINK_PROBLEM_HEADER) or b"").decode("ascii", "replace"))
 
@@ -423,7 +423,7 @@ def _read_poll_status(headers: Headers) -> PollStatus:
     return read(PollStatus, value) if value is not None else PollStatus()
 
 
-def _read_report(headers: Headers, name: bytes, empty: T) -> T:
+def read_report(headers: Headers, name: bytes, empty: T) -> T:
     """Return the report in a header, or ``empty`` without this header."""
     value = headers.get(name)
     return empty if value is None else read(type(empty), value, lenient=True)

@@ -21,7 +21,7 @@ from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import LIMIT_REACHED, Finding
 from meshd.config.model.resource import NamedResource
-from meshd.control.api.proxy.handlers import known_versions, preferred_wait
+from meshd.control.api.proxy.handlers import known_versions, preferred_wait, read_report
 from meshd.control.api.proxy.identities import entries_for
 from meshd.control.api.requests import JSON, NO_STORE, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.audit import AuditLog
@@ -44,6 +44,7 @@ from meshd.protocol.messages.node import (
     WorkloadRequests,
 )
 from meshd.protocol.messages.proxy import BUNDLE_HEADER, FORMAT_HEADER, NodeStatus, read, write
+from meshd.protocol.messages.reports import PROBLEMS_HEADER, ProblemReport
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.units import SECONDS
 
@@ -96,6 +97,7 @@ class KnownNodeAgent:
     """When its requests began, after the last pause."""
     polls_all: bool = True
     """Whether its release polls all control planes."""
+    problems: ProblemReport = ProblemReport()
 
     @property
     def has_moved(self) -> bool:
@@ -202,6 +204,10 @@ class NodeAgentApi:
             if agent.certificate_expiry > now and (not agent.has_moved or self._is_connected(node))
         }
 
+    def problems(self) -> list[tuple[str, ProblemReport]]:
+        """Return the connected agents with the problems of their processes."""
+        return [(node, agent.problems) for node, agent in self._agents.items() if self._is_connected(node)]
+
     def _is_connected(self, node: str) -> bool:
         agent = self._agents.get(node)
         return agent is not None and (node in self._waiting or abs(self._wall_clock() - agent.at) <= AGENT_TIMEOUT)
@@ -247,9 +253,10 @@ class NodeAgentApi:
         versions = known_versions(request.headers)
         caller, now = request.caller, self._wall_clock()
         since = self._agents[node].since if self._is_connected(node) else now
+        problems = read_report(request.headers, PROBLEMS_HEADER, ProblemReport())
         polls_all = request.headers.get(FORMAT_HEADER) is not None
         self._agents[node] = KnownNodeAgent(
-            now, caller.certificate_expiry, caller.peer.host, versions, since, polls_all
+            now, caller.certificate_expiry, caller.peer.host, versions, since, polls_all, problems
         )
         encoded = self._current(node)
         # The roots may have changed since the last response.

@@ -1,0 +1,252 @@
+"""Limits a bug to the owner of its task or callback, and keeps the problems of a process for ``meshd check``.
+
+A bug is an exception that no code expects. ``report_bug`` logs and counts it, and all other tools here call that:
+
+- ``Contained`` ends a block, and ``run_owned`` a task. Their ``abort`` makes the owner fail closed.
+- ``run_job`` starts a background job again.
+- A timer names its owner in ``Timers.at``.
+
+A task without one of these fails together with the code that opened its nursery.
+
+As with a logger, code finds the ``Problems`` of its process without an argument, because a bug can be anywhere.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import traceback
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from enum import StrEnum
+from types import TracebackType
+from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVarTuple
+
+import trio
+
+from meshd.errors import BUG, FAILING_JOB, ConnectionLost, StartError, first_error
+from meshd.net.backoff import Backoff
+
+_log = logging.getLogger(__name__)
+
+BUG_TTL: Final = 600.0
+"""Seconds for which ``meshd check`` shows a bug. Monitors usually run a check every five minutes."""
+MAX_TRACEBACKS: Final = 10
+"""For one line of code, until it has not failed for ``BUG_TTL``. A client might cause a bug with every request."""
+RESTART_BACKOFF: Final = Backoff(first=0.1, maximum=10.0)
+MIN_UPTIME: Final = 30.0
+"""Seconds after which a job counts as working again."""
+MAX_JOB_FAILURES: Final = 3
+"""With this number of consecutive failures, a job is an error of ``meshd check``."""
+BUG_FILE_VARIABLE: Final = "PYTEST_MESHD_BUG_FILE"
+"""For meshd's own tests: every process appends its tracebacks to this file."""
+
+Arguments = TypeVarTuple("Arguments")
+
+
+class Owner(StrEnum):
+    """What a bug ends."""
+
+    REQUEST = "request"
+    CONNECTION = "connection"
+    EXCHANGE = "request or connection"
+    LISTENER = "listener"
+    RESOURCE = "resource"
+    JOB = "job"
+
+
+class Abortable(Protocol):
+    """A request or a connection, as the owner of a callback."""
+
+    def abort(self, error: Exception, /) -> None:
+        """End at once, so that no peer sees a clean end."""
+        ...
+
+
+class _Problem(NamedTuple):
+    text: str
+    expires_at: float
+
+
+class Problems:
+    """The current problems of one process. Their kinds are the keys of ``OUTAGES`` in ``protocol/messages/health.py``."""
+
+    def __init__(self) -> None:
+        self.on_bug: list[Callable[[BaseException], object]] = []
+        self._problems: dict[tuple[str, str], _Problem] = {}
+        self._bug_counts: dict[str, int] = {}
+        self._published: dict[tuple[str, str], str] = {}
+        self._changed = trio.Event()
+
+    def set(self, kind: str, part: str, text: str, *, ttl: float = math.inf) -> None:
+        """Report a problem for ``ttl`` seconds, or end it with "". ``part`` must not be a value that clients choose."""
+        before = self._problems.pop((kind, part), None)
+        if text:
+            self._problems[kind, part] = _Problem(text, _now() + ttl)
+        if text != (before.text if before else ""):
+            self._changed.set()
+
+    def current(self) -> dict[tuple[str, str], str]:
+        """The text of each problem, by kind and part."""
+        now = _now()
+        self._problems = {key: each for key, each in self._problems.items() if each.expires_at > now}
+        return {key: each.text for key, each in self._problems.items()}
+
+    def rows(self) -> list[tuple[str, str]]:
+        """The kind and the text of each problem."""
+        return [(kind, text) for (kind, _), text in self.current().items()]
+
+    def add_bug(self, error: BaseException, subject: str) -> int:
+        """Record a bug, and return how often its line of code has failed recently."""
+        location = _locate(error)
+        earlier = self.current().get((BUG, location))
+        count = self._bug_counts[location] = self._bug_counts[location] + 1 if earlier else 1
+        # The message of the exception is left out, because it may contain a request or a secret.
+        self.set(BUG, location, earlier or f"{subject}: {location}", ttl=BUG_TTL)
+        for callback in self.on_bug:
+            callback(error)
+        return count
+
+    async def publish(self, on_problem: Callable[[str, str, str], None]) -> NoReturn:
+        """Pass each change to a function with the arguments of ``set``. Only one task may do this."""
+        while True:
+            self._changed, current = trio.Event(), self.current()
+            for key in self._published | current:
+                if current.get(key) != self._published.get(key):
+                    on_problem(*key, current.get(key, ""))
+            self._published = current
+            with trio.move_on_at(min((each.expires_at for each in self._problems.values()), default=math.inf)):
+                await self._changed.wait()
+
+
+SIMULATED_PROBLEMS: Final = ContextVar[Problems | None]("problems of a simulated process", default=None)
+"""Separates the programs that share the event loop of a test."""
+_PROBLEMS: Final = trio.lowlevel.RunVar[Problems]("problems of the process")
+
+
+def process_problems() -> Problems:
+    """The problems of this process. Outside of the event loop's thread, nobody reads the result."""
+    if (problems := SIMULATED_PROBLEMS.get()) is not None:
+        return problems
+    try:
+        return _PROBLEMS.get()
+    except LookupError:
+        _PROBLEMS.set(Problems())
+        return _PROBLEMS.get()
+    except RuntimeError:
+        return Problems()
+
+
+def report_bug(error: BaseException, owner: Owner, name: str = "", **fields: object) -> None:
+    """Log and count a bug, and show it in ``meshd check``. The caller ends the owner."""
+    subject = f"{owner} ({name})" if name else str(owner)
+    count = process_problems().add_bug(error, subject)
+    # Powers of two show that it goes on.
+    if count <= MAX_TRACEBACKS or count.bit_count() == 1:
+        _log.error("a bug in meshd ended a %s", subject, exc_info=error, extra={**fields, "count": count})
+    if path := os.environ.get(BUG_FILE_VARIABLE):
+        with suppress(OSError), os.fdopen(os.open(path, os.O_WRONLY | os.O_APPEND), "w", errors="replace") as file:
+            file.write(f"process {os.getpid()}, {subject}: {''.join(traceback.format_exception(error))}")
+
+
+class Contained:
+    """A block whose exceptions are bugs. It reports one, calls ``abort``, and continues after the block.
+
+    Cancellation passes, and so does ``StartError``, which ends a process on purpose.
+    """
+
+    __slots__ = ("_abort", "_name", "_owner", "error")
+
+    def __init__(self, owner: Owner, name: str = "", abort: Callable[[Exception], object] | None = None) -> None:
+        self._owner = owner
+        self._name = name
+        self._abort = abort
+        self.error: Exception | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        bug, rest = error.split(_is_bug) if isinstance(error, BaseExceptionGroup) else (error, None)
+        if not isinstance(bug, Exception) or isinstance(bug, StartError):
+            return False
+        self.error = bug
+        report_bug(bug, self._owner, self._name)
+        if self._abort is not None:
+            with Contained(self._owner, self._name):
+                self._abort(internal_error())
+        if rest is not None:
+            raise rest from None
+        return True
+
+
+def abort_owner(owner: Abortable, error: Exception, name: str) -> None:
+    """Report a bug in the callback with this name, and end its request or connection."""
+    report_bug(error, Owner.EXCHANGE, name)
+    with Contained(Owner.EXCHANGE, name):
+        owner.abort(internal_error())
+
+
+def internal_error() -> ConnectionLost:
+    """The error for the other tasks of an owner. They expect it, so they do not report the bug again."""
+    return ConnectionLost("internal error of meshd")
+
+
+async def run_owned(
+    contained: Contained, function: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments
+) -> None:
+    """Run a task once, as in ``nursery.start_soon(run_owned, Contained(...), serve, connection)``."""
+    with contained:
+        await function(*arguments)
+
+
+async def run_job(function: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments) -> None:
+    """Run a background job until it returns, and start it again after each bug.
+
+    So a job must begin with the work that is due, and must not close what it has not opened.
+    """
+    name, failures = name_of(function), 0
+    while True:
+        started = trio.current_time()
+        with Contained(Owner.JOB, name):
+            await function(*arguments)
+            return
+        failures = failures + 1 if trio.current_time() < started + MIN_UPTIME else 1
+        await trio.sleep(plan_restart(name, failures))
+
+
+def plan_restart(name: str, failures: int) -> float:
+    """Return the seconds until a failed job starts again. Report it if it keeps failing."""
+    delay = RESTART_BACKOFF.after(failures, 1.0)
+    if failures >= MAX_JOB_FAILURES:
+        process_problems().set(FAILING_JOB, name, name, ttl=delay + MIN_UPTIME)
+    return delay
+
+
+def name_of(function: object) -> str:
+    """The name of a function, also inside ``partial``."""
+    function = getattr(function, "func", function)
+    return str(getattr(function, "__qualname__", type(function).__name__)).replace(".<locals>", "")
+
+
+def _is_bug(error: BaseException) -> bool:
+    return isinstance(error, Exception) and not isinstance(error, ExceptionGroup | StartError)
+
+
+def _locate(error: BaseException) -> str:
+    """The type of an exception, and its innermost line of code."""
+    error, place = first_error(error), ""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        place = f" at {'/'.join(frame.f_code.co_filename.split('/')[-2:])}:{line}"
+    return type(error).__name__ + place
+
+
+def _now() -> float:
+    try:
+        return trio.current_time()
+    except RuntimeError:
+        return 0.0
