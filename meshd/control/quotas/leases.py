@@ -72,7 +72,7 @@ class Holder:
     sequence: int = 0
     """The number of its last report."""
     is_stored: bool = False
-    """Whether that report went to another process, which has written it to the file."""
+    """Whether it may report to another process. Its silence then does not mean that it has used its lease."""
 
     def count(self, report: LeaseReport, *, replicated: bool) -> int:
         """Take the total of a report, and return the part that is not counted yet. A refund is negative.
@@ -138,12 +138,21 @@ class Account:
             # If the clock is set back a little, this must not give all consumers a new budget.
             self.begin_period(begun)
         if now >= self.stored_leases_end:
-            self.stored_leases_end = math.inf
-            for holder in self.holders.values():
-                if holder.is_stored:
-                    self._hold(holder, 0)
+            self._end_stored_leases(now)
         self._expire_holders(now - BUDGET_HOLDER_TIMEOUT, used=True)
         return end
+
+    def _end_stored_leases(self, now: float) -> None:
+        self.stored_leases_end = math.inf
+        for holder in self.holders.values():
+            if holder.is_stored and now >= holder.last_request + STORED_LEASE_TIMEOUT:
+                self._hold(holder, 0)
+            elif holder.is_stored:
+                self._mark_stored(holder)
+
+    def _mark_stored(self, holder: Holder) -> None:
+        holder.is_stored = True
+        self.stored_leases_end = min(self.stored_leases_end, holder.last_request + STORED_LEASE_TIMEOUT)
 
     def begin_period(self, begun: int) -> None:
         """Begin at zero, without leases."""
@@ -157,9 +166,9 @@ class Account:
         if row.sequence > holder.sequence:
             self.holders.pop(row.holder, None)
             self.holders[row.holder] = holder
-            holder.sequence, holder.used, holder.last_request, holder.is_stored = row.sequence, row.used, now, True
+            holder.sequence, holder.used, holder.last_request = row.sequence, row.used, now
             self._hold(holder, row.holds)
-            self.stored_leases_end = now + STORED_LEASE_TIMEOUT
+            self._mark_stored(holder)
 
     def _expire_holders(self, before: float, *, used: bool) -> None:
         while self.holders:
@@ -195,7 +204,10 @@ class Account:
         if end:
             # The use just before the start of the period is reported after it.
             if wall - report.ago >= self.begun:
-                self.spent = max(0.0, self.spent + difference)
+                # A refund can arrive before the use that another control plane has counted.
+                self.spent = self.spent + difference if replicated else max(0.0, self.spent + difference)
+            if replicated:
+                self._mark_stored(holder)
         else:
             recovered = min(self.spare, new_use, allowance.per_second * report.ago)
             self.spare -= recovered
@@ -203,7 +215,7 @@ class Account:
             self.spent = min(self.spent + new_use - recovered, float(allowance.amount))
         self._hold(holder, min(report.holds, allowance.amount))
         pace = self._request_interval(BUDGET_INTERVAL if end else BUCKET_INTERVAL)
-        free = max(0, math.floor(allowance.amount - self.spent - self.lent + 1e-6))
+        free = max(0, math.floor(allowance.amount - max(0.0, self.spent) - self.lent + 1e-6))
         part = holder.recent_use / self.recent_use if holder.recent_use > 0 else 1 / len(self.holders)
         granted = min(free, max(report.needed, min(report.wanted, self._stock(allowance, free, part, pace))))
         self._hold(holder, holder.holds + granted)
@@ -273,6 +285,8 @@ class UsageDelta:
 
     _unreported: dict[tuple[str, str], tuple[int, float]] = attrs.field(factory=dict)
     _due: dict[tuple[str, str], None] = attrs.field(factory=dict)
+    latest: Row | None = None
+    """A key for which a holder has reported since the last ``take``."""
 
     def note(self, key: tuple[str, str], begun: int, more: float, threshold: float) -> None:
         """Add some use. It is reported when the total reaches ``threshold``."""
@@ -289,7 +303,7 @@ class UsageDelta:
 
     def take(self, *, every: bool = False) -> tuple[Row, ...]:
         """Return the use that is large enough to report, or all use."""
-        due, self._due = self._unreported if every else self._due, {}
+        due, self._due, self.latest = self._unreported if every else self._due, {}, None
         found = [(key, self._unreported.pop(key)) for key in tuple(due)]
         return tuple(Row(*key, begun, round(more)) for key, (begun, more) in found if round(more))
 
@@ -355,6 +369,8 @@ class Accounts:
             account = limit.accounts[report.key] = Account(seen=now)
         before, begun = account.spent, account.begun
         lease = account.answer(allowance, report, now, wall, replicated=self.delta is not None)
+        if allowance.period and self.delta is not None and self.delta.latest is None:
+            self.delta.latest = Row(allowance.name, report.key, account.begun, 0)
         if allowance.period and report.sequence:
             self._changed.setdefault((allowance.name, report.key), set()).add(report.holder)
         if allowance.period and account.spent != (before if account.begun == begun else 0.0):
@@ -421,7 +437,7 @@ class Accounts:
                 self._evict(accounts, row.name)
             account = accounts[row.key] = Account(begun=row.begun)
         if account.begun == row.begun:
-            account.spent = max(0.0, max(account.spent - lowered, row.used) if whole else account.spent + row.used)
+            account.spent = max(0.0, account.spent - lowered, row.used) if whole else account.spent + row.used
             self._changed.setdefault((row.name, row.key), set())
 
     def end_of(self, row: Row) -> int:
@@ -475,7 +491,7 @@ class Accounts:
         if limit is None:
             return {}
         begun, end = period_at(allowance.period, allowance.time_zone, wall)
-        return {key: round(each.spent) for key, each in limit.accounts.items() if begun <= each.begun <= end}
+        return {key: max(0, round(each.spent)) for key, each in limit.accounts.items() if begun <= each.begun <= end}
 
     def statistics(self) -> dict[str, int]:
         """Return the number of shared limits and keys."""

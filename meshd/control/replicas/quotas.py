@@ -3,6 +3,9 @@
 Each proxy counts at one control plane. If that one fails, the next one continues with the shared counters.
 ``state/used/END-WHO-NUMBER`` contains what the control plane WHO has counted since its previous key. The key is
 deleted after END, when the last period in it is over.
+
+Small amounts wait, because a key for each of them would fill the store. A control plane that begins to count writes a
+key without rows. The one that counted before then writes all amounts, as soon as it gets no more reports.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from meshd.control.replicas.state import StateStore
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event
 from meshd.net.clients.service import ServiceError
+from meshd.units import HOURS, SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +35,9 @@ WRITE_INTERVAL: Final = 1.0
 MAX_ROWS_PER_KEY: Final = 2000
 """Rows in one key: at most half a megabyte."""
 USAGE_PREFIX: Final = "used/"
+MIN_TAKEOVER_INTERVAL: Final = 10 * SECONDS
+MAX_TAKEOVERS_PER_DAY: Final = 50
+"""The limits for announcements, because proxies that count at different control planes cause them all the time."""
 
 
 @attrs.define(eq=False)
@@ -45,6 +52,9 @@ class QuotaUsageSync:
     _number: int = attrs.field(default=0, init=False)
     _read_keys: set[str] | None = attrs.field(default=None, init=False)
     """None before the first ``catch_up``."""
+    _is_counting: bool = attrs.field(default=False, init=False)
+    _has_successor: bool = attrs.field(default=False, init=False)
+    _takeover_times: list[float] = attrs.field(factory=list, init=False)
 
     async def run(self) -> None:
         """Write the counters to etcd, until cancelled."""
@@ -52,20 +62,35 @@ class QuotaUsageSync:
         try:
             while True:
                 await trio.sleep(WRITE_INTERVAL)
-                self._enqueue(delta.take())
+                self._collect(delta, trio.current_time())
                 await self._write()
         finally:
             self._enqueue(delta.take(every=True))
             with trio.move_on_after(WRITE_INTERVAL, shield=True):
                 await self._write()
 
+    def _collect(self, delta: UsageDelta, now: float) -> None:
+        hands_over = delta.latest is None and self._has_successor
+        if hands_over:
+            self._is_counting = self._has_successor = False
+        elif delta.latest is not None and not self._is_counting:
+            self._announce_takeover(delta.latest, now)
+        self._enqueue(delta.take(every=hands_over))
+
+    def _announce_takeover(self, row: Row, now: float) -> None:
+        times = [time for time in self._takeover_times if time > now - 24 * HOURS]
+        if len(times) < MAX_TAKEOVERS_PER_DAY and all(time < now - MIN_TAKEOVER_INTERVAL for time in times):
+            self._is_counting, self._takeover_times = True, [*times, now]
+            self._enqueue_text(self.accounts.end_of(row), b"\n")
+
     def _enqueue(self, rows: Iterable[Row]) -> None:
         for end, group in grouped((self.accounts.end_of(row), row) for row in rows).items():
             for start in range(0, len(group), MAX_ROWS_PER_KEY):
-                self._number += 1
-                self._waiting[f"{USAGE_PREFIX}{end:011d}-{self.name}-{self._number}"] = encode_rows(
-                    group[start : start + MAX_ROWS_PER_KEY]
-                )
+                self._enqueue_text(end, encode_rows(group[start : start + MAX_ROWS_PER_KEY]))
+
+    def _enqueue_text(self, end: int, text: bytes) -> None:
+        self._number += 1
+        self._waiting[f"{USAGE_PREFIX}{end:011d}-{self.name}-{self._number}"] = text
 
     async def _write(self) -> None:
         try:
@@ -91,7 +116,9 @@ class QuotaUsageSync:
 
     def _add(self, name: str, value: bytes, read_keys: set[str]) -> None:
         if name not in read_keys and name.split("-")[1] != self.name:
-            for row in self._rows(name, value):
+            if not (rows := self._rows(name, value)):
+                self._is_counting, self._has_successor = False, True
+            for row in rows:
                 self.accounts.merge(row)
         read_keys.add(name)
 

@@ -58,9 +58,6 @@ class Pool:
     async def restart(self, *, crash=False):
         pass
 
-    async def share_counts(self):
-        pass
-
 
 class Standalone(Pool):
     def connect(self, nursery):
@@ -121,11 +118,6 @@ class ControlPlanes(Pool):
     def fail_over(self):
         """The proxies change the control plane, although it still runs."""
         self._running.reverse()
-
-    async def share_counts(self):
-        """Small amounts reach etcd only when a control plane stops."""
-        for _ in self._states if self._etcd is not None else ():
-            await self.restart()
 
 
 class Redis(Pool):

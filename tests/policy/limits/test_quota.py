@@ -82,6 +82,9 @@ class Link:
             raise LeaseStoreError("lost")
         return granted
 
+    def held(self):
+        return sum((Counter({customer: amount}) for (_, customer), amount in self.leases.items()), Counter())
+
     async def _send_late(self, allowance, reports):
         await trio.sleep(1.5)
         await self._send(allowance, reports)
@@ -149,7 +152,7 @@ class History:
         self.amount, self.max_cost = self.rng.choice([60, 400, 5000]), self.rng.choice([COST, 3 * COST])
         allowance = Allowance(f"Quota default/q{seed}", self.amount, period="month")
         self.quota = Quota(allowance, ("request.headers[customer]",), COST, "x-cost", self.rng.random() < 0.5)
-        self.proxies = []
+        self.proxies, self.unknown_leases = [], Counter()
 
     async def run(self):
         await self.add_proxy()
@@ -160,8 +163,6 @@ class History:
             await trio.sleep(self.rng.choice([0, 0, 0.005, 0.02, 0.3, 0.3, 1, 12]))
         await self.proxies.pop().stop()
         self.is_lossy = False
-        await trio.sleep(QUIET)
-        await self.pool.share_counts()
         await trio.sleep(QUIET)
 
     async def add_proxy(self):
@@ -179,36 +180,39 @@ class History:
         self.nursery.start_soon(self.proxies.pop(0).stop)
 
     async def restart(self):
-        await self._wait_answered()
+        await self._hand_over()
         await self.pool.restart()
 
     async def failover(self):
         if self.pool.has_failover:
-            await trio.sleep(QUIET)
+            await trio.sleep(0 if self.pool.is_replicated else QUIET)
+            await self._hand_over()
             self.pool.fail_over()
 
-    async def _wait_answered(self):
-        """Control planes do not tell each other through etcd which reports they have counted."""
+    async def _hand_over(self):
+        """Control planes do not tell each other through etcd which leases are open, and which responses were lost."""
         if self.pool.is_replicated:
-            await trio.sleep(QUIET)
+            await trio.sleep(QUIET if self.is_lossy else 0)
+            self.unknown_leases.update(dict.fromkeys(CUSTOMERS, self.amount // 20))
+            for proxy in self.proxies:
+                self.unknown_leases.update(proxy.link.held())
 
     async def crash(self):
         if self.rng.random() < 0.5:
             self.model.crash(dict.fromkeys(CUSTOMERS, self.amount // 20) if self.pool.is_replicated else {})
             await self.pool.restart(crash=True)
             return
-        proxy, held = self.proxies.pop(0), Counter()
+        proxy = self.proxies.pop(0)
         self.model.crash({})
         await proxy.kill()
-        for (_, customer), amount in proxy.link.leases.items():
-            held[customer] += amount
-        self.model.error.update(held)
+        self.model.error.update(proxy.link.held())
         await self.add_proxy()
 
     async def counted(self):
         """What a new proxy cannot get any more: the count, and the leases that have not returned."""
         large = Allowance(self.quota.allowance.name, 10**6, period="month")
         request_leases, reports = self.pool.connect(self.nursery), [LeaseReport(each, "new") for each in CUSTOMERS]
+        await request_leases(large, reports)
         await trio.sleep(QUIET)
         granted = await request_leases(large, reports)
         return {customer: large.amount - lease.left for customer, lease in zip(CUSTOMERS, granted, strict=True)}
@@ -234,7 +238,7 @@ def check(nursery, tmp_path, monkeypatch):
         for customer, counted in (await history.counted()).items():
             assert abs(counted - model.used[customer]) <= model.error[customer]
             if is_strict and history.max_cost == COST:
-                unshared = history.amount // 20 if pool.is_replicated else 0
+                unshared = history.unknown_leases[customer]
                 assert model.used[customer] <= history.amount + unshared + model.error[customer]
 
     return check
