@@ -107,6 +107,7 @@ class CertificateAuthority:
             IdentityError: the key does not belong to the certificate, the certificate does not belong to a CA, or the
                 chain contains no root.
         """
+        self.material = material
         self._wall_clock = wall_clock
         self._lifetimes = lifetimes or Lifetimes()
         self._key, now = load_key(material.key_pem), wall_clock()

@@ -11,6 +11,7 @@ Istio's ``pilot/pkg/bootstrap/istio_ca.go``.
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import math
 from collections.abc import Callable, Hashable
@@ -29,6 +30,7 @@ from meshd.certs.x509.crl import list_blocks, read_lists
 from meshd.certs.x509.crypto import describe, load_certificates, make_key_and_request
 from meshd.certs.x509.roots import TrustBundle, der
 from meshd.control.audit import latest_expiry
+from meshd.control.autosave import load_json
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.new_root import ExistingMesh, check_new_ca
 from meshd.control.ca.signing.roots import OwnCa, Roots, root_id, valid_roots
@@ -46,6 +48,8 @@ BANS_DIRECTORY: Final = "bans"
 SIGNING_ROOT: Final = "signing-root.pem"
 """The file with the root certificate that joining proxies must pin, within the state directory. It also marks the
 directory as a state directory."""
+PREVIOUS_CA: Final = "previous-ca.json"
+"""The file with the intermediate CA that signs while proxies get a new root, within the state directory."""
 AUDIT_LOG: Final = "audit.log"
 ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
 FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} make a new root; then restart all proxies, and let other machines join again"
@@ -179,6 +183,7 @@ class Authority:
         self.problem = ""
         if lists is not None:
             lists.open(self.signer)
+        self._resume_wait()
         self.trust_domain = self.signer.bundle.trust_domain
         self._store_root(self.signer)
         self.removed_roots: dict[bytes, float] = {}
@@ -188,6 +193,19 @@ class Authority:
         self.configured_roots: tuple[str, ...] = ()
         """The roots that are trusted also without a file in the state directory."""
         self._renew_trust()
+
+    def _resume_wait(self) -> None:
+        """Let the previous CA sign again, if an earlier process has waited for the proxies to trust the new root."""
+        material = load_json(self.state / PREVIOUS_CA, CaMaterial)
+        if material is not None and self._roots.last_expiry(self.root) is None and not self.source.distributes_root:
+            # The previous CA may have expired.
+            with contextlib.suppress(IdentityError):
+                previous = self._make(material)
+                if (name := root_id(previous.bundle.roots[0])) != self.root and name in self._roots.remembered():
+                    self._roots.remember(self.signer.bundle.roots[0])
+                    self.signer, self.root, self.next_signer = previous, name, self.signer
+                    return
+        files.remove(self.state / PREVIOUS_CA)
 
     @property
     def state(self) -> Path:
@@ -262,13 +280,16 @@ class Authority:
         """
         if ca.signs_as(self.signer):
             self.next_signer = None
+            files.remove(self.state / PREVIOUS_CA)
             return False
         if self.source.distributes_root or ca.bundle.roots[0] == self.signer.bundle.roots[0]:
             self._sign_with(ca)
         else:
             self._roots.remember(ca.bundle.roots[0])
-            # After a restart the old key is gone, and the new CA signs at once.
+            # After a restart, the source has only the new key. A root can cross-sign it; an intermediate must be kept.
             cross_sign_root(self._roots, self.signer, ca.bundle.roots[0])
+            if not self.signer.summary.self_signed:
+                files.write(self.state / PREVIOUS_CA, json.dumps(attrs.asdict(self.signer.material)).encode())
             self.next_signer = ca
             log.info(
                 "a CA with a new root will sign as soon as every proxy trusts that root",
@@ -330,6 +351,7 @@ class Authority:
         if root_id(root) != self.root:
             cross_sign_root(self._roots, self.signer, root)
         self._store_root(ca)
+        files.remove(self.state / PREVIOUS_CA)
         self.signer, self.root, self.next_signer = ca, root_id(root), None
         log.info(
             "the signing CA has changed", extra={"root": _root_pin(ca.bundle), "not_after": utc_text(ca.not_after)}

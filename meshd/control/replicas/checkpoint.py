@@ -22,6 +22,7 @@ import attrs
 import trio
 
 from meshd.certs import files
+from meshd.control.ca.authority import PREVIOUS_CA
 from meshd.control.ca.signing import upstream
 from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.registry.proxies import RESTORED_MARK
@@ -50,6 +51,7 @@ NAMES: Final = (
     RESTORED_MARK,
     # With the intermediate certificate from Vault, a new pod starts while Vault does not respond.
     upstream.FILE,
+    PREVIOUS_CA,
 )
 """The files and directories of the copy in Secrets."""
 CHUNK_SIZE: Final = 500 * KIB

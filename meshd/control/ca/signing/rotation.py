@@ -371,7 +371,7 @@ class RootRotation:
     """The present state, as the other control planes receive it."""
     problem: str = attrs.field(default="", init=False)
     """Why the last check has failed."""
-    _waits_since: float = attrs.field(default=0.0, init=False)
+    _waits_since: float = attrs.field(default=math.inf, init=False)
     _bundle_version: str = attrs.field(default="", init=False)
     _bundle_since: float = attrs.field(default=math.inf, init=False)
     _removal_due: float = attrs.field(default=math.inf, init=False)
@@ -437,7 +437,7 @@ class RootRotation:
 
     def _follow_roots(self, before: Report) -> None:
         now, version = self._authority.wall_clock(), self._authority.bundle.version
-        # The clock may have been set back.
+        # A wait of an earlier process begins again. Also, the clock may have been set back.
         self._waits_since = min(self._waits_since, now)
         if version != self._bundle_version or now < self._bundle_since:
             self._bundle_version, self._bundle_since = version, now

@@ -157,17 +157,27 @@ async def test_it_is_renewed_in_time_and_may_be_away_for_hours(
     assert renewal.problem == ""
 
 
-async def test_another_root_there_signs_when_it_is_trusted(setup: StateAndVault) -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_another_root_there_signs_when_it_is_trusted(setup: StateAndVault, restarts: bool) -> None:
     renewal, _ = setup.renewal()
     await renewal.begin()
     authority = setup.authority()
     setup.vault.ca = make_ca("company 2", not_after=4e9)
     await renewal._obtain()
     assert authority.reload()
+    if restarts:
+        authority = setup.authority()
     assert authority.next_signer is not None
+    assert authority.bundle.roots[0] != setup.vault.ca.pem
+    outdated = (setup.state / "previous-ca.json").read_bytes()
     assert len(authority.bundle.roots) == 2
     authority.activate()
     assert authority.bundle.roots[0] == setup.vault.ca.pem
+    assert not (setup.state / "previous-ca.json").exists()
+    # A new pod can get an old copy of the file.
+    authority.make_identity(Subject(REVIEWS))
+    (setup.state / "previous-ca.json").write_bytes(outdated)
+    assert setup.authority().bundle.roots[0] == setup.vault.ca.pem
 
 
 @pytest.mark.parametrize(
