@@ -212,7 +212,7 @@ class ChangeApi:
     async def _rollback(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(RollbackRequest, body)
         options = _change_options(operator, "rollback", request)
-        await self.changer.read_edits()
+        await self.changer.read_edits(force=request.force)
         history = self.changer.history.recorded
         index = _find_version(history, request.version) if request.version else 1
         if index >= len(history.changes):

@@ -219,11 +219,17 @@ class ConfigurationChanger:
         with trio.move_on_at(deadline):
             await wait_until(lambda: self.deps.settled() and self.history.settled)
 
-    async def read_edits(self) -> None:
-        """Put the latest edits by hand into force, so that a plan takes them into account."""
+    async def read_edits(self, *, force: bool) -> None:
+        """Put the latest edits by hand into force, so that a plan takes them into account.
+
+        Raises:
+            Refusal: they are not read in time, and ``force`` is not set.
+        """
         if self.deps.writable is not None and not self.deps.source_problem():
             self.deps.rescan()
-            await self._wait_settled()
+            if not await self._wait_settled() and not force:
+                reason = f"nothing was changed, because the store was not read within {APPLY_TIMEOUT:g} s"
+                raise Refusal(503, "not_ready", f"{reason}: try again, or skip this check with --force")
 
     async def _wait_settled(self) -> bool:
         with trio.move_on_after(APPLY_TIMEOUT):
@@ -377,7 +383,7 @@ class ConfigurationChanger:
             await self.wait_ready()
             # A large store relies on its notifications.
             if not (options.whole or options.dry_run or pause_after_move(len(self.deps.content().entries))):
-                await self.read_edits()
+                await self.read_edits(force=options.force)
             if options.since and not self.history.version.startswith(options.since):
                 now = f"the version in force is not {options.since} any more, but {self.history.version}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])

@@ -56,6 +56,8 @@ class Move:
     """The hidden name of the previous file or link; "" if there is none, and in journals of older releases."""
     after: str = ""
     """The digest of the new content."""
+    is_given_up: bool = False
+    """Whether the command has reported a failure, so that the move must only be undone."""
 
 
 @attrs.define(eq=False)
@@ -73,6 +75,7 @@ class WritableDirectory:
     """The absolute paths of the files of the last change."""
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
     _swept: bool = attrs.field(default=False, init=False)
+    _is_undoing: bool = attrs.field(default=False, init=False)
 
     def name_of(self, file: str) -> str:
         """Return the name of a file in the directory."""
@@ -126,7 +129,7 @@ class WritableDirectory:
                 moves.append(_stage(file, text, expected.get(name, "")))
             # The content of a link must be compared before its target changes.
             moves.sort(key=lambda move: not Path(move.file).is_symlink())
-            files.write(self.state / JOURNAL, json.dumps([attrs.asdict(move) for move in moves]).encode())
+            self._write_journal(moves)
             for move in moves:
                 _apply_move(move)
             for name, digest in {**expected, **{name: digest_of(text) for name, text in texts.items()}}.items():
@@ -135,6 +138,9 @@ class WritableDirectory:
         except (OSError, NotWritable, ConcurrentChange):
             self._undo(moves)
             raise
+
+    def _write_journal(self, moves: Sequence[Move]) -> None:
+        files.write(self.state / JOURNAL, json.dumps([attrs.asdict(move) for move in moves]).encode())
 
     def _read_back(self, name: str, digest: str) -> None:
         if digest_of(self.read_text(name)) != digest:
@@ -165,6 +171,9 @@ class WritableDirectory:
         if journal is None:
             return
         moves = read_json(journal, tuple[Move, ...])
+        if self._is_undoing or any(move.is_given_up for move in moves):
+            self._undo(moves)
+            return
         try:
             for move in moves:
                 _apply_move(move)
@@ -175,9 +184,16 @@ class WritableDirectory:
             self._end(moves)
 
     def _undo(self, moves: Sequence[Move]) -> None:
-        for move in reversed(moves):
-            _undo_move(move)
-        self._end(moves)
+        self._is_undoing = True
+        try:
+            for move in reversed(moves):
+                _undo_move(move)
+            self._end(moves)
+        except OSError:
+            with contextlib.suppress(OSError):
+                self._write_journal([attrs.evolve(move, is_given_up=True) for move in moves])
+            raise
+        self._is_undoing = False
 
     def _end(self, moves: Sequence[Move]) -> None:
         # A directory that was created for a file must also be flushed.

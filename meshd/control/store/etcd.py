@@ -11,6 +11,7 @@ import json
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -236,7 +237,12 @@ class EtcdStore:
         before, base, base_version = {*self._texts}, self._revision, self.shared.version
         try:
             await self._put(client, fresh)
-            revision = await client.change([Compare(self._head_key, base)], {self._head_key: head})
+            write_head = partial(client.change, [Compare(self._head_key, base)], {self._head_key: head})
+            try:
+                revision = await write_head()
+            except ServiceError:
+                # The write may have taken effect, or may still do so. A second one decides it.
+                revision = await write_head()
             if revision is None:
                 await self._confirm(client, history, base_version)
                 return

@@ -96,6 +96,25 @@ async def test_a_change_that_was_cut_short_is_ended_by_whoever_comes_next(
         assert files(again) == {"a.yaml": b"A", "c.yaml": b"C"}
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_change_that_was_reported_as_failed_is_never_completed(folder, monkeypatch, restarts):
+    (folder.root / "a.yaml").write_bytes(b"a")
+    broken = Mock(side_effect=OSError(errno.EIO, "input/output error"))
+
+    def undo(_move):
+        if not restarts:
+            monkeypatch.setattr(certs_files, "write", broken)
+        broken()
+
+    monkeypatch.setattr(WritableDirectory, "_read_back", broken)
+    monkeypatch.setattr(module, "_undo_move", undo)
+    with pytest.raises(NotWritable):
+        await folder.replace({"a.yaml": b"A"}, {"a.yaml": digest_of(b"a")})
+    monkeypatch.undo()
+    with (WritableDirectory(folder.root, folder.state, inline) if restarts else folder).unchanging():
+        assert files(folder) == {"a.yaml": b"a"}
+
+
 def test_what_was_begun_and_not_noted_is_swept_up(folder: WritableDirectory) -> None:
     process = subprocess.Popen(["true"])
     process.wait()

@@ -481,7 +481,7 @@ def _finalizer_findings(step: Step, existing: Value) -> tuple[Finding, ...]:
     if not (finalizers := existing["metadata"].get("finalizers")):
         return ()
     message = f"the resource stays in force until its finalizers are removed: {', '.join(finalizers)}"
-    return (Finding(WARNED, Level.WARNING, message, str(step.key), Origin(step.name)),)
+    return (Finding(WARNED, Level.ERROR, message, str(step.key), Origin(step.name)),)
 
 
 def _skip_dry_run(step: Step, client: ObjectClient, reason: str) -> DryRunStepResult:

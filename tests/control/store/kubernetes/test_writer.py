@@ -262,8 +262,9 @@ async def _with_finalizer(cluster: Cluster, store: ClusterStore) -> None:
     deletion = await store.validate(plan_delete([KEY], await store.present([KEY])), ApplyOptions())
     await deletion.write()
     assert cluster.do("GET", f"{GROUP}/shop", None)["metadata"]["deletionTimestamp"]
-    (warning,) = content(deletion)
-    assert warning.endswith("stays in force until its finalizers are removed: example.com/dns")
+    (error,) = content(deletion)
+    assert deletion.found[0].level.name == "ERROR", "only --force deletes it"
+    assert error.endswith("stays in force until its finalizers are removed: example.com/dns")
 
 
 def _define(real: RealCluster) -> None:
