@@ -170,6 +170,16 @@ class StateFiles:
         """Assume that etcd contains no files, so that ``differences`` returns all local files."""
         self.known, self._synced_stamps = {}, {}
 
+    def contents(self) -> dict[str, bytes]:
+        """Return the local files for a new state."""
+        self.assume_empty()
+        # A report needs a lease. Without one it would stay, and every rotation would wait for its control plane.
+        return {
+            name: data
+            for name, data in self.differences().items()
+            if data is not None and not name.startswith(REPORTS_PREFIX)
+        }
+
     def assume_equal(self) -> None:
         """Assume that etcd contains the local files, as it did at the last contact."""
         self.mark_synced(self.differences())
@@ -480,7 +490,7 @@ class StateStore:
             change_log = change_log.with_step(Step.after(change_log.newest, identifier, part))
             puts |= self._history_values(change_log)
         if lines:
-            name = f"log/{round(end):011d}-{identifier}"
+            name = _log_name(end, identifier)
             puts[self.prefix + name] = self.encryption.encrypt(name, lines)
         gone = [folder + name for name, data in part.items() if data is None]
         revision = await self.client.change(compares, puts, gone, leases)
@@ -498,19 +508,37 @@ class StateStore:
 
     async def write_lines(self, lines: Iterable[tuple[bytes, float]]) -> bool:
         """Write any number of log lines, each with the time until which it is kept. Return as ``write``."""
-        for part in split_by_size(lines, lambda each: len(each[0]), MAX_FILE_SIZE):
-            if not await self.write({}, b"".join(line for line, _ in part), max(end for _, end in part)):
+        for text, end in _split_lines(lines):
+            if not await self.write({}, text, end):
                 return False
         return True
 
-    async def initialize(self, contents: Mapping[str, bytes], mesh: str, number: int) -> bool:
-        """Write a complete state. Return False if there already is one."""
+    async def put_lines(self, lines: Iterable[tuple[bytes, float]]) -> None:
+        """Write the log lines of a state that is not in force yet."""
+        for text, end in _split_lines(lines):
+            await self.put_once(_log_name(end, secrets.token_hex(8)), text)
+
+    async def read_keys(self) -> dict[str, bytes]:
+        """Return all keys as they are stored, without the prefix."""
+        return {name: item.value for name, item in (await self.client.get_all(self.prefix)).items()}
+
+    async def write_keys(self, values: Files) -> None:
+        """Write values of ``read_keys``. None deletes a key."""
+        for part in _split_files({self.prefix + name: value for name, value in values.items()}):
+            puts = {key: value for key, value in part.items() if value is not None}
+            await self.client.change((), puts, part.keys() - puts.keys())
+
+    async def initialize(
+        self, contents: Mapping[str, bytes], mesh: str, number: int, replaced: ChangeLog | None = None
+    ) -> bool:
+        """Put a complete state into force in one step. Return False if there is another one than ``replaced``."""
         change_log = ChangeLog(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
         folder, files_of_all = self._folder(change_log), f"{self.prefix}files/"
         for part in _split_files(contents):
             await self.client.change((), self._file_values(folder, part))
         written = self._history_values(change_log)
-        if await self.client.change([Compare(self._latest_key)], written) is None:
+        unchanged = Compare(self._latest_key, value=replaced.newest.id.encode() if replaced else None)
+        if await self.client.change([unchanged], written) is None:
             item, _ = await self.client.get(self._latest_key)
             if item is None or item.value != written[self._latest_key]:
                 await self.client.remove(folder, folder[:-1] + "0")
@@ -571,6 +599,15 @@ class StateStore:
         """Delete expired keys."""
         for kind in ("log/", "used/"):
             await self.client.remove(f"{self.prefix}{kind}0", f"{self.prefix}{kind}{round(now):011d}")
+
+
+def _log_name(end: float, identifier: str) -> str:
+    return f"log/{round(end):011d}-{identifier}"
+
+
+def _split_lines(lines: Iterable[tuple[bytes, float]]) -> Iterator[tuple[bytes, float]]:
+    for part in split_by_size(lines, lambda each: len(each[0]), MAX_FILE_SIZE):
+        yield b"".join(line for line, _ in part), max(end for _, end in part)
 
 
 def _split_files(contents: Files) -> Iterator[dict[str, bytes | None]]:

@@ -207,13 +207,7 @@ class StateCopy:
 
     async def initialize(self) -> bool:
         """Write the state of the directory to etcd. Return False if etcd already has a state."""
-        self.folder.assume_empty()
-        # A report needs a lease. Without one it would stay, and every rotation would wait for its control plane.
-        contents = {
-            name: data
-            for name, data in self.folder.differences().items()
-            if data is not None and not name.startswith(REPORTS_PREFIX)
-        }
+        contents = self.folder.contents()
         mesh = (self.mark.mesh if self.mark is not None else "") or secrets.token_hex(8)
         number = self.mark.number + 1 if self.mark is not None else 1
         if not await self.store.initialize(contents, mesh, number):

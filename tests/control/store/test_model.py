@@ -344,7 +344,8 @@ class ClusterObjects(Store):
             send = partial(real, server, method, path, *arguments)
             if method != "GET" and "serviceentries" in path and "dryRun" not in f"{path}{arguments}" and self.fails():
                 if next(loses_response):
-                    await send()
+                    with suppress(ServiceError):
+                        await send()
                 raise ServiceError("the API server", "does not respond")
             return await send()
 
@@ -357,11 +358,12 @@ class ClusterObjects(Store):
             self.cluster.ask("PATCH", f"{self.ENTRIES}/{name}?fieldManager=kubectl-edit", change)
             self.model = self.read()
 
-    @rule()
-    def back_up_or_restore(self):
-        """A restore into a cluster is not atomic, and becomes another owner of the fields."""
-        self.is_tidy &= self.saved is None
-        super().back_up_or_restore()
+    @rule(failure=FAILURES)
+    def back_up_or_restore(self, failure=NEVER):
+        """A restore becomes another owner of the fields."""
+        is_restore = self.saved is not None
+        super().back_up_or_restore(failure)
+        self.is_tidy &= not is_restore
 
     def restored(self, model):
         return self.model | model
@@ -418,8 +420,10 @@ def test_kubernetes(explore, tmp_path):
         with started(ClusterObjects(cluster)) as store:
             store.apply({"a": "x", "b": "x"}, failure=0)
             store.apply({"a": "y", "b": "y", "c": "y"}, failure=0)
+            store.back_up_or_restore()
             store.delete({"a", "b"}, failure=0)
             store.rollback(1, failure=0)
+            store.back_up_or_restore(failure=0)
         explore(partial(ClusterObjects, cluster), 3, 12)
 
 

@@ -176,6 +176,11 @@ def check_ca(backup: Backup) -> None:
             raise ConfigError("the CA is damaged: ca/key.pem is not the key of ca/root.pem")
 
 
+def differences(wanted: Files, present: Files) -> dict[str, bytes | None]:
+    """The changes that turn the present files into the wanted ones. None removes a file."""
+    return {name: wanted.get(name) for name in sorted({*wanted, *present}) if wanted.get(name) != present.get(name)}
+
+
 def root_ids(state: Files) -> frozenset[str]:
     """The roots that sign, or have signed valid certificates. Two states with a common one belong to one mesh."""
     found = {name.removeprefix("in-use/") for name in state if name.startswith("in-use/")}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -12,10 +13,11 @@ import yaml
 
 from meshd.app.control.backup.archive import Files
 from meshd.app.control.backup.directory import read_stable
+from meshd.app.control.backup.undo import UndoLog
 from meshd.config.documents.text import to_yaml
 from meshd.config.yaml.document import Key
 from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, fetch_optional, list_objects
-from meshd.control.sources.kubernetes.conversion import is_of_mesh, user_written_content
+from meshd.control.sources.kubernetes.conversion import is_of_mesh, text_of, user_written_content
 from meshd.control.sources.kubernetes.kinds import (
     POLICY_GROUPS,
     WATCHED_KINDS,
@@ -24,7 +26,8 @@ from meshd.control.sources.kubernetes.kinds import (
     collection_path,
 )
 from meshd.control.sources.kubernetes.source import discover_resources
-from meshd.control.store.plan import place_of
+from meshd.control.store.kubernetes.writer import ObjectClient
+from meshd.control.store.plan import digest_of, place_of
 from meshd.net.clients.service import ServiceError
 from meshd.units import SECONDS
 
@@ -47,10 +50,13 @@ async def create_namespace(server: ApiServer, namespace: Mapping[str, Any]) -> N
         await server.exchange("POST", "api/v1/namespaces", namespace)
 
 
-def _file_of(resource: Resource, value: Mapping[str, Any]) -> tuple[str, bytes]:
+def _key_of(resource: Resource, value: Mapping[str, Any]) -> Key:
     metadata = value["metadata"]
-    key = Key(resource.group, resource.kind, metadata.get("namespace", ""), metadata["name"])
-    return place_of(key), to_yaml(user_written_content(value), ordered=True).encode()
+    return Key(resource.group, resource.kind, metadata.get("namespace", ""), metadata["name"])
+
+
+def _file_of(resource: Resource, value: Mapping[str, Any]) -> tuple[str, bytes]:
+    return place_of(_key_of(resource, value)), to_yaml(user_written_content(value), ordered=True).encode()
 
 
 def _is_namespace(name: str) -> bool:
@@ -129,19 +135,22 @@ class ClusterConfiguration:
                     raise
         return postponed
 
-    async def write(self, changes: Mapping[str, bytes | None], _present: Files) -> None:
-        """Create or replace the objects."""
+    async def write(self, changes: Mapping[str, bytes | None], _present: Files, undo_log: UndoLog) -> None:
+        """Create or replace the objects. A new namespace stays after a failure, because others may use it already."""
         resources = await self._resources()
         for name, value in _objects(changes):
             if _is_namespace(name):
                 await create_namespace(self.server, value)
-            else:
-                await self._send(resources, value, "")
+                continue
+            if (resource := resources.get(_family_of(value))) is None:
+                raise ServiceError("the API server", f"does not serve the kind of {name} any more", temporary=True)
+            client = ObjectClient(self.server, resource, _key_of(resource, value))
+            undo_log.add(partial(_put_back, client, next(iter(await client.fetch()), None)))
+            await self._send(resources, value, "")
 
     async def _send(self, resources: Mapping[Family, Resource], value: Mapping[str, Any], query: str) -> bool:
         """Create or replace an object. Return False if the server does not know its type."""
-        group = value["apiVersion"].rpartition("/")[0]
-        resource, metadata = resources.get((group, value["kind"])), value["metadata"]
+        resource, metadata = resources.get(_family_of(value)), value["metadata"]
         if resource is None:
             return False
         path = collection_path(value["apiVersion"], metadata.get("namespace", ""), resource.name)
@@ -157,6 +166,16 @@ class ClusterConfiguration:
         return True
 
 
+async def _put_back(client: ObjectClient, before: Mapping[str, Any] | None) -> None:
+    for value in await client.fetch():
+        if before is None or text_of(value) != text_of(before):
+            await client.undo(before, digest_of(text_of(value)))
+
+
+def _family_of(value: Mapping[str, Any]) -> Family:
+    return value["apiVersion"].rpartition("/")[0], value["kind"]
+
+
 def _objects(changes: Mapping[str, bytes | None]) -> Iterable[tuple[str, Any]]:
     """Namespaces come first, and then the policies, so that no route is open without them."""
     objects = [(name, yaml.safe_load(text)) for name, text in changes.items() if text is not None]
@@ -164,4 +183,4 @@ def _objects(changes: Mapping[str, bytes | None]) -> Iterable[tuple[str, Any]]:
 
 
 def _is_policy(value: Mapping[str, Any]) -> bool:
-    return value["apiVersion"].rpartition("/")[0] in POLICY_GROUPS
+    return _family_of(value)[0] in POLICY_GROUPS

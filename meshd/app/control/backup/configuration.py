@@ -6,16 +6,18 @@ import os
 import tempfile
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 
 import attrs
 import trio
 
-from meshd.app.control.backup.archive import Files
+from meshd.app.control.backup.archive import Files, differences
 from meshd.app.control.backup.cluster import ClusterConfiguration
 from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.state import check_unused
+from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes import store as kubernetes
 from meshd.app.control.stores import ETCD_MARK, etcd_client, etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
@@ -32,8 +34,10 @@ Changes = Mapping[str, bytes | None]
 """The new contents of files; None removes one."""
 
 
-def _differences(wanted: Files, present: Files) -> Changes:
-    return {name: wanted.get(name) for name in sorted({*wanted, *present}) if wanted.get(name) != present.get(name)}
+def _inverse(changes: Changes, present: Files) -> tuple[Changes, Files]:
+    """The changes that revert these, and the files that they expect."""
+    written = {name: text for name, text in changes.items() if text is not None}
+    return {name: present.get(name) for name in changes}, written
 
 
 def _digests(changes: Changes, present: Files) -> dict[str, str]:
@@ -48,7 +52,7 @@ class DirectoryConfiguration:
     state: Path
     deps: ProcessDependencies
 
-    select = staticmethod(_differences)
+    select = staticmethod(differences)
 
     @property
     def place(self) -> str:
@@ -76,8 +80,12 @@ class DirectoryConfiguration:
             raise ConfigError(f"the store cannot be written: {files.permission_problem(existing)}", origin=self.place)
         return []
 
-    async def write(self, changes: Changes, present: Files) -> None:
+    async def write(self, changes: Changes, present: Files, undo_log: UndoLog) -> None:
         """Change all files, or on a full disk none."""
+        await self._replace(changes, present)
+        undo_log.add(partial(self._replace, *_inverse(changes, present)))
+
+    async def _replace(self, changes: Changes, present: Files) -> None:
         with tempfile.TemporaryDirectory() as journal:
             directory = WritableDirectory(self.root, Path(journal), self.deps.work)
             await directory.replace(changes, _digests(changes, present))
@@ -90,7 +98,7 @@ class EtcdConfiguration:
     store: EtcdStore
     place: str = "etcd"
 
-    select = staticmethod(_differences)
+    select = staticmethod(differences)
 
     async def read(self) -> Files:
         """The texts that the head names."""
@@ -114,8 +122,12 @@ class EtcdConfiguration:
                 raise ConfigError(f"{name} is larger than {MAX_VALUE_SIZE} bytes, the limit of etcd: use a directory")
         return []
 
-    async def write(self, changes: Changes, present: Files) -> None:
+    async def write(self, changes: Changes, present: Files, undo_log: UndoLog) -> None:
         """Make one change, which `meshd history` shows."""
+        await self._replace(changes, present)
+        undo_log.add(partial(self._replace, *_inverse(changes, present)))
+
+    async def _replace(self, changes: Changes, present: Files) -> None:
         texts = {name: digest_of(text) for name, text in changes.items()}
         self.store.announce(AnnouncedChange("owner", "restore", texts, _digests(changes, present)))
         await self.store.replace(changes, _digests(changes, present))

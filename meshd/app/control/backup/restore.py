@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import attrs
@@ -12,7 +14,6 @@ import attrs
 from meshd import __version__
 from meshd.app.control.backup import rollback
 from meshd.app.control.backup.archive import Backup, Files, root_ids
-from meshd.app.control.backup.cluster import ClusterConfiguration
 from meshd.app.control.backup.configuration import Changes, Configuration, open_configuration
 from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.settings import (
@@ -24,10 +25,12 @@ from meshd.app.control.backup.settings import (
     write_settings,
 )
 from meshd.app.control.backup.state import DirectoryState, RemoteState, open_state
+from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.stores import is_etcd
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.errors import ConfigError, MeshdError
+from meshd.certs import files
+from meshd.errors import ConfigError
 from meshd.text import first_names, format_count
 
 STATE, CONFIGURATION, SETTINGS = REPLACEABLE_PARTS = ("state", "configuration", "settings")
@@ -60,13 +63,22 @@ class Restore:
     _present: Backup = attrs.field(init=False)
     _conflicts: dict[str, str] = attrs.field(factory=dict, init=False)
     """The present data that differs from the backup, by part."""
+    _undo_log: UndoLog = attrs.field(init=False)
+
+    @_undo_log.default
+    def _empty_undo_log(self) -> UndoLog:
+        return UndoLog(self.options.report)
 
     @_present.default
     def _empty_backup(self) -> Backup:
         return Backup(self.deps.wall_clock(), __version__, self.installation.location)
 
     async def run(self) -> list[str]:
-        """Check all parts, and then write them. Return the files that the store cannot accept yet."""
+        """Check all parts, and then write all or none. Return the files that the store cannot accept yet."""
+        async with self._undo_log.block():
+            return await self._restore()
+
+    async def _restore(self) -> list[str]:
         installation, location = self.installation, self.installation.location
         settings = self._plan_settings()
         if location is None:
@@ -92,16 +104,11 @@ class Restore:
             self._approve()
             self._write_settings(settings)
             with installation.as_service():
-                # A control plane with the CA but without the policies would allow everything.
-                await self._write_configuration(store, changes)
-                try:
+                async with self._undo_log.block():
+                    # A control plane with the CA but without the policies would allow everything.
+                    await self._write_configuration(store, changes)
                     if writes_state:
                         await self._write_state(state)
-                except (MeshdError, OSError):
-                    # A remote state may be written despite the error, and then needs its policies.
-                    if isinstance(state, DirectoryState):
-                        await self._undo_configuration(store, changes)
-                    raise
         return postponed
 
     def _plan_settings(self) -> Files:
@@ -177,29 +184,29 @@ class Restore:
     def _write_settings(self, settings: Files) -> None:
         if settings and self.installation.root is not None:
             if not self.options.dry_run:
+                self._undo_log.add(partial(self._undo_settings, self.installation.root, settings))
                 write_settings(self.installation.root, settings, self.backup.permissions)
             self._report(f"the settings: {first_names(sorted(f'/{name}' for name in settings), MAX_LISTED_NAMES)}")
+
+    async def _undo_settings(self, root: Path, settings: Files) -> None:
+        before, now = self._present.settings, read_settings(root)
+        written = {name for name in settings if now.get(name) != before.get(name)}
+        for name in written - before.keys():
+            files.remove(root / name)
+        write_settings(root, {name: before[name] for name in written & before.keys()}, self._present.permissions)
 
     async def _write_configuration(self, store: Configuration, changes: Changes) -> None:
         if changes:
             if not self.options.dry_run:
-                await store.write(changes, self._present.store)
+                await store.write(changes, self._present.store, self._undo_log)
             self._report(f"the configuration in {store.place}: {format_count(len(changes), 'changed file')}")
-
-    async def _undo_configuration(self, store: Configuration, changes: Changes) -> None:
-        if changes and not isinstance(store, ClusterConfiguration):
-            written = {name: text for name, text in changes.items() if text is not None}
-            await store.write({name: self._present.store.get(name) for name in changes}, written)
-            self.options.report(
-                f"put the previous configuration back into {store.place}, because the state cannot be written"
-            )
 
     async def _write_state(self, state: DirectoryState | RemoteState) -> None:
         now, keep_tokens = self.deps.wall_clock(), self.options.keep_tokens
         backup = attrs.evolve(
             self.backup, state=rollback.prepare_state(self.backup.state, now, keep_tokens=keep_tokens)
         )
-        old = "" if self.options.dry_run else await state.write(backup, self.options.suffix)
+        old = "" if self.options.dry_run else await state.write(backup, self.options.suffix, self._undo_log)
         self._report(f"the state in {state.place}" + (f"; the old directory is now {old}" if old else ""))
         for warning in rollback.warnings(self.backup.state, self._present.state, now, keep_tokens=keep_tokens):
             self.options.report(warning)

@@ -3,39 +3,46 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import attrs
 import trio
 
-from meshd.app.control.backup.archive import Backup, Files
+from meshd.app.control.backup.archive import Backup, Files, differences
 from meshd.app.control.backup.cluster import create_namespace, running_control_planes
 from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import LOCATION_FILE, Location, write_location
+from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.control.replication import open_shared_state
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
 from meshd.control import discovery
+from meshd.control.audit import unexpired_lines
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas import receipts, sync
+from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.kubernetes.client import SecretClient
 from meshd.control.replicas.state import REPORTS_PREFIX, is_shared_name
 from meshd.control.store.directory import JOURNAL
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, MeshdError
 
 IN_USE: Final = "a control plane uses this directory: stop it first"
 PROCESS_FILES: Final = frozenset(
     {LOCK_FILE, sync.LOCK, sync.FILE, LOCATION_FILE, JOURNAL, receipts.DIRECTORY, REPORTS_PREFIX.rstrip("/")}
 )
 """The names in a state directory that describe a running process or its place, and not the mesh."""
+RECORD_PREFIXES: Final = ("log/", "used/", "checkpoint/")
+"""The keys of a shared state beside its files."""
 
 
 class StateContent(NamedTuple):
@@ -106,7 +113,7 @@ class DirectoryState:
             and is_locked(store)
         )
 
-    async def write(self, backup: Backup, suffix: str) -> str:
+    async def write(self, backup: Backup, suffix: str, _undo_log: UndoLog) -> str:
         """Replace the directory in one step. Return the new name of the old one; "" if there was none."""
         return self._replace(backup, suffix)
 
@@ -188,20 +195,38 @@ class RemoteState:
         if names:
             raise ConfigError(f"control planes use the state in {self.place}: stop all of them, and wait a minute")
 
-    async def write(self, backup: Backup, _suffix: str) -> str:
-        """Replace the state. Return "", because the old one has no new name."""
+    async def write(self, backup: Backup, _suffix: str, undo_log: UndoLog) -> str:
+        """Replace the state. Return "", because the old one has no new name.
+
+        The files with the CA come last, and in one step, because a waiting control plane uses them at once.
+        """
         async with self._open() as copy:
-            client, prefix = copy.store.client, copy.store.prefix
+            store, mesh = copy.store, backup.mesh or secrets.token_hex(8)
             _write_state(copy.folder.state, backup.state)
-            if isinstance(client, SecretClient):
-                await create_namespace(client.server, {"metadata": {"name": client.namespace}})
-            if await copy.store.has_state():
-                await client.remove(prefix, f"{prefix}\x7f")
-            copy.mark = sync.SyncMark(backup.mesh, 0, "")
-            if not await copy.initialize():
+            if isinstance(store.client, SecretClient):
+                await create_namespace(store.client.server, {"metadata": {"name": store.client.namespace}})
+            (replaced, _), before = await store.read_change_log(), await store.read_keys()
+            undo_log.add(partial(self._put_back, replaced, before))
+            await store.write_keys({name: None for name in before if name.startswith(RECORD_PREFIXES)})
+            await store.put_lines(unexpired_lines(copy.log_path, self.deps.wall_clock()))
+            await Checkpoint.of(copy.folder.state, store, self.deps.work).save()
+            try:
+                is_written = await store.initialize(copy.folder.contents(), mesh, 1, replaced)
+            except MeshdError:
+                # Perhaps only the response is lost, or the removal of the old files has failed.
+                change_log, _ = await store.read_change_log()
+                if change_log is None or change_log == replaced:
+                    raise
+                is_written = change_log.mesh == mesh
+            if not is_written:
                 raise ConfigError(f"a control plane has written its own state to {self.place} at the same time")
-            await Checkpoint.of(copy.folder.state, copy.store, self.deps.work).save()
         return ""
+
+    async def _put_back(self, change_log: ChangeLog | None, keys: Files) -> None:
+        async with self._open() as copy:
+            if (await copy.store.read_change_log())[0] != change_log:
+                raise ConfigError(f"{self.place} has a new state, which needs its policies")
+            await copy.store.write_keys(differences(keys, await copy.store.read_keys()))
 
 
 def open_state(location: Location, directory: Path, deps: ProcessDependencies) -> DirectoryState | RemoteState:

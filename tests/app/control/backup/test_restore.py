@@ -340,7 +340,7 @@ def test_the_settings_get_their_owners_before_etcd_needs_them(tmp_path, monkeypa
     new = attrs.evolve(install(tmp_path / "new"), location=Location(etcd.install(monkeypatch)))
     with pytest.raises(StartError, match="etcd"):
         restore(backup, new)
-    assert files_of(new) == backup.settings
+    assert files_of(new) == {}, "the failed restore is reverted"
     assert [each.kwargs for each in chown.call_args_list[-2:]] == [{"user": os.geteuid()}, {"group": os.getegid()}]
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -16,9 +17,9 @@ from meshd.app.control.replication import open_shared_state
 from meshd.app.control.stores import ETCD_MARK, etcd_of
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.store.etcd import MAX_VALUE_SIZE
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, MeshdError
 from meshd.net.clients.service import ServiceError
-from tests.support.fakes.etcd import FakeEtcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
 
@@ -144,6 +145,62 @@ async def test_a_restore_deletes_no_object_and_changes_no_namespace(autojump_clo
     assert [cluster.objects[path]["spec"]["of"] for path in paths] == ["cluster", "cluster", "backup"]
     assert cluster.objects[POLICY]["metadata"]["finalizers"] == ["helm"]
     assert await restore(in_cluster, store=store) == [], "a second run finds no conflict"
+
+
+class FailingWrite:
+    """Lets one write fail, before or after it takes effect."""
+
+    def __init__(self, monkeypatch, *, loses_response):
+        self.writes_left, self._loses_response = -1, loses_response
+        for owner, name in ((FakeClient, "change"), (FakeClient, "remove"), (FakeCluster, "exchange")):
+            monkeypatch.setattr(owner, name, self._wrap(getattr(owner, name)))
+
+    def _wrap(self, real):
+        async def call(client, first, second, *rest, **options):
+            if first != "GET" and "dryRun" not in second:
+                self.writes_left -= 1
+                if self.writes_left == -1:
+                    if self._loses_response:
+                        await real(client, first, second, *rest, **options)
+                    raise ServiceError("the server", "does not respond")
+            return await real(client, first, second, *rest, **options)
+
+        return call
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loses_response", [False, True])
+@pytest.mark.parametrize("is_cluster", [False, True])
+async def test_a_restore_is_complete_or_changes_nothing_whichever_write_fails(
+    autojump_clock, monkeypatch, cluster, in_etcd, in_cluster, store, is_cluster, loses_response
+):
+    installation = in_cluster if is_cluster else in_etcd
+    failing = FailingWrite(monkeypatch, loses_response=loses_response)
+    new = {"state": STATE | {"services.json": b"new"}, "mesh": "new", "store": store}
+    old = {"state": {"in-use/old": b"1", "audit.log": b"", "domains/a": b"old"}, "mesh": "old"}
+    old["store"] = {
+        name: text if "Namespace" in name else text.replace(b"backup", b"old")
+        for name, text in store.items()
+        if "Gateway" not in name
+    }
+
+    async def read():
+        backup = await create_backup(installation, DEPS)
+        return {part: getattr(backup, part) for part in new}
+
+    for number in count():
+        cluster.objects.pop(ROUTE, None)
+        await restore(installation, "state", "configuration", **old)
+        expected, failing.writes_left = await read(), number
+        with suppress(MeshdError, ExceptionGroup):
+            await restore(installation, "state", "configuration", **new)
+            expected = new
+        has_failed, failing.writes_left = failing.writes_left < 0, -1
+        assert await read() == expected, number
+        if not has_failed:
+            break
+    assert expected is new
+    assert number > 5
 
 
 async def test_objects_wait_for_their_type_and_for_the_webhook(autojump_clock, cluster, in_cluster, store):
