@@ -585,6 +585,7 @@ spec:
           valueFrom: {configMapKeyRef: {name: meshd-gateway, key: MESHD_GATEWAY_CA_HASH}}
         - {name: HOME, value: /var/lib/meshd}
         - {name: MESHD_RUNTIME_DIR, value: /var/lib/meshd/run}
+        - {name: MESHD_GATEWAY_PROXY_CONFIG, valueFrom: {fieldRef: {fieldPath: "metadata.annotations['proxy.istio.io/config']"}}}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

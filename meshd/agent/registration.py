@@ -135,8 +135,9 @@ class ProxyRegistrar:
             Unreachable, ControlError, IdentityError, ConfigError: the proxy is not registered.
         """
         wanted = registration = self._registration()
-        if wanted.ports:
+        if wanted.ports or wanted.topology is not None:
             # Without its ports, a container would leave its service for a moment.
+            # Without its topology, a gateway would check the wrong client address.
             self._format = FORMAT
         if wanted.group and self._format == FIRST_FORMAT:
             # The control plane has rejected the unknown group. Until it is upgraded, this proxy gets no requests.

@@ -10,8 +10,10 @@ import attrs
 from meshd.app.limits import Setting
 from meshd.app.proxy.probes import AppProbes
 from meshd.net.address import Address
+from meshd.protocol.messages.scraping import ScrapingSettings
 
 if TYPE_CHECKING:
+    from meshd.protocol.messages.proxy import GatewayTopology
     from meshd.protocol.snapshot.root import Probe
 
 
@@ -111,6 +113,7 @@ class ProxySettings:
     admin: ListenAddress = ListenAddress.default("127.0.0.1", 15000)
     health: ListenAddress = ListenAddress.default("", 15021)
     stats: ListenAddress = ListenAddress.default("", 15090)
+    scraping: ScrapingSettings = ScrapingSettings()
     logging: Logging = Logging()
     drain_timeout: float | None = None
     """None without the flag: the mesh's settings apply, or else ``DRAIN_TIMEOUT``."""
@@ -274,6 +277,7 @@ class GatewaySettings(ProxySettings):
     """Orders the certificates of servers that name none; None: they need one."""
     published: str = ""
     """The resources of ``--publish`` as YAML. They apply in addition to ``config``."""
+    topology: GatewayTopology | None = None
 
     @property
     def is_standalone(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Annotated, NamedTuple
 
@@ -36,6 +37,15 @@ PortsOption = Annotated[
     ),
 ]
 NameOption = Annotated[str, parsers.name_option("--name", help="The name of the gateway's workload.")]
+ProxyConfigOption = Annotated[
+    str,
+    typer.Option(
+        "--proxy-config",
+        metavar="YAML",
+        help="Settings of this gateway alone, as in the annotation proxy.istio.io/config: "
+        "'gatewayTopology: {numTrustedProxies: 1}'.",
+    ),
+]
 
 
 class PublishFlags(NamedTuple):
@@ -102,6 +112,7 @@ def gateway(
     namespace: shared.NamespaceOption = "istio-system",
     service_account: shared.ServiceAccountOption = "",
     label: shared.LabelsOption = None,
+    proxy_config: ProxyConfigOption = "",
     acme_flags: AcmeFlags,
     proxy_flags: shared.ProxyFlags,
 ) -> None:
@@ -143,4 +154,19 @@ def gateway(
     )
     from meshd.app.proxy.gateway import run
 
-    run(proxy_flags.apply_to(settings))
+    run(proxy_flags.apply_to(*_with_proxy_config(settings, proxy_config)))
+
+
+def _with_proxy_config(settings: GatewaySettings, text: str) -> tuple[GatewaySettings, Mapping[str, str]]:
+    """The settings with the topology of ``--proxy-config``, and its ``proxyMetadata``."""
+    if not text:
+        return settings, {}
+    from meshd.control.kubernetes.injection.annotations import CONFIG, proxy_settings, unused_gateway_settings
+
+    try:
+        own = proxy_settings({CONFIG: text}, {})
+    except ConfigError as error:
+        raise typer.BadParameter(error.message, param_hint="--proxy-config") from error
+    for problem in unused_gateway_settings({CONFIG: text}):
+        print(f"meshd: warning: --proxy-config: {problem}", file=sys.stderr)
+    return attrs.evolve(settings, topology=own.topology), own.metadata

@@ -372,6 +372,8 @@ def test_the_gateway_is_what_the_injection_would_make(values) -> None:
                 assert own[field] == other[field]
     own, other = template["spec"]["containers"][0], injected["spec"]["containers"][0]
     assert [each for each in other["env"] if each not in own["env"]] == []
+    annotation = {"fieldRef": {"fieldPath": "metadata.annotations['proxy.istio.io/config']"}}
+    assert {"name": "MESHD_GATEWAY_PROXY_CONFIG", "valueFrom": annotation} in own["env"]
     flags = {f"{flag}={value}" for flag, value in zip(other["args"][1::2], other["args"][2::2], strict=True)}
     assert flags ^ set(own["args"][1:]) == {
         *("--ca-hash=pin", "--log-level=info", "--limit=drain-grace=5s", "--limit=drain-grace=$(DRAIN_GRACE)")

@@ -174,6 +174,7 @@ spec:
           valueFrom: {configMapKeyRef: {name: {{ $name }}, key: MESHD_GATEWAY_CA_HASH}}
         {{- $paths := dict "HOME" "/var/lib/meshd" "MESHD_RUNTIME_DIR" "/var/lib/meshd/run" }}
         {{- $fields := dict "POD_NAMESPACE" "metadata.namespace" "SERVICE_ACCOUNT" "spec.serviceAccountName" "POD_IP" "status.podIP" "NODE_NAME" "spec.nodeName" }}
+        {{- $_ := set $fields "MESHD_GATEWAY_PROXY_CONFIG" (quote "metadata.annotations['proxy.istio.io/config']") }}
         {{- include "meshd.env" (list $paths $fields $values.env) }}
         ports:
         - {name: http-envoy-prom, containerPort: 15090, protocol: TCP}

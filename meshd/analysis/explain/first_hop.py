@@ -7,6 +7,7 @@ from typing import Final
 
 import attrs
 
+from meshd.analysis.analyzers.istio.annotations import topology_of
 from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.names import described_workload, running_proxy, similar_proxy
 from meshd.analysis.explain.request import Call, ExplainRequest, InvalidRequestSpec, Tls
@@ -80,7 +81,13 @@ def _gateway_scope(request: ExplainRequest, proxies: GatewayProxies, workload: K
     labels = request.labels or tuple(workload.labels.items())
     address = request.proxy_ip or address_of(workload)
     return ProxyAttributes(
-        "gateway", namespace or workload.namespace, account_of(workload), workload.name, labels, address
+        "gateway",
+        namespace or workload.namespace,
+        account_of(workload),
+        workload.name,
+        labels,
+        address,
+        topology=topology_of(workload),
     )
 
 

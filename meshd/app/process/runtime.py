@@ -275,7 +275,7 @@ def listen(deps: ProcessDependencies, listening: ListenAddress, flag: str) -> Li
         deps: The network, and the sockets from a predecessor.
         listening: The address. If it is only a default, a socket of systemd, the address of a predecessor, or the
             next free port may replace it.
-        flag: The name of the flag, for messages: ``admin``.
+        flag: The name of the flag or variable, for messages: ``admin``.
 
     Raises:
         StartError: the requested address is not available (exit code 78).
@@ -294,7 +294,8 @@ def listen(deps: ProcessDependencies, listening: ListenAddress, flag: str) -> Li
         except OSError as error:
             if error.errno == errno.EADDRINUSE and candidate != candidates[-1]:
                 continue
-            raise StartError(f"--{flag} {candidate}: {_bind_error_reason(error, fixed=listening.fixed)}") from error
+            option = flag if flag.isupper() else f"--{flag}"
+            raise StartError(f"{option} {candidate}: {_bind_error_reason(error, fixed=listening.fixed)}") from error
         if address.port not in (0, listener.address.port):
             hint = OFFSET_HINT if flag in OFFSET_HINT_FLAGS else ""
             logger.warning("port %d is in use; %s listens at %s%s", address.port, flag, listener.address, hint)

@@ -102,6 +102,7 @@ class GatewayRole:
             # The same label as with a control plane, because policies often select a gateway by ``app``.
             labels=tuple(sorted({"app": workload.service, **dict(workload.labels)}.items())),
             envoy=bool(self.settings.envoy),
+            topology=self.settings.topology,
         )
         paths = tuple(str(path) for path in self.settings.config)
         agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
@@ -127,6 +128,7 @@ class GatewayRole:
             labels=workload.labels,
             release=__version__,
             envoy=bool(self.settings.envoy),
+            topology=self.settings.topology,
         )
         identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         return control.create_control_feed(access, identity, self.settings, deps, proxy)

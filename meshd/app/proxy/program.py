@@ -234,6 +234,10 @@ class Proxy:
             proxy_nursery.start_soon(self._report_ready, engine, feed)
             proxy_nursery.start_soon(self._expire_series)
             proxy_nursery.start_soon(self._report_certificates)
+            if self.settings.scraping.certificate_directory:
+                from meshd.app.proxy.scraping import output_certificates
+
+                proxy_nursery.start_soon(output_certificates, self.settings.scraping, feed.identity)
             await self._quit.wait()
             await self.drain()
             proxy_nursery.cancel_scope.cancel()
@@ -560,6 +564,18 @@ class Proxy:
             servers.append(
                 ("istio-agent", self.istio_agent, health_server(unready_reason, timers, more=pages, names=names))
             )
+        scraping = self.settings.scraping
+        for _, _, server in servers if scraping.localhost_only else ():
+            server.restrict_metrics()
+        if scraping.secure_port or scraping.secure_merged_port:
+            from meshd.app.proxy.scraping import secure_servers
+
+            servers += secure_servers(scraping, engine, feed.identity, overrides, health_pages)
+        return self._listen(deps, servers)
+
+    def _listen(
+        self, deps: ProcessDependencies, servers: Sequence[tuple[str, ListenAddress, PageServer]]
+    ) -> list[tuple[PageServer, Listener]]:
         bound: list[tuple[PageServer, Listener]] = []
         for flag, listening, server in servers:
             listener = listen(deps, listening, flag)

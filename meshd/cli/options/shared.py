@@ -11,7 +11,8 @@ option, at the position of that parameter.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable, Iterator
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import wraps
 from inspect import Parameter
 from pathlib import Path
@@ -24,6 +25,7 @@ from meshd.app.limits import Setting
 from meshd.app.process.resources import AUTO
 from meshd.app.settings import ControlAccess, ListenAddress, Logging, ProxySettings
 from meshd.cli.options import parsers
+from meshd.protocol.messages.scraping import scraping_settings
 
 AdminOption = Annotated[
     ListenAddress | None,
@@ -328,8 +330,8 @@ class ProxyFlags(NamedTuple):
     log_format: LogFormatOption = "text"
     log_level: LogLevelOption = "info"
 
-    def apply_to(self, settings: Settings) -> Settings:
-        """The settings with the values of these flags."""
+    def apply_to(self, settings: Settings, metadata: Mapping[str, str] | None = None) -> Settings:
+        """The settings with the values of these flags and of Istio's variables, which ``metadata`` overrides."""
         for flag, value in (
             ("--adapters", self.adapters),
             ("--lists", self.lists),
@@ -345,6 +347,7 @@ class ProxyFlags(NamedTuple):
             settings = with_port_offset(settings, self.port_offset)
         return attrs.evolve(
             settings,
+            scraping=scraping_settings({**os.environ, **(metadata or {})}),
             limits=tuple(self.limit or ()),
             workers=self.workers if self.workers is not None else AUTO if self.envoy else 1,
             logging=Logging(self.log_format, self.log_level, self.access_log),

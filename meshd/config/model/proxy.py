@@ -17,7 +17,7 @@ from meshd.config.kinds.networking.entries import ReadinessProbe, WorkloadGroup
 from meshd.config.model.discovery.localities import CLUSTER, locality_of
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import WORKLOAD_NAME
+from meshd.protocol.messages.proxy import WORKLOAD_NAME, GatewayTopology
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import Probe
@@ -64,6 +64,7 @@ class ProxyAttributes:
     """Whether it wants the services of a large mesh in packs."""
     ambient: bool = False
     """Whether its workload runs in ambient mode. The compiler sets this."""
+    topology: GatewayTopology | None = None
 
     @property
     def identity(self) -> str:

@@ -14,11 +14,13 @@ import attrs
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.mesh.proxy_config import ForwardClientCertDetails, ProxyProtocolConfiguration, Topology
 from meshd.config.kinds.networking.proxies import ProxyConfig
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.yaml.document import Document
+from meshd.protocol.messages.proxy import GatewayTopology
 
 ROOT_NAMESPACE: Final = "istio-system"
 """The default root namespace. It contains the mesh's configuration, and its policies apply to the whole mesh."""
@@ -50,6 +52,9 @@ def settings_for(
         proxy_configs: All ProxyConfigs, the oldest first. Their ``environmentVariables`` have the name ``proxyMetadata`` in
             ``defaultConfig``.
     """
+    if scope.topology is not None:
+        topology = _merge_topology(config.defaultConfig.gatewayTopology or Topology(), scope.topology)
+        config = attrs.evolve(config, defaultConfig=attrs.evolve(config.defaultConfig, gatewayTopology=topology))
     applicable = tuple(_applicable_configs(scope, config.rootNamespace, tuple(proxy_configs)))
     if not any(each.environmentVariables or each.concurrency is not None for each in applicable):
         return config
@@ -59,6 +64,15 @@ def settings_for(
         concurrency = concurrency if each.concurrency is None else each.concurrency
     proxies = attrs.evolve(config.defaultConfig, proxyMetadata=Map(metadata), concurrency=concurrency)
     return attrs.evolve(config, defaultConfig=proxies)
+
+
+def _merge_topology(default: Topology, own: GatewayTopology) -> Topology:
+    has_header = default.proxyProtocol is not None if own.proxy_protocol is None else own.proxy_protocol
+    return Topology(
+        default.numTrustedProxies if own.trusted_proxies is None else own.trusted_proxies,
+        ForwardClientCertDetails(own.client_cert or default.forwardClientCertDetails),
+        ProxyProtocolConfiguration() if has_header else None,
+    )
 
 
 def concurrency_values(
@@ -74,6 +88,20 @@ def concurrency_values(
     values.sort(key=lambda each: (not each[1], not each[0]))
     default = config.defaultConfig.concurrency
     return tuple(values) if default is None else (*values, ("", Map(), default))
+
+
+@attrs.frozen
+class ProxyVariables:
+    """Finds the environment variables that ProxyConfigs give to a workload."""
+
+    root: str
+    proxy_configs: tuple[NamedResource[ProxyConfig], ...]
+
+    def __call__(self, namespace: str, labels: Mapping[str, str]) -> dict[str, str]:
+        """The variables of a workload."""
+        scope = ProxyAttributes(namespace=namespace, labels=labels.items())
+        configs = _applicable_configs(scope, self.root, self.proxy_configs)
+        return {name: value for each in configs for name, value in each.environmentVariables.items()}
 
 
 def _applicable_configs(

@@ -179,6 +179,7 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         group=registration.group,
         envoy=registration.envoy,
         dns=registration.dns,
+        topology=registration.topology,
     )
 
 

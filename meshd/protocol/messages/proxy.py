@@ -37,6 +37,7 @@ MAX_SITES = 32
 """The maximum number of hosts that one container publishes."""
 WORKLOAD_NAME = "service.istio.io/workload-name"
 """The label with the name of a workload in telemetry. Both ends of a call must use the same name."""
+CLIENT_CERT_DETAILS = ("UNDEFINED", "SANITIZE", "FORWARD_ONLY", "APPEND_FORWARD", "SANITIZE_SET", "ALWAYS_FORWARD_ONLY")
 MAX_WORKERS = 256
 """The highest value of a proxy's ``--workers``."""
 MAX_REASON_LENGTH = 512
@@ -130,6 +131,15 @@ class ContainerPort:
 
 
 @attrs.frozen
+class GatewayTopology:
+    """The ``gatewayTopology`` of one gateway. For a field with its default value, that of the mesh applies."""
+
+    trusted_proxies: int | None = attrs.field(default=None, validator=attrs.validators.optional(between(0, 2**32 - 1)))
+    client_cert: str = attrs.field(default="", validator=one_of("", *CLIENT_CERT_DETAILS))
+    proxy_protocol: bool | None = None
+
+
+@attrs.frozen
 class Registration:
     """A running proxy. Its certificate has the namespace and the service account."""
 
@@ -167,6 +177,7 @@ class Registration:
     """The hosts at which gateways publish the first of ``ports``."""
     dns: bool = False
     """Whether the sidecar answers the DNS queries of its application."""
+    topology: GatewayTopology | None = None
 
     @property
     def failure(self) -> str:

@@ -194,6 +194,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 7, "HttpManager.disabled_upgrades", protects=False),
     # The compiler gives older proxies no such listeners.
     Feature("", 8, "Listener.service", "Listener.addresses", protects=True),
+    Feature("gatewayTopology for one gateway", 8, "Registration.topology", protects=True),
     Feature("", 8, "Registration.dns", "Listener.kept_addresses", protects=False),
 )
 

@@ -89,12 +89,27 @@ class AllowedHosts:
 class PageServer:
     """Serves a fixed table of paths. ``serve`` belongs in the nursery of the process."""
 
-    def __init__(self, routes: Mapping[str, Action], timers: Timers, *, names: AllowedHosts | None = None) -> None:
-        """``names``: the accepted host names; None: all."""
+    def __init__(
+        self,
+        routes: Mapping[str, Action],
+        timers: Timers,
+        *,
+        names: AllowedHosts | None = None,
+        handshake: Callable[[net.Connection], Awaitable[net.Connection]] | None = None,
+    ) -> None:
+        """``names``: the accepted host names; None: all. ``handshake``: starts TLS on each connection."""
+        self._handshake = handshake
+        self._remote_handler = self.handle
         self._routes = routes
         self._timers = timers
         self._names = names
         self._open_connections = 0
+
+    def restrict_metrics(self) -> None:
+        """Refuse the pages with metrics to clients on other hosts."""
+        refusal = Action(lambda _query: Page(b"only requests from localhost are allowed\n", 403))
+        routes = {path: refusal if path in METRICS_PATHS else each for path, each in self._routes.items()}
+        self._remote_handler = PageServer(routes, self._timers, names=self._names).handle
 
     async def serve(
         self,
@@ -122,7 +137,10 @@ class PageServer:
 
     async def _serve_connection(self, connection: net.Connection, drain: Drain) -> None:
         try:
-            await serve_connection(connection, self.handle, timers=self._timers, limits=ADMIN_LIMITS, drain=drain)
+            handler = self.handle if is_loopback(connection.peer.host) else self._remote_handler
+            if self._handshake is not None:
+                connection = await self._handshake(connection)
+            await serve_connection(connection, handler, timers=self._timers, limits=ADMIN_LIMITS, drain=drain)
         except (MeshdError, OSError) as error:
             _log.debug("connection ended", extra={"reason": str(error)})
         finally:
@@ -215,6 +233,7 @@ def _host_of(authority: bytes) -> str:
 
 LEVELS = ("debug", "info", "warning", "error", "critical")
 STATS = "/stats/prometheus"
+METRICS_PATHS = (STATS, "/stats", "/metrics")
 READY_TIMEOUT = 2 * SECONDS
 """Shorter than the time limit of the startup probe that injection adds."""
 _JSON = "application/json"

@@ -15,23 +15,39 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS
+from meshd.config.compiler.http import HTTP_10
 from meshd.config.kinds.conversion import Converter
 from meshd.config.kinds.fields import FALSE, TRUE
+from meshd.config.kinds.gateway_api.gateway import Gateway
+from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.proxy_config import ProxyConfig
+from meshd.config.kinds.networking.proxies import ProxyConfig as ProxyConfigResource
 from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import NOT_SUPPORTED, Code
-from meshd.config.model.discovery.kubernetes import known_workload
-from meshd.config.validation.mesh import check_proxy_config
+from meshd.config.model.discovery.kubernetes import KnownWorkload, known_workload
+from meshd.config.model.gateway_api.infrastructure import MANAGED, proxy_annotations
+from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
+from meshd.config.validation.mesh import DNS_AUTO_ALLOCATE, check_proxy_config
 from meshd.config.yaml.document import Document, Path
 from meshd.config.yaml.parser import parse
 from meshd.control.kubernetes.injection.annotations import (
+    CONFIG,
     INTERCEPTION_MODES,
+    TEMPLATES,
+    is_gateway,
     is_interface_name,
     is_port,
+    proxy_settings,
+    unused_gateway_settings,
     unused_settings,
+    variable_problem,
 )
+from meshd.control.kubernetes.injection.pod import PROXY_KIND
 from meshd.errors import ConfigError
 from meshd.protocol.messages import ambient
+from meshd.protocol.messages.proxy import GatewayTopology
+from meshd.protocol.messages.scraping import scraping_settings
 
 MISPLACED: Final = Code(
     "IST0107",
@@ -254,6 +270,8 @@ ANNOTATIONS: Final[dict[str, Annotation]] = {
 
 SET_BY_ISTIO: Final = frozenset({"gateway.istio.io/controller-version", "istio.io/rev", "sidecar.istio.io/status"})
 """Annotations that Istio itself sets, on any kind."""
+READ_BY_PROMETHEUS: Final = frozenset({"prometheus.istio.io/secure-port", "prometheus.istio.io/secure-envoy-port"})
+"""Istio's scrape jobs read these, but its list of annotations lacks them."""
 SET_BY_CNI: Final = frozenset(
     {
         "sidecar.istio.io/interceptionMode",
@@ -276,10 +294,11 @@ SET_BY_CNI: Final = frozenset(
 @for_each("Namespace", "Service", "Pod", "Deployment", unreadable=True)
 def invalid_annotations(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds annotations that are unknown, deprecated, on the wrong kind, or invalid."""
-    if not _is_kubernetes_kind(document):
+    # All objects of a Gateway get its annotations, whatever kind they are meant for.
+    if not _is_kubernetes_kind(document) or (MANAGED in document.labels and document.kind != "Pod"):
         return
     for name, value in document.annotations.items():
-        if not has_istio_prefix(name) or name in SET_BY_ISTIO:
+        if not has_istio_prefix(name) or name in SET_BY_ISTIO or name in READ_BY_PROMETHEUS:
             continue
         path: Path = ("metadata", "annotations", name)
         annotation = ANNOTATIONS.get(name)
@@ -316,12 +335,73 @@ def unused_annotations(context: AnalyzerContext, document: Document) -> Iterator
     is_tproxy = is_ambient or config.defaultConfig.interceptionMode == "TPROXY"
     try:
         settings = tuple(unused_settings(workload.annotations, is_tproxy=is_tproxy))
+        if PROXY_KIND in workload.labels and not is_gateway(workload.annotations):
+            own = ((CONFIG, text) for text in unused_gateway_settings(workload.annotations))
+            settings = (*(each for each in settings if each[0] != CONFIG), *own)
     except ConfigError as error:
         # For a Pod, ``invalid_annotations`` reports this.
         if not workload.is_pod:
             yield INVALID.problem(path, f"injection refuses these pods: {error}")
         return
     yield from (NOT_SUPPORTED.problem((*path, name), f'"{name}": {text}') for name, text in settings)
+
+
+def topology_of(workload: KnownWorkload) -> GatewayTopology | None:
+    """The topology in the annotation of a gateway's pods; None also if it is invalid."""
+    try:
+        return proxy_settings(workload.annotations, {}).topology
+    except ConfigError:
+        return None
+
+
+@analyzer("meshd.GatewayAnnotations", "proxy settings of a Gateway reach its proxies", NOT_SUPPORTED, INVALID)
+@for_each(Gateway)
+def unused_gateway_annotations(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds proxy settings of a Gateway of the Gateway API that have no effect."""
+    text = proxy_annotations(document).get(CONFIG)
+    if text is None:
+        return
+    parent: Path = ("metadata",) if document.annotations.get(CONFIG) == text else ("spec", "infrastructure")
+    path: Path = (*parent, "annotations", CONFIG)
+    try:
+        problems = [problem for _, problem in unused_settings({CONFIG: text, TEMPLATES: "gateway"})]
+    except ConfigError as error:
+        yield INVALID.problem(path, f'"{CONFIG}": {error.message}')
+        return
+    # Only a cluster writes a status, and only there the control plane starts proxies.
+    if not context.complete and (not document.status or decided_own_proxies(document) is False):
+        problems = [
+            "it has no effect, because the control plane starts no proxies for this Gateway; set it at the gateway that serves it"
+        ]
+    yield from (NOT_SUPPORTED.problem(path, f'"{CONFIG}": {problem}') for problem in problems)
+
+
+@analyzer("meshd.ProxyVariables", "variables of MeshConfig and of ProxyConfigs have an effect", NOT_SUPPORTED)
+@for_each(ConfigMap, ProxyConfigResource)
+def unused_variables(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds variables for proxies that nothing reads."""
+    resource = document.resource
+    if isinstance(resource, ProxyConfigResource):
+        path, variables = ("spec", "environmentVariables"), resource.environmentVariables
+    elif resource.mesh is not None:
+        path, variables = ("data", "mesh"), resource.mesh.defaultConfig.proxyMetadata
+    else:
+        return
+    try:
+        scraping_settings(variables)
+    except ConfigError as error:
+        yield NOT_SUPPORTED.problem(path, f"injection refuses pods, because {error.message}")
+    for name in variables:
+        problem = "" if name in {"", DNS_AUTO_ALLOCATE, *HTTP_10} else variable_problem(name)
+        if problem and name not in context.derived(_telemetry_words):
+            yield NOT_SUPPORTED.problem(path, problem)
+
+
+def _telemetry_words(context: AnalyzerContext) -> frozenset[str]:
+    """The words in all settings of logs and traces, which can name a variable in many places."""
+    config, telemetries = context.mesh.config, [each.resource for each in context.all(Telemetry)]
+    settings = (config.accessLogFormat, config.extensionProviders, config.defaultConfig.tracing, telemetries)
+    return frozenset(re.findall(r"\w+", repr(settings)))
 
 
 @analyzer("maturity.AlphaAnalyzer", "no annotation belongs to an alpha feature", ALPHA, offline=True, on_request=True)

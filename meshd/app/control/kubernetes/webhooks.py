@@ -15,7 +15,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.mesh.config import MeshConfig
-from meshd.config.model.settings import concurrency_values
+from meshd.config.model.settings import ProxyVariables, concurrency_values
 from meshd.config.yaml.document import Document
 from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
 from meshd.control.ca.issuer import ControlIdentity
@@ -105,6 +105,7 @@ def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar
         is_tproxy=config.defaultConfig.interceptionMode == "TPROXY",
         drain_grace=config.defaultConfig.terminationDrainDuration,
         concurrency=concurrency_values(config, mesh.proxy_configs if mesh is not None else ()),
+        variables_of=ProxyVariables(config.rootNamespace, tuple(mesh.proxy_configs) if mesh is not None else ()),
         capture=settings.capture,
         ambient=config.ambientOnSidecars,
         resources=parse_resources(settings.proxy_resources) if settings.proxy_resources else DEFAULT_RESOURCES,

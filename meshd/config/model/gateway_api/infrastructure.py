@@ -91,7 +91,7 @@ def proxy_labels(gateway: Document) -> Labels:
 
 def proxy_annotations(gateway: Document) -> Labels:
     """The annotations of the proxies. Those of the Gateway itself change often, and each change would restart the proxies."""
-    prefixes = (PROXY_PREFIX, "meshd.dev/envoy")
+    prefixes = (PROXY_PREFIX, "proxy.istio.io/config", "meshd.dev/envoy")
     settings = {name: value for name, value in gateway.annotations.items() if name.startswith(prefixes)}
     return Map({**settings, **_inherited_metadata(_infrastructure(gateway).annotations)})
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
@@ -17,7 +17,8 @@ import yaml
 from meshd.control.kubernetes.injection.selection import AGENT_PORT, HEALTH_PORT, STATS_PORT
 from meshd.durations import parse_duration
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import MAX_WORKERS
+from meshd.protocol.messages.proxy import CLIENT_CERT_DETAILS, MAX_WORKERS, GatewayTopology
+from meshd.protocol.messages.scraping import SCRAPING_VARIABLES, scraping_settings
 
 Annotations = Mapping[str, str]
 
@@ -42,7 +43,14 @@ LOG_LEVELS: Final = {
 USED_FIELDS: Final = frozenset(
     {"concurrency", "holdApplicationUntilProxyStarts", "interceptionMode", "proxyMetadata", "terminationDrainDuration"}
 )
-"""The fields of ``CONFIG`` that have an effect."""
+"""The fields of ``CONFIG`` that have an effect on every injected proxy."""
+TOPOLOGY: Final = "gatewayTopology"
+TOPOLOGY_FIELDS: Final = ("numTrustedProxies", "forwardClientCertDetails", "proxyProtocol")
+USED_VARIABLES: Final = frozenset(
+    {DNS_CAPTURE, *SCRAPING_VARIABLES, "SSL_CERT_DIR", "SSL_CERT_FILE", "TMPDIR"}
+    | {"HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"}
+)
+"""The entries of ``proxyMetadata`` that have an effect, besides the variables of flags."""
 WITHOUT_EFFECT: Final = frozenset(
     {
         "readiness.status.sidecar.istio.io/applicationPorts",
@@ -127,6 +135,7 @@ class ProxySettings:
     workers: str
     """The value of ``--workers``; "" for the default."""
     holds_application: bool
+    topology: GatewayTopology | None
 
     @property
     def captures_dns(self) -> bool:
@@ -154,7 +163,41 @@ def proxy_settings(
     except (TypeError, ValueError, OverflowError) as error:
         raise annotation_error(CONFIG, f"terminationDrainDuration or concurrency is invalid: {error}") from error
     holds_application = parse_bool(config.get("holdApplicationUntilProxyStarts"), default=holds)
-    return ProxySettings({**mesh_metadata, **_proxy_metadata(config)}, mode, drain_duration, workers, holds_application)
+    metadata = _proxy_metadata(config)
+    try:
+        scraping_settings(metadata)
+    except ConfigError as error:
+        raise annotation_error(CONFIG, error.message) from error
+    return ProxySettings(
+        {**mesh_metadata, **metadata}, mode, drain_duration, workers, holds_application, _topology(config)
+    )
+
+
+def _topology_fields(config: Mapping[str, Any]) -> dict[str, Any]:
+    fields = config.get(TOPOLOGY) or {}
+    if not isinstance(fields, dict):
+        raise annotation_error(CONFIG, f"{TOPOLOGY} needs fields, as in `numTrustedProxies: 1`")
+    return _with_camel_case(fields)
+
+
+def _topology(config: Mapping[str, Any]) -> GatewayTopology | None:
+    fields = _topology_fields(config)
+    count, details, header = map(fields.get, TOPOLOGY_FIELDS)
+    if count is not None and not re.fullmatch(r"[0-9]{1,9}", str(count)):
+        raise annotation_error(CONFIG, "numTrustedProxies needs a whole number from 0")
+    if details is not None and details not in CLIENT_CERT_DETAILS:
+        raise annotation_error(CONFIG, f"forwardClientCertDetails needs one of {', '.join(CLIENT_CERT_DETAILS)}")
+    if header not in (None, {}):
+        raise annotation_error(CONFIG, "proxyProtocol needs {} to require the header, or null to turn it off")
+    has_header = header is not None if "proxyProtocol" in fields else None
+    topology = GatewayTopology(None if count is None else int(count), details or "", has_header)
+    return None if topology == GatewayTopology() else topology
+
+
+def topology_config(annotations: Annotations) -> str:
+    """Return the value of ``--proxy-config`` for valid annotations. Injection itself applies the other fields."""
+    fields = _topology_fields(_proxy_config(annotations))
+    return json.dumps({TOPOLOGY: {name: fields[name] for name in TOPOLOGY_FIELDS if name in fields}})
 
 
 def _proxy_config(annotations: Annotations) -> dict[str, Any]:
@@ -170,7 +213,11 @@ def _proxy_config(annotations: Annotations) -> dict[str, Any]:
         raise annotation_error(CONFIG, f"the value is not YAML: {' '.join(str(error).split())}") from error
     if not isinstance(config, dict):
         raise annotation_error(CONFIG, "expected the fields of a ProxyConfig, as in `terminationDrainDuration: 30s`")
-    # Protocol buffers also accept field names with underscores.
+    return _with_camel_case(config)
+
+
+def _with_camel_case(config: Mapping[Any, Any]) -> dict[str, Any]:
+    """Protocol buffers also accept field names with underscores."""
     return {re.sub(r"_(.)", lambda match: match[1].upper(), str(name)): value for name, value in config.items()}
 
 
@@ -232,7 +279,7 @@ _CAPTURE: Final[Mapping[str, tuple[tuple[str, ...], Callable[[str], list[str]], 
 """Flags of ``meshd capture install``, each with its annotations, its parser and its default."""
 
 
-def capture_flags(annotations: Annotations) -> list[str]:
+def capture_flags(annotations: Annotations, secure_ports: Iterable[int] = ()) -> list[str]:
     """Return the flags of ``meshd capture install`` that select the connections.
 
     Raises:
@@ -246,7 +293,7 @@ def capture_flags(annotations: Annotations) -> list[str]:
             values[flag] = [text] if text == default == "*" else parse(text)
         except ValueError as error:
             raise annotation_error(name, str(error)) from error
-    proxy_ports = [str(port) for port in (AGENT_PORT, HEALTH_PORT, STATS_PORT)]
+    proxy_ports = [str(port) for port in (AGENT_PORT, HEALTH_PORT, STATS_PORT, *secure_ports) if port]
     # If ports are listed, only these are captured.
     values["-d"] = [*proxy_ports, *values["-d"]] if values["-b"] == ["*"] else []
     always = {"-i", "-b", "-d"}
@@ -315,8 +362,38 @@ def unused_settings(annotations: Annotations, *, is_tproxy: bool = False) -> Ite
             yield IMAGE, f"if this image is of a release without TPROXY, {effect}: remove the annotation"
     config = _proxy_config(annotations)
     for field in config:
-        if field not in USED_FIELDS:
-            yield CONFIG, f"{field} has no effect for one pod; meshd reads it only from defaultConfig of MeshConfig"
+        if field == TOPOLOGY and not is_gateway(annotations):
+            yield CONFIG, f"{field} has no effect on a sidecar; set it for a gateway"
+        elif field not in {*USED_FIELDS, TOPOLOGY}:
+            yield CONFIG, f"{field} has no effect for one pod; supported: {', '.join(sorted({*USED_FIELDS, TOPOLOGY}))}"
+    yield from ((CONFIG, problem) for problem in _unused_topology_fields(config))
     for variable in _proxy_metadata(config):
-        if variable != DNS_CAPTURE and variable.startswith(("ISTIO_", "OUTPUT_CERTS", "EXIT_ON_", "MINIMUM_DRAIN_")):
-            yield CONFIG, f"{variable} in proxyMetadata has no effect for one pod"
+        if problem := variable_problem(variable):
+            yield CONFIG, problem
+
+
+def variable_problem(name: str) -> str:
+    """Say that an environment variable configures nothing in a proxy; "" if it does."""
+    # The proxy knows the variables of its flags, and reports the others with this prefix.
+    if name in USED_VARIABLES or name.startswith("MESHD_"):
+        return ""
+    return f"the variable {name} has no effect here, unless an access log or a trace tag shows it"
+
+
+def _unused_topology_fields(config: Mapping[str, Any]) -> Iterator[str]:
+    for field in _topology_fields(config):
+        if field not in TOPOLOGY_FIELDS:
+            yield f"{field} has no effect: {TOPOLOGY} has the fields {', '.join(TOPOLOGY_FIELDS)}"
+
+
+def unused_gateway_settings(annotations: Annotations) -> Iterator[str]:
+    """Name the parts of ``CONFIG`` without an effect on a gateway that reads it itself, because it is not injected.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    config = _proxy_config(annotations)
+    yield from _unused_topology_fields(config)
+    for name in (*config, *(each for each in _proxy_metadata(config) if each not in SCRAPING_VARIABLES)):
+        if name not in {TOPOLOGY, "proxyMetadata"}:
+            yield f"{name} has no effect on a gateway without injection; use its flags or environment variables"

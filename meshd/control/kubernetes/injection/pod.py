@@ -13,7 +13,7 @@ from __future__ import annotations
 import copy
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
@@ -34,6 +34,7 @@ from meshd.control.kubernetes.injection.annotations import (
     proxy_image,
     proxy_settings,
     readiness_timing,
+    topology_config,
     unused_settings,
 )
 from meshd.control.kubernetes.injection.metrics import metrics_settings
@@ -68,6 +69,7 @@ from meshd.control.kubernetes.injection.users import ProxyUser
 from meshd.durations import format_duration
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import MAX_LABELS, WORKLOAD_NAME
+from meshd.protocol.messages.scraping import ScrapingSettings, scraping_settings
 
 INBOUND_PORT, OUTBOUND_PORT, DNS_PORT = 15006, 15001, 15053
 DRAIN_GRACE: Final = 5.0
@@ -135,6 +137,8 @@ class Sidecar:
     ambient: bool = False
     """The mesh's ``ambientOnSidecars``."""
     namespace_labels: Mapping[str, str] = attrs.field(factory=dict)
+    variables_of: Callable[[str, Mapping[str, str]], Mapping[str, str]] | None = None
+    """Returns the variables that ProxyConfigs give to a pod of a namespace with these labels."""
 
     def replaces_ztunnel(self, pod: Mapping[str, Any]) -> bool:
         """Whether a pod gets its sidecar because it runs in ambient mode."""
@@ -154,6 +158,9 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespa
         ConfigError: an annotation, or the pod's own container for the proxy, is invalid.
     """
     pod = without_istio(pod)
+    if sidecar.variables_of is not None:
+        variables = sidecar.variables_of(namespace, object_at(pod, "metadata", "labels"))
+        sidecar = attrs.evolve(sidecar, metadata={**sidecar.metadata, **variables})
     if sidecar.replaces_ztunnel(pod):
         sidecar = attrs.evolve(sidecar, metadata={**sidecar.metadata, **dns_settings(pod)})
         pod = without_sidecar_settings(pod)
@@ -264,7 +271,9 @@ def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: 
     proxy = merge_container(proxy, sidecar.user.without_assigned(find_container(spec, PROXY)))
     capture = []
     if settings.mode != "NONE":
-        flags = [*_exempt_owner(proxy, sidecar.user), *capture_flags(annotations)]
+        scraping = _scraping(proxy)
+        flags = _exempt_owner(proxy, sidecar.user)
+        flags += capture_flags(annotations, (scraping.secure_port, scraping.secure_merged_port))
         flags += ["-m", "TPROXY"] if settings.mode == "TPROXY" else []
         flags += ["--dns"] if settings.captures_dns else []
         if _capture_mode(annotations, sidecar) == "init":
@@ -282,6 +291,10 @@ def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: 
     proxy.pop("restartPolicy", None)
     containers = [proxy, *applications] if settings.holds_application else [*applications, proxy]
     return {"initContainers": [*inits, *capture], "containers": containers}
+
+
+def _scraping(proxy: Mapping[str, Any]) -> ScrapingSettings:
+    return scraping_settings({each.get("name"): str(each.get("value") or "") for each in proxy.get("env") or ()})
 
 
 def _with_envoy(spec: Mapping[str, Any], image: str, proxy: Mapping[str, Any]) -> dict[str, Any]:
@@ -341,6 +354,8 @@ def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
         # An older image would refuse a flag that it does not know.
         variables["MESHD_SIDECAR_ISTIO_AGENT"] = f"127.0.0.1:{AGENT_PORT}"
         variables |= {"MESHD_SIDECAR_APP_METRICS": application} if application else {}
+    if is_gateway(annotations) and settings.topology is not None:
+        variables["MESHD_GATEWAY_PROXY_CONFIG"] = topology_config(annotations)
     context: dict[str, Any] = {"runAsUser": sidecar.user.user, "runAsGroup": sidecar.user.group}
     context |= {"runAsNonRoot": True, "capabilities": {"drop": ["ALL"]}}
     context |= {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True}
@@ -455,6 +470,8 @@ def _injected_metadata(
     applications = [name for name in names["containers"] if name != PROXY]
     status = {kind: [name for name in each if name in {INIT, VALIDATION, PROXY}] for kind, each in names.items()}
     defaults = {"istio.io/rev": sidecar.revision}
+    if port := _scraping(find_container(spec, PROXY)).secure_merged_port:
+        defaults["prometheus.istio.io/secure-port"] = str(port)
     if applications:
         defaults |= {
             f"kubectl.kubernetes.io/default-{each}": applications[0] for each in ("container", "logs-container")

@@ -360,10 +360,10 @@ def test_each_log_level_of_envoy_has_one_of_meshd(level, flag):
 
 
 def test_the_proxy_config_of_a_pod_has_its_effect():
-    text = "terminationDrainDuration: 1m30s\nconcurrency: 2\nholdApplicationUntilProxyStarts: true\nproxyMetadata: {A: $(B)}"
+    text = "terminationDrainDuration: 1m30s\nconcurrency: 2\nholdApplicationUntilProxyStarts: true\nproxyMetadata: {NO_PROXY: $(B)}"
     native = proxy_of(inject(pod(**{"proxy.istio.io/config": text}), SIDECAR))
     assert (value_after(native, "--drain-timeout"), value_after(native, "--workers")) == ("90s", "2")
-    assert {"name": "A", "value": "$$(B)"} in native["env"]
+    assert {"name": "NO_PROXY", "value": "$$(B)"} in native["env"]
     classic = inject(pod(**CLASSIC, **{"proxy.istio.io/config": text}), SIDECAR)
     assert names(classic, "containers") == [PROXY, "web"]
     assert "drain-grace=90s" in proxy_of(classic, "containers")["args"]
@@ -382,7 +382,7 @@ def test_a_hook_of_the_pod_replaces_the_injected_hook():
     ("made", "words"),
     [
         (pod(**{"proxy.istio.io/config": "gatewayTopology: {numTrustedProxies: 1}"}), "gatewayTopology has no effect"),
-        (pod(**{"proxy.istio.io/config": "proxyMetadata: {OUTPUT_CERTS: /certs}"}), "OUTPUT_CERTS in proxyMetadata"),
+        (pod(**{"proxy.istio.io/config": "proxyMetadata: {SECRET_TTL: 1h}"}), "SECRET_TTL has no effect"),
         (
             pod(**{"sidecar.istio.io/interceptionMode": "TPROXY", "meshd.dev/envoy": "true"}),
             "REDIRECT instead of TPROXY",
