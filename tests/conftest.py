@@ -38,7 +38,7 @@ from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
 
-pytest_plugins = ["tests.support.builders.corpus"]
+pytest_plugins = ["tests.support.builders.corpus", "tests.support.bugs"]
 
 THOROUGH = "thorough"
 PART = 8

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVarTuple
 
 import trio
 
-from meshd.errors import BUG, FAILING_JOB, ConnectionLost, StartError, first_error
+from meshd.errors import BUG, FAILING_JOB, ConnectionLost, MeshdError, StartError, first_error
 from meshd.net.backoff import Backoff
 
 _log = logging.getLogger(__name__)
@@ -139,7 +139,7 @@ def process_problems() -> Problems:
         return Problems()
 
 
-def report_bug(error: BaseException, owner: Owner, name: str = "", **fields: object) -> None:
+def report_bug(error: BaseException, owner: Owner = Owner.REQUEST, name: str = "", **fields: object) -> None:
     """Log and count a bug, and show it in ``meshd check``. The caller ends the owner."""
     subject = f"{owner} ({name})" if name else str(owner)
     count = process_problems().add_bug(error, subject)
@@ -184,11 +184,22 @@ class Contained:
         return True
 
 
-def abort_owner(owner: Abortable, error: Exception, name: str) -> None:
+def abort_owner(owner: Abortable | None, error: Exception, name: str) -> None:
     """Report a bug in the callback with this name, and end its request or connection."""
     report_bug(error, Owner.EXCHANGE, name)
-    with Contained(Owner.EXCHANGE, name):
-        owner.abort(internal_error())
+    if owner is not None:
+        with Contained(Owner.EXCHANGE, name):
+            owner.abort(internal_error())
+
+
+def call_soon(callback: Callable[[], object], owner: Abortable) -> None:
+    """Call a function in the next round of the event loop. Trio itself would end the process after a bug in it."""
+
+    def call() -> None:
+        with Contained(Owner.CONNECTION, name_of(callback), owner.abort):
+            callback()
+
+    trio.lowlevel.current_trio_token().run_sync_soon(call)
 
 
 def internal_error() -> ConnectionLost:
@@ -225,6 +236,13 @@ def plan_restart(name: str, failures: int) -> float:
     if failures >= MAX_JOB_FAILURES:
         process_problems().set(FAILING_JOB, name, name, ttl=delay + MIN_UPTIME)
     return delay
+
+
+def is_expected(error: Exception) -> bool:
+    """Whether a peer can cause this error of a connection, or all errors of this group."""
+    if isinstance(error, ExceptionGroup):
+        return all(map(is_expected, error.exceptions))
+    return isinstance(error, MeshdError | OSError | trio.ClosedResourceError | trio.BrokenResourceError)
 
 
 def name_of(function: object) -> str:

@@ -25,7 +25,6 @@ socket has no more data.
 
 from __future__ import annotations
 
-import logging
 import math
 import select
 import socket
@@ -36,10 +35,9 @@ from typing import Final, Protocol
 import trio
 
 from meshd.internals.clock import PollingClock
+from meshd.net.owners import Abortable, abort_owner, name_of
 from meshd.net.timers import Timer, Timers
 from meshd.units import SECONDS
-
-logger = logging.getLogger(__name__)
 
 MAX_DELAYED_SENDS: Final = 16
 """Maximum number of waiting connections. Then all are sent immediately, so that none waits for many others: a control
@@ -56,7 +54,7 @@ class DelayedSends:
         self._waiting: list[Callable[[], None]] = []
 
     def add(self, release: Callable[[], None]) -> None:
-        """Call ``release`` at the end of the round. It sends the data, and must neither wait nor raise."""
+        """Call ``release`` at the end of the round. It is a method of an ``Abortable``, and sends its data."""
         self._waiting.append(release)
         if len(self._waiting) >= self._max_waiting:
             self.flush()
@@ -66,7 +64,10 @@ class DelayedSends:
         while self._waiting:
             waiting, self._waiting = self._waiting, []
             for release in waiting:
-                release()
+                try:
+                    release()
+                except Exception as error:  # noqa: BLE001
+                    _abort_connection(release, error)
 
 
 READABLE: Final = 0x001
@@ -119,7 +120,7 @@ class Poller(Protocol):
         ...
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
-        """Call ``wake`` for the events of a connected socket, until ``unregister``."""
+        """Call ``wake``, a method of an ``Abortable``, for the events of a connected socket, until ``unregister``."""
         ...
 
     def unregister(self, sock: socket.socket) -> None:
@@ -130,7 +131,7 @@ class Poller(Protocol):
         """Report again when the socket is ``READABLE`` or ``WRITABLE``."""
         ...
 
-    def after_brief_wait(self, callback: Callable[[], None]) -> Timer:
+    def after_brief_wait(self, callback: Callable[[], None], owner: Abortable) -> Timer:
         """Call ``callback`` after ``BRIEF_WAIT``. It may wake tasks."""
         ...
 
@@ -182,10 +183,10 @@ class EdgePoller:
     def rearm(self, sock: socket.socket, flags: int) -> None:
         """Does nothing, because edge-triggered events need no new registration."""
 
-    def after_brief_wait(self, callback: Callable[[], None]) -> Timer:
+    def after_brief_wait(self, callback: Callable[[], None], owner: Abortable) -> Timer:
         if not self.sleeps_in_clock:
-            return self.timers.after(BRIEF_WAIT, callback)
-        timer = Timer(self._now() + BRIEF_WAIT, callback)
+            return self.timers.after(BRIEF_WAIT, callback, owner)
+        timer = Timer(self._now() + BRIEF_WAIT, callback, owner)
         self._brief_waits.append(timer)
         return timer
 
@@ -250,9 +251,8 @@ class EdgePoller:
             try:
                 if wake is None or not wake(flags):
                     is_handled = False
-            except Exception:
-                # Trio would end the process, and the other events would be lost.
-                logger.exception("internal error in the event of a connection")
+            except Exception as error:  # noqa: BLE001
+                _abort_connection(wake, error)
                 is_handled = False
         while self._brief_waits and self._next_brief_deadline() <= self._now():
             self._brief_waits.popleft().fire()
@@ -315,8 +315,8 @@ class LevelPoller:
             self._watched.add((sock, flags))
             self._nursery.start_soon(self._watch, sock, flags)
 
-    def after_brief_wait(self, callback: Callable[[], None]) -> Timer:
-        return self.timers.after(BRIEF_WAIT, callback)
+    def after_brief_wait(self, callback: Callable[[], None], owner: Abortable) -> Timer:
+        return self.timers.after(BRIEF_WAIT, callback, owner)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:
@@ -377,7 +377,16 @@ class LevelPoller:
     def _dispatch(self, sock: socket.socket, flags: int, error: OSError | None = None) -> None:
         wake = self._callbacks.get(sock)
         if wake is not None:
-            wake(flags, error)
+            try:
+                wake(flags, error)
+            except Exception as bug:  # noqa: BLE001
+                _abort_connection(wake, bug)
+
+
+def _abort_connection(method: object, error: Exception) -> None:
+    """Abort the object of a method that has failed. Not at once, because Trio may be about to wait."""
+    owner = getattr(method, "__self__", None)
+    trio.lowlevel.current_trio_token().run_sync_soon(abort_owner, owner, error, name_of(method))
 
 
 def make_poller() -> Poller:

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 import trio
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
+from meshd.net.owners import Abortable
 from meshd.net.poller import WRITABLE, Poller
 from meshd.net.wakeup import NO_VALUE
 from meshd.units import KIB
@@ -25,7 +26,7 @@ MAX_HELD_SIZE: Final = 16 * KIB
 """Maximum bytes that are held for one connection. A larger message is sent immediately."""
 
 
-class SendingConnection(Protocol):
+class SendingConnection(Abortable, Protocol):
     """The connection to which this half belongs."""
 
     def explain(self, error: OSError) -> Exception:
@@ -95,6 +96,11 @@ class SendBuffer:
                 return len(data)
         self._check_no_writer()
         return self._send_now(data)
+
+    def abort(self, error: Exception) -> None:
+        """Reset the connection, because held data may be lost."""
+        if self._connection is not None:
+            self._connection.abort(error)
 
     def holds(self, size: int) -> bool:
         delayed_sends = self._delayed_sends

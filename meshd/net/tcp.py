@@ -49,6 +49,7 @@ from meshd.net.address import Address
 from meshd.net.keepalive import TCP_KEEPIDLE, has_timed_out, shorten_keepalive, time_until_probe
 from meshd.net.linger import call_when_delivered, wait_delivered
 from meshd.net.linux import is_unacknowledged, original_destination, unacknowledged_size
+from meshd.net.owners import call_soon
 from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
 from meshd.net.send_buffer import SendBuffer
 from meshd.net.timers import Timer
@@ -375,7 +376,7 @@ class SocketConnection:
         Cancellation: closed immediately.
         """
         # A cancel scope would need a tenth of the processor time of a short connection.
-        timer = self.poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered)
+        timer = self.poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered, self)
         try:
             if self._error is None and self._reader is None and not self._outgoing.busy:
                 await self.send_eof()
@@ -455,7 +456,7 @@ class SocketConnection:
         if self._error is None:
             self.explain(error)
             # Not called directly, because Trio may be about to wait.
-            trio.lowlevel.current_trio_token().run_sync_soon(self._wake_parked)
+            call_soon(self._wake_parked, self)
 
     def _wake_parked(self) -> None:
         self._wake_reader()
@@ -550,7 +551,7 @@ class _Collector:
 
     def start_timer(self) -> None:
         if self.timer is None:
-            self.timer = self._sock.poller.after_brief_wait(self._sock.stop_feeding)
+            self.timer = self._sock.poller.after_brief_wait(self._sock.stop_feeding, self._sock)
 
 
 async def receive_briefly(

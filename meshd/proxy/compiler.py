@@ -218,7 +218,7 @@ def compile_snapshot_observers(
         None if services is None else PackedPeers(services.cluster),
     )
     observers = (*OBSERVERS, *_route_observers(router, services), *_mixer_observers(snapshot), *deps.observers)
-    return compile_observers(observers, context, ProxyCounters(deps.registry).bugs.inc)
+    return compile_observers(observers, context)
 
 
 def _record_exchanges(recorder: Recorder, recorded: RecordedVersion, exchanges: Iterator[Exchange], now: float) -> None:

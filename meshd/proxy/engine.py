@@ -26,6 +26,7 @@ import trio
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE
+from meshd.net.owners import run_job
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
@@ -316,9 +317,9 @@ class Engine:
         async with trio.open_nursery() as upstream_nursery:
             self._upstreams.start(upstream_nursery)
             if self.checks_certificates:
-                upstream_nursery.start_soon(self.certificate_check.run)
+                upstream_nursery.start_soon(run_job, self.certificate_check.run)
             upstream_nursery.start_soon(self.deps.tasks.run)
-            upstream_nursery.start_soon(self.deps.backlog.run)
+            upstream_nursery.start_soon(run_job, self.deps.backlog.run)
             self._admission.on_first = self._overload.start
             try:
                 await self._acceptors.run(task_status)

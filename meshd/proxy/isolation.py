@@ -5,16 +5,14 @@ Validation should find every such problem. A proxy imports this module only when
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.net.owners import Owner, report_bug
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
-
-_log = logging.getLogger(__name__)
 
 Compile: TypeAlias = Callable[[VirtualHost], object]
 
@@ -57,7 +55,7 @@ def _try_route(host: VirtualHost, route: Route, compile_host: Compile) -> Config
     except ConfigError as error:
         message = error.message
     except Exception as error:  # noqa: BLE001 - a bug refuses one route and nothing else
-        _log.exception("a route cannot be loaded because of a bug in meshd", extra={"virtual_host": host.name})
+        report_bug(error, Owner.RESOURCE, f"a route of {host.name}")
         message = f"internal error: {type(error).__name__}"
     else:
         return None

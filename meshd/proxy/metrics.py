@@ -20,7 +20,7 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 
 class ProxyCounters:
-    """Metrics about connections, refusals and bugs of one engine."""
+    """Metrics about connections and refusals of one engine."""
 
     def __init__(self, registry: Registry) -> None:
         self.accepted = registry.counter("meshd_downstream_connections_total", "Connections accepted.", ("listener",))
@@ -30,7 +30,6 @@ class ProxyCounters:
             "Connections that the proxy closed before their first request, by reason.",
             ("listener", "reason"),
         )
-        self.bugs = registry.counter("meshd_bugs_total", "Unexpected exceptions. Each one is a bug in meshd.").labels()
         self.invalid_requests = registry.counter(
             "meshd_downstream_protocol_errors_total", "Requests that violated the protocol.", ("listener",)
         )

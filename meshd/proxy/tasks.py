@@ -6,18 +6,12 @@ never runs an engine. Therefore work can be added at any time, and starts when t
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
 
-log = logging.getLogger(__name__)
-
-
-RESTART_DELAY = 60.0
-"""Seconds until work starts again after an unexpected failure."""
-
+from meshd.net.owners import run_job
 
 Work = Callable[[], Awaitable[None]]
 
@@ -56,12 +50,4 @@ class BackgroundTasks:
 
 async def _run_work(scope: trio.CancelScope, work: Work) -> None:
     with scope:
-        while True:
-            try:
-                await work()
-            except Exception:
-                # A bug in background work must not end running requests.
-                log.exception("background work of a filter failed", extra={"again_in": RESTART_DELAY})
-                await trio.sleep(RESTART_DELAY)
-            else:
-                return
+        await run_job(work)

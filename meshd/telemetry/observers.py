@@ -11,7 +11,6 @@ processed soon.
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
+from meshd.net.owners import Contained, Owner, report_bug
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
@@ -105,7 +105,7 @@ class Backlog:
     async def run(self) -> None:
         """Process exchanges until cancelled."""
         while True:
-            with self._wait_scope:
+            with self._wait_scope, Contained(Owner.JOB, "observers"):
                 while True:
                     await self._full.wait()
                     # By now the last response has been sent.
@@ -176,8 +176,6 @@ class Observer:
 
 # The observers of a snapshot.
 
-_log = logging.getLogger(__name__)
-
 
 @attrs.frozen(eq=False)
 class Observers:
@@ -189,27 +187,21 @@ class Observers:
     """See ``Backlog.running``."""
 
 
-def compile_observers(observers: Iterable[Observer], context: ObserverContext, on_bug: Callable[[], None]) -> Observers:
+def compile_observers(observers: Iterable[Observer], context: ObserverContext) -> Observers:
     """Create the observers for a snapshot.
 
     Args:
         observers: ``OBSERVERS`` and additional ones.
         context: The values for observers.
-        on_bug: Called for each failure.
 
     Raises:
         ConfigError: an observer cannot be created with the settings of the snapshot.
     """
     created = [(each, observe) for each in observers if (observe := each.make(context)) is not None]
-    # All failures are counted, but only the first one of each observer is logged, because every request might cause
-    # one.
-    unlogged = {observe: each.name for each, observe in created}
+    names = {observe: each.name for each, observe in created}
 
-    def failed(observe: Observe | Reader) -> None:
-        on_bug()
-        name = unlogged.pop(observe, None)
-        if name is not None:
-            _log.exception("a bug in an observer: its data for this exchange is lost", extra={"observer": name})
+    def failed(observe: Observe | Reader, error: Exception) -> None:
+        report_bug(error, Owner.JOB, f"observer {names[observe]}")
 
     return Observers(
         _combine([observe for _, observe in created], context.backlog, failed),
@@ -222,7 +214,7 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext, o
 def _combine(
     created: Sequence[Observe | Reader],
     backlog: Backlog | None,
-    on_failure: Callable[[Observe | Reader], None],
+    on_failure: Callable[[Observe | Reader, Exception], None],
     before: Backlog | None = None,
 ) -> Observe:
     """Combine the observers into one function.
@@ -242,8 +234,8 @@ def _combine(
             for _ in exchanges:
                 try:
                     reader.read(unread, now)
-                except Exception:  # noqa: BLE001 - a bug loses only the data of one observer about one exchange
-                    on_failure(reader)
+                except Exception as error:  # noqa: BLE001 - a bug loses only the data of one observer about one exchange
+                    on_failure(reader, error)
                 else:
                     break
 
@@ -261,8 +253,8 @@ def _combine(
         for observe in observers:
             try:
                 observe(exchange, now)
-            except Exception:  # noqa: BLE001 - a bug in one observer must not affect the others
-                on_failure(observe)
+            except Exception as error:  # noqa: BLE001 - a bug in one observer must not affect the others
+                on_failure(observe, error)
         if readers:
             enqueue(exchange, now)
 

@@ -83,6 +83,7 @@ def test_endless_events_that_need_no_task_do_not_delay_a_deadline(run):
     run(sleep)
 
 
+@pytest.mark.usefixtures("expected_bugs")
 def test_an_error_in_one_event_is_logged_and_stops_nothing(run, caplog):
     async def fail(poller):
         ours, theirs = socket.socketpair()

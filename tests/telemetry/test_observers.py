@@ -52,25 +52,22 @@ def fails(exchange: Exchange, now: float) -> None:
     raise LookupError(exchange.request_id)
 
 
-def test_a_failure_is_told_once_counted_each_time_and_nobody_elses(caplog: pytest.LogCaptureFixture) -> None:
-    notes, bugs = Notes(), []
+def test_a_failure_is_reported_and_nobody_elses(expected_bugs) -> None:
+    notes = Notes()
     made = compile_observers(
         (Observer("broken", lambda _: fails), Observer("notes", lambda _: notes.observe)),
         CONTEXT,
-        lambda: bugs.append(1),
     )
     made.request(finished(), 101.0)
     made.request(finished(), 102.0)
     made.connection(opaque(), 103.0)
     assert notes.all == [("GET", 101.0), ("GET", 102.0), ("", 103.0)]
-    assert len(bugs) == 3
-    (record,) = caplog.records
-    assert record.__dict__["observer"] == "broken"
+    assert expected_bugs().count("observer broken") == 3
 
 
 def test_some_want_requests_alone() -> None:
     notes = Notes()
-    made = compile_observers((Observer("notes", lambda _: notes.observe, connections=False),), CONTEXT, lambda: None)
+    made = compile_observers((Observer("notes", lambda _: notes.observe, connections=False),), CONTEXT)
     made.connection(opaque(), 1.0)
     made.request(finished(), 2.0)
     assert notes.all == [("GET", 2.0)]
@@ -81,7 +78,7 @@ def test_a_snapshot_that_an_observer_cannot_serve_is_refused() -> None:
         raise ConfigError("no such format")
 
     with pytest.raises(ConfigError, match="no such format"):
-        compile_observers((Observer("picky", make),), CONTEXT, lambda: None)
+        compile_observers((Observer("picky", make),), CONTEXT)
 
 
 def test_what_a_snapshot_does_not_want_is_not_made() -> None:
@@ -89,6 +86,7 @@ def test_what_a_snapshot_does_not_want_is_not_made() -> None:
     assert [each.make(context) for each in OBSERVERS] == [None] * len(OBSERVERS)
 
 
+@pytest.mark.usefixtures("expected_bugs")
 async def test_requests_and_connections_go_the_same_way(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
@@ -188,8 +186,8 @@ async def test_they_do_not_pile_up_when_nobody_finds_the_time() -> None:
     assert len(notes.all) == MAX_BACKLOG
 
 
-async def test_a_failure_costs_one_exchange_of_one_reader(caplog: pytest.LogCaptureFixture) -> None:
-    backlog, bugs = Backlog(), []
+async def test_a_failure_costs_one_exchange_of_one_reader(expected_bugs) -> None:
+    backlog = Backlog()
     noted: dict[str, list[float]] = {"picky": [], "careful": []}
 
     def picky(exchanges: Iterator[Exchange], _now: float) -> None:
@@ -204,14 +202,12 @@ async def test_a_failure_costs_one_exchange_of_one_reader(caplog: pytest.LogCapt
     made = compile_observers(
         (Observer("picky", lambda _: Reader(picky)), Observer("careful", lambda _: Reader(careful))),
         ObserverContext(Telemetry(), (), Registry(), None, lambda: 0.0, backlog=backlog),
-        lambda: bugs.append(1),
     )
     for number in range(4):
         made.request(finished(), number)
     made.connection(finished(), 4)
     assert noted == {"picky": [0, 2, 4], "careful": [0, 1, 2, 3, 4]}
-    assert len(bugs) == 2
-    assert [record.__dict__["observer"] for record in caplog.records] == ["picky"]
+    assert expected_bugs().count("observer picky") == 2
 
 
 async def test_whoever_looks_sees_everything(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:

@@ -24,6 +24,7 @@ from meshd.caches import put_newest
 from meshd.errors import ConnectionLost
 from meshd.net.address import is_ip_literal
 from meshd.net.dns.failures import FailedAddresses
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.units import SECONDS
 
 TTL = 5 * SECONDS
@@ -238,7 +239,9 @@ class SystemResolver:
                 await self._slots.acquire()
             if (entry.query_done, entry.resolved_at) == before:
                 entry.query_done = trio.Event()
-                trio.lowlevel.spawn_system_task(self._refresh, name, entry, entry.query_done)
+                trio.lowlevel.spawn_system_task(
+                    run_owned, Contained(Owner.REQUEST, "DNS"), self._refresh, name, entry, entry.query_done
+                )
             else:
                 self._slots.release()
         if entry.query_done is not None:

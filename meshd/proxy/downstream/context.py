@@ -187,11 +187,3 @@ class DownstreamContext:
 
             config = self.active_config.current
             record_connection(info or unmatched_connection_info(connection, listener, config), config, reason, detail)
-
-    def bug(self, error: BaseException, message: str = "a bug in meshd", **fields: object) -> None:
-        """Count and log an unexpected exception.
-
-        The log is limited, because a client might cause it with every request.
-        """
-        self.counters.bugs.inc()
-        self.deps.log_limit.log(_log, logging.ERROR, message, extra=fields, error=error)

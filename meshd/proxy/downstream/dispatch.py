@@ -36,6 +36,7 @@ from meshd.net.http.handler import IDLE_GRACE, Drain
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
+from meshd.net.owners import report_bug
 from meshd.net.sniffing import (
     HTTP11,
     OPAQUE,
@@ -540,7 +541,7 @@ async def _handshake(
     assert tls is not None
     timeout = context.deps.limits.handshake_timeout
     # A timer costs much less than a cancel scope.
-    timer = context.deps.timers.after(timeout, connection.close)
+    timer = context.deps.timers.after(timeout, connection.close, connection)
     fault: TlsFault | None = TlsFault.ALPN
     try:
         if not has_no_common_alpn(tls, sniffed.application_protocols):
@@ -821,7 +822,7 @@ async def serve_http(
             is_proxy=http.is_proxy,
             header_watch=http.header_watch,
             on_protocol_error=protocol_error,
-            on_bug=partial(context.bug, listener=info.listener),
+            on_bug=report_bug,
         )
     finally:
         if maximum_age is not None:

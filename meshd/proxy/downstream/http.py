@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 import trio
@@ -29,6 +29,7 @@ from meshd.errors import (
     ResponseFlag,
     StreamReset,
     UpstreamError,
+    first_error,
     no_healthy_upstream_error,
     strip_traceback,
     upstream_protocol_error,
@@ -50,6 +51,7 @@ from meshd.net.http.headers import (
 from meshd.net.http.relay import MIN_SPLICE_SIZE, next_receiver, relay, splice_body
 from meshd.net.http.validation import may_upgrade
 from meshd.net.linger import wait_delivered
+from meshd.net.owners import Owner, is_expected, report_bug
 from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
@@ -102,7 +104,6 @@ class HttpConnection:
         "_peer_trusted",
         "connection",
         "info",
-        "on_bug",
     )
 
     def __init__(
@@ -115,19 +116,17 @@ class HttpConnection:
         config: CompiledSnapshot,
         last_config: Callable[[], CompiledSnapshot | None],
         enter: Callable[[Address, Address], Connection | None],
-        on_bug: Callable[..., None],
     ) -> None:
         """Create the handler of a connection.
 
         ``config`` is the configuration that contains ``manager``. If another one is in force since then, the first request
-        already uses the new one. ``enter``: see ``Acceptor.enter``; ``on_bug``: ``DownstreamContext.bug``;
+        already uses the new one. ``enter``: see ``Acceptor.enter``;
         ``last_config``: ``FilterChainConnections.config``.
         """
         self.info = info
         self._active_config = active_config
         self._last_config = last_config
         self._enter = enter
-        self.on_bug = on_bug
         self._config = config
         self._manager = manager
         self._peer: Peer | None = None
@@ -227,13 +226,16 @@ class HttpConnection:
                 _apply_header_policies(exchange, response)
                 strip_traceback(error)
             await _send(exchange, response)
-        except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
-            _record_failure(exchange, error)
-            stream.abort(error)
-            strip_traceback(error)
         except Exception as error:  # noqa: BLE001 - a bug ends its exchange and nothing else
-            self.on_bug(error, request_id=exchange.request_id.decode("ascii", "replace"))
-            await _send_internal_error(exchange)
+            if is_expected(error):
+                cause = cast("Exception", first_error(error))
+                _record_failure(exchange, cause)
+                stream.abort(cause)
+                strip_traceback(cause)
+            else:
+                request_id = exchange.request_id.decode("ascii", "replace")
+                report_bug(error, Owner.REQUEST, exchange.connection.listener, request_id=request_id)
+                await _send_internal_error(exchange)
         finally:
             del running[exchange]
             # This also removes the cycle between exchange and stream, so that they need no garbage collection.
@@ -281,6 +283,7 @@ class HttpConnection:
             exchange.idle = exchange.config.timers.after(
                 manager.http.stream_idle_timeout,
                 partial(exchange.abort, StreamIdle()),
+                exchange,
             )
         if head.upgrade or head.method == b"CONNECT":
             if head.method == b"CONNECT" and manager.http.route_by_port and exchange.config.limits.connect:

@@ -24,10 +24,11 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.errors import ConfigError, ConnectionLost, MeshdError, with_cause
+from meshd.errors import ConfigError, ConnectionLost, with_cause
 from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE, Drain
+from meshd.net.owners import Contained, Owner, abort_owner, is_expected, report_bug, run_job, run_owned
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Binding
@@ -52,7 +53,6 @@ _LIMIT_REASONS: Final = {
     "limit": "the proxy has reached its limit of open connections (--limit connections, connections-per-listener)",
     "source_limit": "this client has too many connections (--limit connections-per-source)",
 }
-_CLOSED: Final = (OSError, trio.ClosedResourceError, trio.BrokenResourceError)
 HANDSHAKE_WAIT: Final = 1.0
 """Maximum seconds that a listener waits for unfinished TCP handshakes when it ends (the first timeout of TCP)."""
 HANDSHAKE_POLL_INTERVAL: Final = 0.02
@@ -80,32 +80,39 @@ class Acceptor:
 
     async def run(self) -> None:
         """Accept until ``stop_listening`` or ``drain``; return when the last connection has ended."""
-        admission = self._context.admission
         try:
             async with trio.open_nursery() as connections:
                 self.connections = connections
                 connections.cancel_scope.deadline = self._deadline
-                while self.listening or self._queue:
-                    try:
-                        connection = await self._listener.accept() if self.listening else self._queue.pop(0)
-                    except trio.ClosedResourceError:
-                        self.listening = False
-                        continue
-                    # Counted here and not in the task, so that the limit also holds for a burst of connections.
-                    has_room = not admission.full(self) or await self._make_room(connection)
-                    source = admission.enter(self, self._client_host(connection)) if has_room else None
-                    if source is None:
-                        self._close_over_limit(connection, "source_limit" if has_room else "limit")
-                    else:
-                        connections.start_soon(self._serve, connection, source)
-                    # A closed connection may keep its last error, and with it a whole configuration.
-                    del connection
+                # A bug in accepting leaves the socket and the other connections open.
+                await run_job(self._accept_all, connections)
         finally:
             self.connections = None
             self.stop_listening()
             for unserved in self._queue:
                 unserved.abort(ConnectionLost("the proxy stops"))
             self.done.set()
+
+    async def _accept_all(self, connections: trio.Nursery) -> None:
+        admission = self._context.admission
+        while self.listening or self._queue:
+            try:
+                connection = await self._listener.accept() if self.listening else self._queue.pop(0)
+            except trio.ClosedResourceError:
+                self.listening = False
+                continue
+            try:
+                # Counted here and not in the task, so that the limit also holds for a burst of connections.
+                has_room = not admission.full(self) or await self._make_room(connection)
+                source = admission.enter(self, self._client_host(connection)) if has_room else None
+                if source is None:
+                    self._close_over_limit(connection, "source_limit" if has_room else "limit")
+                else:
+                    connections.start_soon(self._serve, connection, source)
+            except Exception as error:  # noqa: BLE001
+                abort_owner(connection, error, self.name)
+            # A closed connection may keep its last error, and with it a whole configuration.
+            del connection
 
     async def _make_room(self, connection: net.Connection) -> bool:
         try:
@@ -212,11 +219,11 @@ class Acceptor:
             # The deadline of a drain. A reset shows the client that the response is incomplete.
             connection.abort(ConnectionLost("the proxy stops"))
             raise
-        except (MeshdError, *_CLOSED) as error:
-            _log.debug("connection ended", extra={"listener": name, "reason": str(error)})
-            connection.abort(error)
         except Exception as error:  # noqa: BLE001 - a bug ends its connection and nothing else
-            self._context.bug(error, "a bug in meshd ended a connection", listener=name)
+            if is_expected(error):
+                _log.debug("connection ended", extra={"listener": name, "reason": str(error)})
+            else:
+                report_bug(error, Owner.CONNECTION, name)
             connection.abort(error)
         except BaseExceptionGroup as group:
             # The connection was cancelled, and another task of it failed at the same time. This concerns only this
@@ -225,9 +232,15 @@ class Acceptor:
             cancelled = group.subgroup(trio.Cancelled)
             raise cancelled or group from None
         finally:
+            gauge.inc(-1)
+            self._release(connection, source)
+
+    def _release(self, connection: net.Connection, source: str) -> None:
+        try:
             connection.close()
             self._context.admission.leave(self, source)
-            gauge.inc(-1)
+        except Exception as error:  # noqa: BLE001
+            abort_owner(connection, error, self.name)
 
     async def _dispatch(self, connection: net.Connection) -> None:
         context = self._context
@@ -289,7 +302,6 @@ class Acceptor:
             config=config,
             last_config=chain_connections.last_config,
             enter=self.enter,
-            on_bug=context.bug,
         )
         return partial(serve_http, context, http, manager.http, accepted.listener, chain_connections)
 
@@ -416,7 +428,8 @@ class Acceptors:
 
     async def _accept(self, acceptor: Acceptor) -> None:
         try:
-            await acceptor.run()
+            # The listener is closed then, so the proxy is not ready and reports it.
+            await run_owned(Contained(Owner.LISTENER, acceptor.name), acceptor.run)
         finally:
             self._draining.discard(acceptor)
 

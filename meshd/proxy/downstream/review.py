@@ -14,8 +14,8 @@ from typing import Final
 
 import trio
 
-from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
+from meshd.net.owners import Contained, Owner
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import Listener
@@ -65,11 +65,8 @@ class ConnectionReview:
         for connection in connections:
             if (admitted := context.admitted.get(connection)) is None:
                 continue
-            try:
+            with Contained(Owner.CONNECTION, admitted.info.listener, admitted.connection.abort):
                 await review_connection(context, admitted, context.active_config.current)
-            except Exception as error:  # noqa: BLE001 - a bug ends its connection and nothing else
-                context.bug(error, "a bug in meshd ended a connection", listener=admitted.info.listener)
-                admitted.connection.abort(ConnectionLost("a connection filter failed"))
             await trio.lowlevel.checkpoint()
 
 

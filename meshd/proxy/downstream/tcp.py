@@ -302,11 +302,11 @@ class _Relay:
     async def run(self, duration: float, *, checks_first_line: bool) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
         timeout = self._timeout
-        duration_timer = self._config.timers.after(duration, self._duration_exceeded) if duration else None
+        duration_timer = self._config.timers.after(duration, self._duration_exceeded, self) if duration else None
         if timeout and timeout < math.inf:
-            self._idle_timer = self._config.timers.after(timeout, self._idle_timeout_exceeded)
+            self._idle_timer = self._config.timers.after(timeout, self._idle_timeout_exceeded, self)
         if self._keepalive_reads:
-            self._peer_check_timer = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers)
+            self._peer_check_timer = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers, self)
         try:
             # A failure in either direction ends both, because it aborts the two connections.
             async with trio.open_nursery() as nursery:
@@ -336,7 +336,7 @@ class _Relay:
             self._last_data = self._config.now()
             self._idle_timer.deadline = self._last_data + self._timeout
         if self._peer_check_timer is None:
-            self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
+            self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers, self)
 
     def _needs_peer_check(self) -> bool:
         return self._peer_check_timer is None
@@ -350,24 +350,24 @@ class _Relay:
         waiting = [each for each in (client, server) if each is not None and each.has_unacknowledged_data()]
         for each in waiting:
             if each.has_timed_out():
-                self._fail(ConnectionLost(f"{each.peer} no longer acknowledges data"))
+                self.abort(ConnectionLost(f"{each.peer} no longer acknowledges data"))
                 return
         if waiting:
-            self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
+            self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers, self)
 
     def _duration_exceeded(self) -> None:
         self._exchange.flags.append(ResponseFlag.DURATION_TIMEOUT)
-        self._fail(DeadlineExceeded("tcp connection duration"))
+        self.abort(DeadlineExceeded("tcp connection duration"))
 
     def _idle_timeout_exceeded(self) -> None:
         is_blocked = any(undelivered(each) for each in (self._client, self._server) if each not in self._finished_sinks)
         if is_blocked and self._config.now() + self._timeout <= self._last_data + self._idle_timeout:
             # The shorter limit after a half-close is for a silent sender, not for a receiver that pauses.
-            self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded)
+            self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
         else:
-            self._fail(DeadlineExceeded("tcp idle timeout"))
+            self.abort(DeadlineExceeded("tcp idle timeout"))
 
-    def _fail(self, error: Exception) -> None:
+    def abort(self, error: Exception) -> None:
         if self._failure is None:
             self._failure = error
             if isinstance(error, DeadlineExceeded):
@@ -401,7 +401,7 @@ class _Relay:
                 self._timeout = min(self._timeout, self._config.limits.tcp_half_close_timeout)
                 if self._idle_timer is not None:
                     self._idle_timer.cancel()
-                self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded)
+                self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
         except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
             if source in self._finished_sinks:
                 # The other side has sent everything and closed. The reset must not destroy the end of its data.
@@ -410,4 +410,4 @@ class _Relay:
             if sock is not None and not sock.is_closed:
                 # The data may be complete: some programs never send close_notify, which an earlier proxy makes a reset.
                 await wait_delivered(sink)
-            self._fail(error)
+            self.abort(error)

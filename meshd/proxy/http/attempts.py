@@ -185,7 +185,7 @@ class UpstreamAttempts:
             write_grpc_timeout(headers, expected)
         if per_try:
             deadline = now + per_try if is_uploaded else math.inf
-            self.try_timer = exchange.config.timers.at(deadline, self._try_timed_out)
+            self.try_timer = exchange.config.timers.at(deadline, self._try_timed_out, self.exchange)
 
     def end(self) -> None:
         """The attempt has its response head, or has failed."""
@@ -510,7 +510,9 @@ class UpstreamAttempts:
         self.exchange.uploaded = now = trio.current_time()
         if self.try_timer is not None and self.retry is not None:
             self.try_timer.cancel()
-            self.try_timer = self.exchange.config.timers.at(now + self.retry.per_try_timeout, self._try_timed_out)
+            self.try_timer = self.exchange.config.timers.at(
+                now + self.retry.per_try_timeout, self._try_timed_out, self.exchange
+            )
         self._start_timeout(now)
 
     def _start_timeout(self, now: float) -> None:
@@ -531,7 +533,9 @@ class UpstreamAttempts:
         exchange = self.exchange
         exchange.touch()
         if exchange.request.method in IDEMPOTENT and exchange.attempts - self.repeated <= retry.attempts:
-            self.try_timer = exchange.config.timers.at(now + retry.read_timeout - _IDLE_MARGIN, self._read_timed_out)
+            self.try_timer = exchange.config.timers.at(
+                now + retry.read_timeout - _IDLE_MARGIN, self._read_timed_out, self.exchange
+            )
 
     def _read_timed_out(self) -> None:
         self.exchange.touch()

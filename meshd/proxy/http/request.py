@@ -195,7 +195,7 @@ class ProxyExchange(Exchange):
         if self.idle is not None:
             self.idle.cancel()
         self._idle_timeout_override = seconds
-        self.idle = self.config.timers.after(seconds, partial(self.abort, DeadlineExceeded(what)))
+        self.idle = self.config.timers.after(seconds, partial(self.abort, DeadlineExceeded(what)), self)
 
     def is_running(self) -> bool:
         return self.stream.on_abort is not None
@@ -215,7 +215,7 @@ class ProxyExchange(Exchange):
         if self.deadline is not None:
             self.deadline.cancel()
         self._timeout_error = timeout
-        self.deadline = self.config.timers.at(deadline, self._timed_out)
+        self.deadline = self.config.timers.at(deadline, self._timed_out, self)
 
     def _timed_out(self) -> None:
         self.abort(self._timeout_error())

@@ -31,6 +31,7 @@ from meshd.net.address import is_loopback
 from meshd.net.http.abc import Body, ClientStream, ServerStream
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.net.owners import Contained, Owner
 from meshd.policy.context import FilterContext
 from meshd.policy.faults import sampler
 from meshd.policy.outages import Outages
@@ -45,7 +46,6 @@ from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, copy_body
 from meshd.proxy.http.replies import add_host, from_error
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import UNPLANNED, RoutePlan
-from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.request.exchange import ConnectionInfo, Exchange, Next, Response, Subrequest, SubrequestResult
@@ -150,7 +150,6 @@ class _Mirror:
         self._answered = family.labels(mirror.cluster, "answered")
         self._failed = family.labels(mirror.cluster, "failed")
         self._dropped = family.labels(mirror.cluster, "dropped")
-        self._bugs = ProxyCounters(context.registry).bugs
         self._running = 0
         self._reported = False
         """Whether the log contains the missing destination. It does so once for each configuration."""
@@ -196,7 +195,7 @@ class _Mirror:
         size = len(copy.body)
         outcome = self._failed
         try:
-            with scope:
+            with Contained(Owner.REQUEST, "mirror"), scope:
                 if body is None:
                     outcome = await self._send(copy, upstream)
                 else:
@@ -204,9 +203,6 @@ class _Mirror:
                     async with trio.open_nursery() as nursery:
                         copy.request_body.open(body, nursery)
                         outcome = await self._send(copy, upstream)
-        except Exception as error:  # noqa: BLE001 - a bug ends its copy and nothing else
-            self._bugs.inc()
-            upstream.connector.log_limit.log(_log, logging.ERROR, "a bug in meshd", error=error)
         finally:
             self._running -= 1
             self.buffer.held -= size

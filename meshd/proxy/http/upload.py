@@ -75,9 +75,9 @@ class UploadMonitor:
             return None
         monitor = cls(wait, exchange, timeout, limits.body_rate, exchange.stream.bytes_received)
         if checks_rate:
-            monitor._timer = exchange.config.timers.after(timeout, monitor._check)
+            monitor._timer = exchange.config.timers.after(timeout, monitor._check, exchange)
         if request_timeout:
-            monitor._deadline = exchange.config.timers.at(exchange.started + request_timeout, monitor._expire)
+            monitor._deadline = exchange.config.timers.at(exchange.started + request_timeout, monitor._expire, exchange)
         return monitor
 
     def end(self) -> None:
@@ -108,7 +108,7 @@ class UploadMonitor:
             exchange.abort(ProtocolError("the request body arrived too slowly", status=408, detail=BODY_TIMEOUT))
             return
         self._received, self._waited = received, waited
-        self._timer = exchange.config.timers.after(self.timeout, self._check)
+        self._timer = exchange.config.timers.after(self.timeout, self._check, exchange)
 
 
 def _has_foreseeable_end(exchange: ProxyExchange) -> bool:

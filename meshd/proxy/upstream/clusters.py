@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 import trio
 
 from meshd.errors import ConfigError
+from meshd.net.owners import Contained, Owner, name_of, run_owned
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
@@ -153,7 +154,7 @@ class Upstreams:
     def start_task(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run a function that may last longer than its request, as connections do."""
         if self._connector.nursery is not None:
-            self._connector.nursery.start_soon(work)
+            self._connector.nursery.start_soon(run_owned, Contained(Owner.JOB, name_of(work)), work)
 
     def stop(self) -> None:
         """Open no more connections, and close free ones."""

@@ -9,9 +9,10 @@ import pytest
 import trio
 
 from meshd.errors import ConfigError
+from meshd.net.owners import RESTART_BACKOFF
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
-from meshd.proxy.tasks import RESTART_DELAY, BackgroundTasks
+from meshd.proxy.tasks import BackgroundTasks
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
 from tests.support.mesh.engine import RunningProxy
@@ -121,7 +122,7 @@ async def test_another_configuration_keeps_what_was_loaded(nursery, autojump_clo
     assert f"meshd_list_entries{{{NAMED}}} 0" in proxy.metrics()
 
 
-async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, caplog):
+async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, expected_bugs):
     tasks, done = BackgroundTasks(), []
 
     async def work() -> None:
@@ -132,14 +133,14 @@ async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, 
     never = tasks.start(work)
     never()
     nursery.start_soon(tasks.run)
-    await trio.sleep(RESTART_DELAY * 1.5)
+    await trio.sleep(RESTART_BACKOFF.first * 1.5)
     assert len(done) == 2
-    assert "background work of a filter failed" in caplog.text
+    assert "LookupError" in expected_bugs()
     early()
     late = tasks.start(work)
-    await trio.sleep(1)
+    await trio.sleep(RESTART_BACKOFF.first / 2)
     late()
-    await trio.sleep(RESTART_DELAY * 3)
+    await trio.sleep(RESTART_BACKOFF.maximum)
     assert len(done) == 3
 
 

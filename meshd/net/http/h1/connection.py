@@ -25,6 +25,7 @@ from meshd.net.http.body import Decoder, Encoder, UntilCloseDecoder, truncation_
 from meshd.net.http.h1.states import CUT, IDLE, State
 from meshd.net.http.headers import Headers
 from meshd.net.http.validation import head_too_large
+from meshd.net.owners import Abortable
 from meshd.net.tcp import SocketConnection, receive_briefly, receive_while
 from meshd.net.timers import Timer, Timers
 from meshd.units import KIB
@@ -45,11 +46,23 @@ class ConnectionDeadlines:
         timers: Runs the checks.
         shortest: Seconds of the shortest possible wait.
         on_expiry: Called once when a deadline has passed.
+        owner: The connection.
     """
 
-    __slots__ = ("_on_expiry", "_shortest_wait", "_timer", "_timers", "now", "read_deadline", "write_deadline")
+    __slots__ = (
+        "_on_expiry",
+        "_owner",
+        "_shortest_wait",
+        "_timer",
+        "_timers",
+        "now",
+        "read_deadline",
+        "write_deadline",
+    )
 
-    def __init__(self, timers: Timers, shortest: float, on_expiry: Callable[[], None]) -> None:
+    def __init__(
+        self, timers: Timers, shortest: float, on_expiry: Callable[[], None], owner: Abortable | None = None
+    ) -> None:
         # Both deadlines are times of trio's clock, and infinite without a wait.
         self.now = trio.lowlevel.current_clock().current_time
         """The method of trio's clock, which saves several calls."""
@@ -57,8 +70,9 @@ class ConnectionDeadlines:
         self.write_deadline = math.inf
         self._timers = timers
         self._shortest_wait = shortest
+        self._owner = owner
         self._on_expiry: Callable[[], None] | None = on_expiry
-        self._timer: Timer | None = timers.after(shortest, self._check)
+        self._timer: Timer | None = timers.after(shortest, self._check, self._owner)
 
     def _check(self) -> None:
         now = self.now()
@@ -68,16 +82,16 @@ class ConnectionDeadlines:
             self._timer = None
             self._on_expiry()
             return
-        self._timer = self._timers.at(min(deadline, now + self._shortest_wait), self._check)
+        self._timer = self._timers.at(min(deadline, now + self._shortest_wait), self._check, self._owner)
 
     def resume(self) -> None:
         """Check again after an expiry that has not ended the connection."""
         self.read_deadline = math.inf
-        self._timer = self._timers.after(self._shortest_wait, self._check)
+        self._timer = self._timers.after(self._shortest_wait, self._check, self._owner)
 
     def after(self, seconds: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after this number of seconds, even when the connection has ended by then."""
-        self._timers.after(seconds, callback)
+        self._timers.after(seconds, callback, self._owner)
 
     def end(self) -> None:
         """Stop the timer. Idempotent."""

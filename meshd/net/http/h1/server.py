@@ -352,7 +352,7 @@ class H1ServerConnection:
         stream_idle = limits.stream_idle_timeout or math.inf
         send_timeout = limits.send_timeout or stream_idle
         shortest = min(self._idle_timeout, stream_idle, send_timeout, 60.0)
-        self._deadlines = ConnectionDeadlines(service.timers, shortest, self._expired)
+        self._deadlines = ConnectionDeadlines(service.timers, shortest, self._expired, connection)
         self._transport = H1Transport(connection, self._deadlines, stream_idle=stream_idle, send_timeout=send_timeout)
         self._max_head, self._max_uri, self._max_requests = limits.max_head, limits.max_uri, limits.max_requests
         self._detects_h2 = detect

@@ -35,6 +35,7 @@ from meshd.net.http.h2.state import (
 from meshd.net.http.h2.streams import H2Body, H2StreamBase
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit, WindowBudget
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.timers import Timers
 
 
@@ -408,7 +409,7 @@ async def connect_h2(
     Cancellation: the connection is closed.
     """
     client = H2ClientConnection(connection, timers=timers, limits=limits or HttpLimits())
-    nursery.start_soon(client.run, window_budget)
+    nursery.start_soon(run_owned, Contained(Owner.CONNECTION, "HTTP/2", client.engine.abort), client.run, window_budget)
     try:
         await client.wait_ready()
     except BaseException:

@@ -37,6 +37,7 @@ from meshd.net.http.h2.frames import NO_ERROR, H2Error
 from meshd.net.http.h2.state import Event
 from meshd.net.http.h2.windows import Distance
 from meshd.net.http.limits import HttpLimits, WindowBudget
+from meshd.net.owners import call_soon
 from meshd.net.tcp import CHUNK, receive_while, socket_of
 from meshd.net.timers import Timer, Timers
 from meshd.net.wakeup import NO_VALUE
@@ -307,7 +308,7 @@ class H2Engine:
         ``nursery`` runs the writer, which handles all errors that the peer can cause. It must surround this call, so
         that a bug in the writer ends the connection.
         """
-        self._timer = self._timers.after(self._check_interval, self._check_deadlines)
+        self._timer = self._timers.after(self._check_interval, self._check_deadlines, self)
         self._nursery = nursery
         try:
             if self._writing:
@@ -432,7 +433,7 @@ class H2Engine:
         self._is_delayed = False
         if self.codec.pending and not (self._writing or self.closed or self._send_nowait()):
             # Not called directly, because Trio may be about to wait.
-            trio.lowlevel.current_trio_token().run_sync_soon(self._wake_writer)
+            call_soon(self._wake_writer, self)
 
     def _send_nowait(self) -> bool:
         """Send the output. Returns False if the writer must continue."""
@@ -467,6 +468,11 @@ class H2Engine:
         self.flush()
         if self._writing or self._writer is not None:
             self._wake_writer()
+
+    def abort(self, error: Exception) -> None:
+        """As ``fail``, also for a connection that is already ending."""
+        self.connection.abort(error)
+        self.fail(error)
 
     def fail(self, error: Exception) -> None:
         """End immediately. Idempotent."""
@@ -552,7 +558,7 @@ class H2Engine:
         if self.deadline <= now:
             self.deadline = math.inf
             self.on_deadline()
-        self._timer = self._timers.at(min(next_check, self.deadline), self._check_deadlines)
+        self._timer = self._timers.at(min(next_check, self.deadline), self._check_deadlines, self)
 
 
 class KeepAlive:
@@ -566,13 +572,13 @@ class KeepAlive:
         self._timers = timers
         self._interval = interval
         self._timeout = timeout
-        self._timer: Timer = timers.after(interval, self._ping)
+        self._timer: Timer = timers.after(interval, self._ping, self._engine)
 
     def answered(self) -> None:
         """The server has answered a PING."""
         self._timer.cancel()
         if not self._engine.closed:
-            self._timer = self._timers.after(self._interval, self._ping)
+            self._timer = self._timers.after(self._interval, self._ping, self._engine)
 
     def stop(self) -> None:
         """The connection has ended."""
@@ -581,7 +587,7 @@ class KeepAlive:
     def _ping(self) -> None:
         self._engine.codec.ping()
         self._engine.flush()
-        self._timer = self._timers.after(self._timeout, self._give_up)
+        self._timer = self._timers.after(self._timeout, self._give_up, self._engine)
 
     def _give_up(self) -> None:
         self._engine.fail(ConnectionLost(f"the server did not answer a PING within {self._timeout:g} s"))

@@ -60,7 +60,7 @@ class PingRelay:
             return
         if self._silent:
             waited = trio.current_time() - self._requested_at
-            self._timers.after(min(max(waited / 2, MIN_CHECK_INTERVAL), MAX_CHECK_INTERVAL), self._check)
+            self._timers.after(min(max(waited / 2, MIN_CHECK_INTERVAL), MAX_CHECK_INTERVAL), self._check, self._client)
             return
         for payload in self._waiting:
             self._client.codec.answer_ping(payload)

@@ -260,7 +260,9 @@ class DiscardedBodies:
         if self._engine.codec.is_open(stream_id):
             now = trio.current_time()
             self._last_data[stream_id] = now
-            self._timers.at(now + DISCARD_IDLE_TIMEOUT, partial(self._check, stream_id, now + DISCARD_TIMEOUT))
+            self._timers.at(
+                now + DISCARD_IDLE_TIMEOUT, partial(self._check, stream_id, now + DISCARD_TIMEOUT), self._engine
+            )
 
     def on_data(self, stream_id: int, *, ended: bool) -> None:
         """More data, or the end, has arrived on a stream that is no longer read."""
@@ -273,7 +275,7 @@ class DiscardedBodies:
     def _check(self, stream_id: int, end: float) -> None:
         quiet_at = min(self._last_data[stream_id] + DISCARD_IDLE_TIMEOUT, end)
         if quiet_at > trio.current_time() and not self._engine.closed and self._engine.codec.is_open(stream_id):
-            self._timers.at(quiet_at, partial(self._check, stream_id, end))
+            self._timers.at(quiet_at, partial(self._check, stream_id, end), self._engine)
             return
         del self._last_data[stream_id]
         # If the client has ended the stream itself, this sends nothing.
@@ -577,7 +579,7 @@ class H2ServerConnection(Side):
     def _end_after_grace(self) -> None:
         """Go away. A client may never acknowledge this, so the wait has a time limit."""
         self.go_away()
-        self._service.timers.after(self._service.idle_grace or GOAWAY_TIMEOUT, self._stop_accepting)
+        self._service.timers.after(self._service.idle_grace or GOAWAY_TIMEOUT, self._stop_accepting, self.engine)
 
     def _stop_accepting(self) -> None:
         if self._running_streams and self._goaway_stage != _FINAL and not self.engine.closed:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import logging
+import os
 import time
 from collections import Counter
 from collections.abc import Callable
+from unittest.mock import patch
 
 import trio
 from trio.testing import MockClock
 
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.net.network import open_socket_network
+from meshd.net.owners import BUG_FILE_VARIABLE
 from tests.robustness.chaos.simulation import checks, configuration
 from tests.robustness.chaos.simulation.generation import generate
 from tests.robustness.chaos.simulation.history import CHECKS, OPEN, History, Violation
@@ -46,7 +49,8 @@ def simulate(seed: int, *, sockets: bool = False, access_logs: bool = False) -> 
     logger, handler = logging.getLogger("meshd"), BugHandler(history)
     logger.addHandler(handler)
     try:
-        with seeded_scheduler(seed), buffers.installed():
+        # The handler reports the bugs, with their seed.
+        with seeded_scheduler(seed), buffers.installed(), patch.dict(os.environ, {BUG_FILE_VARIABLE: ""}):
             trio.run(main, clock=MockClock(autojump_threshold=KERNEL_DELAY if sockets else 0))
     except Exception as error:  # noqa: BLE001 - it is reported with its seed
         history.violations.append(describe_crash("the run ended", error))
