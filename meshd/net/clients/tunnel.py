@@ -24,6 +24,7 @@ from meshd.net.forward_proxy import ForwardProxy, ProxyServer
 from meshd.net.http.client import ClientTls
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.tcp import mark_complete
 from meshd.units import SECONDS
 
 USER_AGENT: Final = f"meshd/{__version__}"
@@ -93,6 +94,8 @@ class TunnelDialer:
             await stream.send_head(RequestHead(b"CONNECT", b"", str(target).encode(), Headers.of(headers)), end=False)
             status = (await stream.receive_head()).status
             if 200 <= status < 300:
+                # TLS marks the end of its data itself.
+                mark_complete(connection)
                 return
             raise NotConnected(f"status {status}{', it needs a valid USER:PASSWORD@' if status == 407 else ''}")
         raise NotConnected(f"no response within {self.dialer.timeout:g} s")

@@ -47,7 +47,7 @@ from meshd.net.http.h1.states import BEGUN, CLOSED, CUT, IDLE, SWITCHED
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit
 from meshd.net.http.validation import TOKEN, alphabet, consists_of, head_too_large, refuse_response_start
-from meshd.net.tcp import SocketConnection, receive_briefly
+from meshd.net.tcp import SocketConnection, mark_complete, mark_incomplete, receive_briefly
 
 _METHOD: Final = alphabet(TOKEN)
 _TARGET: Final = alphabet(rb"[!-~]")
@@ -232,9 +232,12 @@ class H1ClientStream:
         else:
             encoder = self._encoder = self._encoder_for(head)
             message = render_request(head, encoder.encode(data, end=end))
-        transport.state = (
-            transport.state.offer if head.upgrade or head.method == b"CONNECT" else transport.state.request
-        )
+        if head.upgrade or head.method == b"CONNECT":
+            transport.state = transport.state.offer
+            # For the server, the tunnel begins before its response has arrived here.
+            mark_incomplete(transport.connection)
+        else:
+            transport.state = transport.state.request
         try:
             sent = transport.connection.send_nowait(message)
         except ConnectionLost as error:
@@ -324,6 +327,8 @@ class H1ClientStream:
             if status == 101 or (request.method == b"CONNECT" and 200 <= status < 300):
                 return self._begin_tunnel(request, head)
             if status >= 200:
+                if request.upgrade or request.method == b"CONNECT":
+                    mark_complete(transport.connection)
                 return self._begin(head, framing, keep_alive=keep_alive)
             if not keep_alive:
                 transport.state = transport.state.closing
