@@ -98,6 +98,27 @@ def check_proxies(
 
     ``updating``: the names of the proxies that may still be applying a recent change.
     """
+    yield from _connection_lines(rows)
+    yield from _expiry_lines(rows, now)
+    # The last known values of the other proxies may be wrong now.
+    connected = [row for row in rows if not row["absent"]]
+    if starting := _startup_waits(connected):
+        details = [f"{name}: {reason}" for name, reason in starting.items()]
+        yield Line(PROXIES, OK, f"{len(starting)} of {len(rows)} are starting", first_details(details))
+    running = [row for row in connected if row["name"] not in starting]
+    for check in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
+        if line := _failure_line(check, running, len(connected), updating):
+            yield line
+        elif check.success_texts:
+            yield Line(PROXIES, OK, check.success_texts[0 if len(running) == len(rows) else 1])
+    if gone:
+        text = f"{format_count(len(gone), 'service')} without any proxy: callers get status 503"
+        yield Line(
+            PROXIES, WARNING, text, first_details(gone), "start a proxy, or remove them with `meshd forget NAME`"
+        )
+
+
+def _connection_lines(rows: Sequence[Row]) -> Iterator[Line]:
     if not rows:
         hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
         yield Line(PROXIES, WARNING, "no proxy is connected", hint=hint)
@@ -107,34 +128,26 @@ def check_proxies(
             yield Line(
                 PROXIES, ERROR, f"{len(absent_rows)} of {len(rows)} {description}", first_details(absent_rows), hint
             )
+    if rows and not any(row["absent"] for row in rows):
+        yield Line(PROXIES, OK, f"{format_count(len(rows), 'proxy', 'proxies')}, all connected")
+
+
+def _expiry_lines(rows: Sequence[Row], now: float) -> Iterator[Line]:
     if expired := [f"{row['name']}: {when}" for row in rows if row["absent"] and (when := _expiry(row, now))]:
         text = f"{len(expired)} of {len(rows)} are not connected, and their mesh certificate has expired"
         hint = "a proxy that has joined with a token must join again; `meshd check` on its machine shows how"
         yield Line(PROXIES, ERROR, text, first_details(expired), hint)
-    # The last known values of the other proxies may be wrong now.
-    connected = [row for row in rows if not row["absent"]]
-    all_connected = len(connected) == len(rows)
-    if rows and all_connected:
-        yield Line(PROXIES, OK, f"{format_count(len(rows), 'proxy', 'proxies')}, all connected")
-    starting = _startup_waits(connected)
-    if starting:
-        details = [f"{name}: {reason}" for name, reason in starting.items()]
-        yield Line(PROXIES, OK, f"{len(starting)} of {len(rows)} are starting", first_details(details))
-    running = [row for row in connected if row["name"] not in starting]
-    for each in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
-        failed = [(row["name"], reason) for row in running if (reason := each.find_problem(row))]
-        lasting = [(name, reason) for name, reason in failed if not (each.follows_changes and name in updating)]
-        if problems := [f"{name}: {reason}" for name, reason in lasting or failed]:
-            state = each.state if lasting else OK
-            text = f"{len(problems)} of {len(connected)} {each.failure_text}"
-            yield Line(PROXIES, state, text, first_details(problems), each.hint)
-        elif each.success_texts:
-            yield Line(PROXIES, OK, each.success_texts[0 if len(running) == len(rows) else 1])
-    if gone:
-        text = f"{format_count(len(gone), 'service')} without any proxy: callers get status 503"
-        yield Line(
-            PROXIES, WARNING, text, first_details(gone), "start a proxy, or remove them with `meshd forget NAME`"
-        )
+
+
+def _failure_line(check: _ProxyCheck, rows: Sequence[Row], total: int, updating: Collection[str]) -> Line | None:
+    """None if all proxies pass. A failure is no problem while its proxy applies a change."""
+    failed = [(row["name"], reason) for row in rows if (reason := check.find_problem(row))]
+    if not failed:
+        return None
+    lasting = [(name, reason) for name, reason in failed if not (check.follows_changes and name in updating)]
+    problems = [f"{name}: {reason}" for name, reason in lasting or failed]
+    text = f"{len(problems)} of {total} {check.failure_text}"
+    return Line(PROXIES, check.state if lasting else OK, text, first_details(problems), check.hint)
 
 
 def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:

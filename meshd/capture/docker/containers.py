@@ -124,41 +124,37 @@ class Container:
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Container:
         """Read the engine's response."""
-        state, config, host = plain["State"], plain["Config"], plain["HostConfig"]
-        network = plain.get("NetworkSettings") or {}
-        endpoints = network.get("Networks") or {}
+        state, config, host = plain["State"], _set_fields(plain["Config"]), _set_fields(plain["HostConfig"])
+        network = _set_fields(plain.get("NetworkSettings"))
+        endpoints, ports = network.get("Networks", {}), network.get("Ports", {})
         stop_timeout = config.get("StopTimeout", DEFAULT_STOP_TIMEOUT)
         return cls(
             id=plain["Id"],
             name=plain["Name"].removeprefix("/"),
-            hostname=config.get("Hostname") or "",
+            hostname=config.get("Hostname", ""),
             image=plain["Image"],
-            image_name=config.get("Image") or "",
-            labels=config.get("Labels") or {},
-            pid=state["Pid"] if state["Running"] and not state.get("Restarting") else 0,
+            image_name=config.get("Image", ""),
+            labels=config.get("Labels", {}),
+            pid=_running_pid(state),
             started_at=state["StartedAt"],
-            health="paused" if state.get("Paused") else (state.get("Health") or {}).get("Status", ""),
-            user=config.get("User") or "",
-            runtime=host.get("Runtime") or "",
-            network_mode=host.get("NetworkMode") or "",
+            health=_health(state),
+            user=config.get("User", ""),
+            runtime=host.get("Runtime", ""),
+            network_mode=host.get("NetworkMode", ""),
             networks=networks_of(plain),
             aliases={name: tuple(map(str.lower, each.get("Aliases") or ())) for name, each in endpoints.items()},
             links=frozenset(_link_names(host, *endpoints.values())),
-            link_local_addresses=tuple(
-                address
-                for each in endpoints.values()
-                for address in (each.get("IPAMConfig") or {}).get("LinkLocalIPs") or ()
-            ),
-            is_router=any(str((host.get("Sysctls") or {}).get(each)) == "1" for each in FORWARDING_SETTINGS),
-            exposed=_with_protocols(config.get("ExposedPorts") or ()),
-            bound=_with_protocols(port for port, addresses in (network.get("Ports") or {}).items() if addresses),
-            published=tuple(_published_ports(network.get("Ports") or {})),
-            published_ipv6=tuple(_published_ports(network.get("Ports") or {}, only_ipv6=True)),
+            link_local_addresses=tuple(_link_local_addresses(endpoints.values())),
+            is_router=_forwards_packets(host.get("Sysctls", {})),
+            exposed=_with_protocols(config.get("ExposedPorts", ())),
+            bound=_with_protocols(port for port, addresses in ports.items() if addresses),
+            published=tuple(_published_ports(ports)),
+            published_ipv6=tuple(_published_ports(ports, only_ipv6=True)),
             endpoints=frozenset(each.get("EndpointID", "") for each in endpoints.values()),
             mounts={each["Destination"]: each.get("Source", "") for each in plain.get("Mounts") or ()},
-            volumes_from=tuple(host.get("VolumesFrom") or ()),
-            starts_at_boot=((host.get("RestartPolicy") or {}).get("Name") or "no") != "no",
-            stop_signal=config.get("StopSignal") or "SIGTERM",
+            volumes_from=tuple(host.get("VolumesFrom", ())),
+            starts_at_boot=_set_fields(host.get("RestartPolicy")).get("Name", "no") != "no",
+            stop_signal=config.get("StopSignal", "SIGTERM"),
             stop_timeout=math.inf if stop_timeout < 0 else stop_timeout,
         )
 
@@ -304,6 +300,28 @@ def _with_protocols(ports: Iterable[str]) -> tuple[str, ...]:
         numbers, _, protocol = each.lower().partition("/")
         found.update(f"{number}/{protocol or 'tcp'}" for number in _parse_range(numbers))
     return tuple(sorted(found))
+
+
+def _set_fields(plain: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Depending on its version, the engine omits an unset field, or sends null or an empty text."""
+    return {name: value for name, value in (plain or {}).items() if value not in (None, "")}
+
+
+def _running_pid(state: Mapping[str, Any]) -> int:
+    return int(state["Pid"]) if state["Running"] and not state.get("Restarting") else 0
+
+
+def _health(state: Mapping[str, Any]) -> str:
+    return "paused" if state.get("Paused") else str(_set_fields(state.get("Health")).get("Status", ""))
+
+
+def _link_local_addresses(endpoints: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    for endpoint in endpoints:
+        yield from _set_fields(endpoint.get("IPAMConfig")).get("LinkLocalIPs", ())
+
+
+def _forwards_packets(sysctls: Mapping[str, Any]) -> bool:
+    return any(str(sysctls.get(each)) == "1" for each in FORWARDING_SETTINGS)
 
 
 def _link_names(*settings: Summary) -> Iterator[str]:

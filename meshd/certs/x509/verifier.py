@@ -4,6 +4,9 @@ The module ``ssl`` verifies chains only in a handshake. A client of TLS 1.2 does
 certificates, and before the server proves that it has the key. So this module writes these two messages of a server
 into a buffer, and needs no key.
 
+``cryptography.x509.verification`` gives other verdicts than the proxies' OpenSSL. Even with its most permissive policy,
+it refuses a CA with an Ed25519 key, and one whose name constraints name a SPIFFE trust domain.
+
 OpenSSL knows only the machine's clock. So it checks no times here, and callers pass the certificates that are valid.
 They also check the strength of keys themselves. One verification takes about 2 ms.
 """

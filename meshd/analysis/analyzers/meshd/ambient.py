@@ -37,7 +37,8 @@ from meshd.config.model.resource import NamedResource, target_refs
 from meshd.config.model.routing.rules import destination_hosts, gateways_of
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document, Path
-from meshd.protocol.snapshot.filters import AuthorizationRule
+from meshd.policy.authz.callers import KnownCaller
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule
 
 HTTP_RULES: Final = Code(
     "MD0163",
@@ -336,29 +337,46 @@ def _waypoint_caller_differences(
     for workload in workloads:
         namespace, labels = workload.namespace, workload.labels
         bound = _bindings(mesh, workload)
-        bindings = [each for _, each in bound]
         has_gateway = any(each and each.host in published and not one.for_ingress for each, one in bound)
-        applied = [
+        policies = [
             each for each in mesh.authorization_policies if applies_to(each, namespace, labels, mesh.root_namespace)
         ]
-        for waypoint in dict.fromkeys(each.waypoint for each in bindings if each.waypoint and each.waypoint.account):
-            caller = waypoint_caller(waypoint, domain)
-            allowing = [each for each in applied if each.resource.action is Action.ALLOW and each.resource.rules]
-            compiled = compile_authorization(tuple(allowing), (domain,), tcp=False, tokens=True)
-            rules = (rule for each in (compiled and compiled.allow) or () for rule in each.rules)
-            if not any(caller.matches(AuthorizationRule(each.sources)) for each in rules):
-                message = f"Istio refuses all calls through the waypoint {waypoint.name}, because no rule allows {caller.principal}; sidecars allow the listed callers"
-                yield from ((str(each), message) for each in allowing)
-            elif has_gateway or has_sidecars:
-                message = f"in Istio, gateways and pods with sidecars do not pass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
-                yield from ((str(each), message) for each in allowing)
-            for each in applied:
-                sources = (one.source for rule in each.resource.rules for one in rule.from_ if one.source)
-                names_callers = any(
-                    one.principals or one.namespaces or one.serviceAccounts or one.ipBlocks for one in sources
-                )
-                if each.resource.action is Action.DENY and names_callers:
-                    yield (
-                        str(each),
-                        f"sidecars compare the real caller with these rules; Istio compares the waypoint {waypoint.name}",
-                    )
+        for waypoint in _waypoints_with_account(binding for _, binding in bound):
+            yield from _allow_differences(policies, waypoint, domain, is_bypassed=has_gateway or has_sidecars)
+            yield from _deny_differences(policies, waypoint)
+
+
+def _waypoints_with_account(bindings: Iterable[Binding]) -> Iterable[Waypoint]:
+    return dict.fromkeys(each.waypoint for each in bindings if each.waypoint and each.waypoint.account)
+
+
+def _allow_differences(
+    policies: Iterable[NamedResource[AuthorizationPolicy]], waypoint: Waypoint, domain: str, *, is_bypassed: bool
+) -> list[Difference]:
+    """``is_bypassed``: in Istio, some callers do not pass the waypoint."""
+    caller = waypoint_caller(waypoint, domain)
+    allowing = tuple(each for each in policies if each.resource.action is Action.ALLOW and each.resource.rules)
+    if not _allows(compile_authorization(allowing, (domain,), tcp=False, tokens=True), caller):
+        message = f"Istio refuses all calls through the waypoint {waypoint.name}, because no rule allows {caller.principal}; sidecars allow the listed callers"
+    elif is_bypassed:
+        message = f"in Istio, gateways and pods with sidecars do not pass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
+    else:
+        return []
+    return [(str(each), message) for each in allowing]
+
+
+def _allows(authorization: Authorization | None, caller: KnownCaller) -> bool:
+    if authorization is None or authorization.allow is None:
+        return False
+    return any(caller.matches(AuthorizationRule(rule.sources)) for each in authorization.allow for rule in each.rules)
+
+
+def _deny_differences(policies: Iterable[NamedResource[AuthorizationPolicy]], waypoint: Waypoint) -> list[Difference]:
+    message = f"sidecars compare the real caller with these rules; Istio compares the waypoint {waypoint.name}"
+    denying = (each for each in policies if each.resource.action is Action.DENY)
+    return [(str(each), message) for each in denying if _names_callers(each.resource)]
+
+
+def _names_callers(policy: AuthorizationPolicy) -> bool:
+    sources = (each.source for rule in policy.rules for each in rule.from_ if each.source)
+    return any(each.principals or each.namespaces or each.serviceAccounts or each.ipBlocks for each in sources)

@@ -199,10 +199,26 @@ def authorizations(
     view: ProxyView, workload_authz: Authorization | None, attached: tuple[WaypointPolicies, ...], *, tcp: bool
 ) -> tuple[Authorization, ...]:
     """The filters of one port: those of the waypoints, then ``workload_authz``, that of the workload."""
-    domain, domains = view.scope.trust_domain, view.trust_domains
-    filters = []
     if tcp:
         attached = tuple(each for each in attached if each.call is None or not each.call.only_routed)
+    filters = [*_waypoint_filters(view, workload_authz, attached, tcp=tcp)]
+    if workload_authz is None:
+        return tuple(dict.fromkeys(filters))
+    direct, routed = _split_waypoints(attached)
+    own = _behind_waypoints(workload_authz, direct, view.scope.trust_domain)
+    if own != workload_authz:
+        filters += filter(None, (_for_direct_calls(view, workload_authz, attached, tcp=tcp),))
+    for call, waypoint in routed.items():
+        behind = _filter_behind_waypoint(own, waypoint_caller(waypoint, view.scope.trust_domain))
+        filters.append(_restrict_to_requests(behind, call))
+    return (*dict.fromkeys(filters), _exempt_requests(own, tuple(routed)))
+
+
+def _waypoint_filters(
+    view: ProxyView, workload_authz: Authorization | None, attached: tuple[WaypointPolicies, ...], *, tcp: bool
+) -> Iterator[Authorization]:
+    """The policies of the waypoints, each limited to the calls that would pass it."""
+    domains = view.trust_domains
     for policies in attached:
         compiled = compile_authorization(policies.authorization, domains, tcp=tcp, tokens=bool(policies.token_rules))
         if compiled is None:
@@ -210,26 +226,25 @@ def authorizations(
         if compiled.allow is not None and workload_authz is not None and not policies.binding.for_ingress:
             compiled = attrs.evolve(compiled, allow=(*compiled.allow, *_gateway_rules(view, workload_authz)))
         if policies.host or policies.call:
-            filters.append(compiled if tcp else _limit_to_service(compiled, policies, attached))
+            yield compiled if tcp else _limit_to_service(compiled, policies, attached)
         else:
             same = (each for each in attached if each.binding.waypoint == policies.binding.waypoint)
-            filters.append(_exempt_services(compiled, tuple(same), tcp=tcp))
+            yield _exempt_services(compiled, tuple(same), tcp=tcp)
+
+
+def _split_waypoints(attached: tuple[WaypointPolicies, ...]) -> tuple[list[Waypoint], dict[ServiceRequests, Waypoint]]:
+    """The waypoints of the port itself, and the other ones by the calls that a route sends here."""
     routed = {each.call: each.binding.waypoint for each in attached if each.call is not None and each.call.only_routed}
     direct = dict.fromkeys(each.binding.waypoint for each in attached if each.call not in routed)
-    unchanged = workload_authz
-    for waypoint in direct:
-        if workload_authz is not None and waypoint is not None and waypoint.account:
-            workload_authz = _filter_behind_waypoint(workload_authz, waypoint_caller(waypoint, domain))
-    if unchanged is not None and workload_authz != unchanged:
-        filters += filter(None, (_for_direct_calls(view, unchanged, attached, tcp=tcp),))
     behind = {call: each for call, each in routed.items() if each is not None and each not in direct}
-    if workload_authz is not None and behind:
-        filters += (
-            _restrict_to_requests(_filter_behind_waypoint(workload_authz, waypoint_caller(each, domain)), call)
-            for call, each in behind.items()
-        )
-        workload_authz = _exempt_requests(workload_authz, tuple(behind))
-    return tuple(each for each in (*dict.fromkeys(filters), workload_authz) if each is not None)
+    return [*filter(None, direct)], behind
+
+
+def _behind_waypoints(authorization: Authorization, waypoints: Iterable[Waypoint], trust_domain: str) -> Authorization:
+    for waypoint in waypoints:
+        if waypoint.account:
+            authorization = _filter_behind_waypoint(authorization, waypoint_caller(waypoint, trust_domain))
+    return authorization
 
 
 def waypoint_caller(waypoint: Waypoint, trust_domain: str) -> KnownCaller:
