@@ -12,6 +12,7 @@ from __future__ import annotations
 from enum import Enum, StrEnum, auto
 from typing import Final, Self
 
+OVERLOAD = "an overload of the process"
 BUG, FAILING_JOB, LOST_OUTPUT = "a bug in meshd", "a background job that keeps failing", "the output of the process"
 """The kinds of problems that every process can report (``net/owners.py``)."""
 

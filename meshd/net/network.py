@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
+import math
 import os
 import socket
 from collections.abc import AsyncIterator, Callable, Container, Iterable
@@ -19,7 +20,7 @@ from typing import Generic, TypeVar
 
 import trio
 
-from meshd.errors import ConnectionLost, ConnectionRefused, describe_os_error
+from meshd.errors import OVERLOAD, ConnectionLost, ConnectionRefused, describe_os_error
 from meshd.internals.accept import accept_socket
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
@@ -27,7 +28,10 @@ from meshd.net.backlog import has_handshakes, refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.keepalive import TCP_KEEPIDLE
 from meshd.net.linux import IS_LINUX
+from meshd.net.owners import process_problems
 from meshd.net.poller import Poller, make_poller
+from meshd.net.shares import OVERLOAD_TTL
+from meshd.net.shedding import Shedding
 from meshd.net.sources import IPV4_SOURCES, ForeignSource
 from meshd.net.tcp import SocketConnection
 from meshd.units import SECONDS
@@ -38,6 +42,9 @@ OVERLOAD_LOG_INTERVAL = 10 * SECONDS
 """Seconds. Overloads within this time cause a single log message."""
 ACCEPTS_PER_WAKE = 16
 """Number of connections that are accepted before other tasks run."""
+SHEDDING_ACCEPTS_PER_WAKE = 4
+"""The same while clients are shed. A handshake needs several rounds of the event loop, so these must stay short."""
+REFUSALS_PER_WAKE = 256
 MAX_QUEUE_SIZE = 4096
 """Maximum number of connections that are accepted at once when a listener ends (Linux's ``somaxconn``)."""
 
@@ -90,8 +97,13 @@ class SocketListener(Generic[C]):
         self._opening = opening
         self._only_local = only_local
         self._waiting: trio.CancelScope | None = None
-        self._consecutive = 0
+        self._consecutive = 0.0
         self._last_overload = -OVERLOAD_LOG_INTERVAL
+        self._shedding = Shedding()
+        self._is_behind = False
+        self._next_report = -math.inf
+        self.on_shed: Callable[[], None] = lambda: None
+        """Called for each TLS client that gets no handshake (``shedding.py``)."""
 
     async def accept(self) -> C:
         if self._opening is not None:
@@ -100,19 +112,47 @@ class SocketListener(Generic[C]):
             if self._consecutive >= ACCEPTS_PER_WAKE:
                 self._consecutive = 0
                 await trio.lowlevel.checkpoint()
+                self._is_behind = self._shedding.note_backlog(trio.current_time())
             try:
                 sock, peer = self._accept(self._sock)
             except BlockingIOError:
                 self._consecutive = 0
+                self._is_behind = False
+                self._shedding.note_empty()
                 await trio.lowlevel.wait_readable(self._sock)
                 continue
             except OSError as error:
                 await self._handle_error(error)
                 continue
-            self._consecutive += 1
+            if not self._is_behind:
+                self._consecutive += 1
+            elif self._shed(sock):
+                continue
             connection = self._admit(sock, peer)
             if connection is not None:
                 return connection
+
+    def _shed(self, sock: socket.socket) -> bool:
+        """Refuse a client if ``Shedding`` says so, and count it for this round. Returns whether it was refused."""
+        # Loaded here because most listeners keep up with their clients.
+        from meshd.net.queued import read_client
+
+        now = trio.current_time()
+        is_active = self._shedding.is_active(now)
+        client = read_client(sock)
+        if client is None or not self._shedding.refuses(client, now):
+            self._consecutive += ACCEPTS_PER_WAKE / SHEDDING_ACCEPTS_PER_WAKE if is_active and client else 1
+            return False
+        self._consecutive += ACCEPTS_PER_WAKE / REFUSALS_PER_WAKE
+        # Its data is unread, so the client gets a reset.
+        sock.close()
+        self.on_shed()
+        if is_active and now >= self._next_report:
+            self._next_report = now + OVERLOAD_LOG_INTERVAL
+            problem = f"not enough CPU: new TLS clients at port {self.address.port} are refused"
+            logger.warning(problem)
+            process_problems().set(OVERLOAD, str(self.address), problem, ttl=OVERLOAD_TTL)
+        return True
 
     def _admit(self, sock: socket.socket, peer: tuple[str, int]) -> C | None:
         try:

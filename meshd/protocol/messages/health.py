@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from meshd.errors import BUG, FAILING_JOB, LOST_OUTPUT
+from meshd.errors import BUG, FAILING_JOB, LOST_OUTPUT, OVERLOAD
 from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_LISTENER, OWN_PROCESS, REFUSED_CALLER
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
@@ -64,6 +64,12 @@ OUTAGES: Final = {
         f"restart them; {REPORT_BUG}",
     ),
     LOST_OUTPUT: (Check.PROCESSES, WARNING, "drop log lines", "check the program or the disk that gets their output"),
+    OVERLOAD: (
+        Check.PROCESSES,
+        WARNING,
+        "were overloaded in the last minute",
+        "repair the named destination, or add memory, CPU or instances",
+    ),
     REFUSED_CALLER: (
         Check.REQUESTS,
         WARNING,

@@ -1,0 +1,63 @@
+"""The rule for everything that destinations or teams share: the largest user is refused first. Pure.
+
+``Slots`` applies it to a pool whose users cannot be interrupted. The functions apply it to a pool that is measured from
+time to time. ``docs/reference/limits.md`` lists the pools.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+OVERLOAD_TTL: Final = 60.0
+"""Seconds for which ``meshd check`` still shows an overload that has ended."""
+MAX_HELD_PER_FREE: Final = 8
+"""So one user gets eight ninths of a pool, and the next one eight ninths of the rest (dynamic queue length thresholds,
+as in the shared buffer of a switch)."""
+
+
+class Slots:
+    """Counts the slots of a pool. The fewer are free, the fewer one user may hold."""
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self._held: dict[str, int] = {}
+        self.used = 0
+
+    def take(self, user: str) -> bool:
+        """Take a slot. False if the user is refused."""
+        held = self._held.get(user, 0)
+        if held >= MAX_HELD_PER_FREE * (self._capacity - self.used):
+            return False
+        self._held[user] = held + 1
+        self.used += 1
+        return True
+
+    def release(self, user: str) -> None:
+        """Return a slot."""
+        self.used -= 1
+        self._held[user] -= 1
+        if not self._held[user]:
+            del self._held[user]
+
+
+def largest_users(sizes: Mapping[str, int]) -> frozenset[str]:
+    """The users that have more than half as much as the largest one."""
+    largest = max(sizes.values(), default=0)
+    return frozenset(user for user, size in sizes.items() if 2 * size > largest)
+
+
+def count_evictions(sizes: Mapping[str, Sequence[int]], excess: float) -> dict[str, int]:
+    """How many of its first items each user loses to free ``excess``. Each item is from the user that is then largest."""
+    heap = [(-sum(items), user) for user, items in sizes.items() if items]
+    heapq.heapify(heap)
+    counts: dict[str, int] = {}
+    while excess > 0 and heap:
+        rank, user = heapq.heappop(heap)
+        count = counts[user] = counts.get(user, 0) + 1
+        size = sizes[user][count - 1]
+        excess -= size
+        if count < len(sizes[user]):
+            heapq.heappush(heap, (rank + size, user))
+    return counts
