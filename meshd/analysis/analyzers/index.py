@@ -39,9 +39,13 @@ from meshd.config.model import hosts
 from meshd.config.model.discovery.kubernetes import DEFAULT_GATEWAY, TEMPLATES, KnownWorkload, known_workload
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import EXPORT_TO, Port, Service, hidden_host_reason
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import NameIndex, is_wildcard, resolve, service_host
 from meshd.config.model.mesh import named_resource
+from meshd.config.model.replacement import (
+    replaced_labels,
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import DestinationRules
 from meshd.config.yaml.document import Document, Key, Path
@@ -360,7 +364,10 @@ class DescribedWorkload:
 
 def _label_keys(namespace: str, labels: Iterable[tuple[str, str]]) -> list[Hashable]:
     """The keys of a workload: each label, and None for any, in its own namespace and in all namespaces (None)."""
-    return [(each_namespace, pair) for pair in (None, *labels) for each_namespace in (namespace, None)]
+    own = dict(labels)
+    pairs = dict.fromkeys((*own.items(), *replaced_labels(own).items()))
+    namespaces = dict.fromkeys((namespace, replaced_namespace(namespace, own), None))
+    return [(each_namespace, pair) for pair in (None, *pairs) for each_namespace in namespaces]
 
 
 def _selector_keys(namespace: str | None, selector: Mapping[str, str]) -> list[Hashable]:
@@ -409,7 +416,7 @@ class PodLookup:
         workloads = [*filter(None, map(self._workload_of, index.smallest(_selector_keys(namespace, selector))))]
         if namespace in {None, DEFAULT_GATEWAY.namespace} and not index.has((None, ("istio", "ingressgateway"))):
             workloads.append(DEFAULT_GATEWAY)
-        return tuple(each for each in workloads if selects(selector.items(), each.labels))
+        return tuple(each for each in workloads if selects_labels(selector.items(), each.labels))
 
     def _workload_of(self, document: Document) -> KnownWorkload | None:
         return self._resources.converted(known_workload, document)
@@ -441,7 +448,7 @@ class WorkloadLookup:
         """The known workloads of exactly one namespace, or of all (None), with all these labels."""
         documents = self._resources.documents.by(_workloads_by_label).smallest(_selector_keys(namespace, labels))
         candidates = (each for document in documents for each in self._resources.converted(_workloads_of, document))
-        return [workload for workload in candidates if selects(labels.items(), workload.mapping)]
+        return [workload for workload in candidates if selects_labels(labels.items(), workload.mapping)]
 
     def knows(self, namespace: str) -> bool:
         """Whether any workload of a namespace is known. The root namespace means all namespaces."""

@@ -19,6 +19,9 @@ from meshd.config.model.ambient import Binding
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.replacement import (
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.unsupported.parts import Chains, Workloads
 from meshd.config.yaml.document import parse_path
@@ -115,7 +118,7 @@ def _patch_lines(
 def _is_selected(subject: PolicySubject, workloads: Workloads) -> bool:
     labels = dict(subject.labels)
     in_scope = workloads.namespace in {"", subject.namespace} and workloads.gateway in {"", labels.get(GATEWAY_NAME)}
-    return in_scope and selects(workloads.labels, labels)
+    return in_scope and selects_labels(workloads.labels, labels)
 
 
 def _policy_lines(

@@ -25,9 +25,12 @@ from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.destination_rule import DestinationRule, TrafficPolicy
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
 from meshd.config.kinds.security import MutualTLSMode
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import MESH, covers, gateway_name, is_visible, resolve
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.replacement import (
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.document import Path, parse_path
@@ -87,7 +90,9 @@ def proxy_gateway_names(config: MeshConfiguration, scope: ProxyAttributes) -> tu
     """The names of this proxy in VirtualServices: ``mesh``, or its Gateways."""
     if scope.kind != GATEWAY:
         return (MESH,)
-    selecting = (each for each in config.mesh.gateways if selects(each.resource.selector.items(), dict(scope.labels)))
+    selecting = (
+        each for each in config.mesh.gateways if selects_labels(each.resource.selector.items(), dict(scope.labels))
+    )
     return tuple(f"{each.namespace}/{each.name}" for each in selecting)
 
 
@@ -131,7 +136,7 @@ def _mismatches(matches: Iterable[HTTPMatchRequest], context: MatchContext) -> I
             yield f"port {match.port}, but this is {context.port}"
         elif match.gateways:
             yield f"gateways {', '.join(match.gateways)}, but this is {' or '.join(context.gateways)}"
-        elif match.sourceNamespace not in {"", context.namespace}:
+        elif match.sourceNamespace not in {"", context.namespace, replaced_namespace(context.namespace, labels)}:
             yield f"sourceNamespace {match.sourceNamespace}, but this is {context.namespace}"
         else:
             mismatched = [(key, value) for key, value in match.sourceLabels.items() if labels.get(key) != value]

@@ -13,9 +13,11 @@ from meshd.analysis.repository.lists import with_lists
 from meshd.config.documents.input import STDIN, standard_input
 from meshd.config.documents.offline import load
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, KIND_NOT_SUPPORTED
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.replacement import (
+    selects_labels,
+)
 from meshd.errors import UNUSABLE, StartError
 
 NO_EFFECT_CODES = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT})
@@ -76,5 +78,5 @@ def _selects_proxy(config: MeshConfiguration, resource: str, scope: ProxyAttribu
         document is not None
         and selector is not None
         and document.namespace in {scope.namespace, config.mesh.root_namespace}
-        and selects(selector.items(), dict(scope.labels))
+        and selects_labels(selector.items(), dict(scope.labels))
     )

@@ -17,8 +17,11 @@ import attrs
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE
+from meshd.config.model.replacement import (
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.model.unsupported.parts import (
     ACTIONS,
     REFUSAL_BODY,
@@ -106,10 +109,9 @@ def selects_proxy(workloads: Workloads, view: ProxyView) -> bool:
     scope = view.scope
     labels = dict(scope.labels)
     if not workloads.gateway:
-        in_namespace = (
-            workloads.namespace in {"", scope.namespace} and scope.namespace not in workloads.excluded_namespaces
-        )
-        return in_namespace and selects(workloads.labels, labels) and not _is_overridden(workloads, view)
+        namespaces = ("", scope.namespace, replaced_namespace(scope.namespace, labels))
+        in_namespace = workloads.namespace in namespaces and scope.namespace not in workloads.excluded_namespaces
+        return in_namespace and selects_labels(workloads.labels, labels) and not _is_overridden(workloads, view)
     # A proxy may serve a Gateway without having its name as a label.
     servers = servers_of(view.mesh.gateways, scope, view.targets) if view.is_gateway else ()
     served = {tuple(map(each.gateway.annotations.get, (GATEWAY_NAMESPACE, GATEWAY_NAME))) for each in servers}

@@ -20,11 +20,13 @@ from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.networks import balancer_addresses
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE, OWN_PROXIES
 from meshd.config.model.hosts import narrower_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.replacement import (
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import VisibleVirtualService
 from meshd.config.yaml.document import Document
@@ -154,11 +156,11 @@ def _label_names_gateway(gateway: NamedResource[Gateway], labels: Mapping[str, s
 def _selects(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool:
     """Whether a Gateway's selector selects a proxy.
 
-    A proxy with the name of a Gateway serves no other Gateway of the Gateway API. A Gateway for which the control plane
-    has started proxies is not served by any other proxy.
+    A proxy with the name of a Gateway serves no other Gateway of the Gateway API. A Gateway that needs
+    proxies of its own is not served by any other proxy.
     """
     is_dedicated = gateway.gateway_api and (GATEWAY_NAME in labels or OWN_PROXIES in gateway.annotations)
-    return not is_dedicated and selects(gateway.resource.selector.items(), labels)
+    return not is_dedicated and selects_labels(gateway.resource.selector.items(), labels)
 
 
 def _gateway_namespace(gateway: NamedResource[Gateway]) -> str:

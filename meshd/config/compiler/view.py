@@ -79,6 +79,9 @@ from meshd.config.model.gateway_api.backends import unusable_authorizer_reason
 from meshd.config.model.hosts import MESH, domains, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.replacement import (
+    DECIDING_LABELS,
+)
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import DestinationRules, destinations_by_host
 from meshd.config.model.routing.scope import AMBIENT_SIDECAR, DEFAULT_EGRESS, SidecarScope, sidecar_of
@@ -185,10 +188,11 @@ def _failover_labels(mesh: Mesh, flow: MeshDataflow) -> Iterator[str]:
 
 def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> ProxyAttributes:
     """A proxy without unused properties."""
+    names = used.labels | DECIDING_LABELS if scope.kind == GATEWAY else used.labels
     return ProxyAttributes(
         kind=scope.kind,
         namespace=scope.namespace,
-        labels=(pair for pair in scope.labels if pair[0] in used.labels),
+        labels=(pair for pair in scope.labels if pair[0] in names),
         address=scope.address if used.address else "",
         trust_domain=scope.trust_domain,
         ambient=scope.ambient,
@@ -361,9 +365,11 @@ class ProxyView:
     def match_context(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> MatchContext:
         """The context for which a rule is compiled.
 
-        It has no labels if the rule reads none, so that proxies can share the result.
+        It has as few labels as possible, so that proxies can share the result.
         """
         labels = self.scope.labels if self.flow.call(source_labels, rule) else ()
+        if self.is_gateway and not labels:
+            labels = tuple(pair for pair in self.scope.labels if pair[0] in DECIDING_LABELS)
         return MatchContext(port, (gateway,), self.scope.namespace, labels)
 
     def bind(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> BoundVirtualService:

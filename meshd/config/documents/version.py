@@ -23,8 +23,8 @@ from meshd.config.kinds.fields import Map
 from meshd.config.kinds.registry import CORE, DISCOVERY, GATEWAY_API
 from meshd.config.model.discovery.endpoints import is_endpoint_change
 from meshd.config.model.gateway_api.annotations import OWN_PROXIES
-from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.model.gateway_api.listeners import has_own_proxies
+from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Origin
 from meshd.incremental.persistent import SortedMap, difference
 
 VERSION_LENGTH: Final = 12
@@ -32,7 +32,6 @@ VERSION_LENGTH: Final = 12
 million."""
 DIGEST_LENGTH: Final = 16
 """The number of digits for one object."""
-CLUSTER_PREFIX: Final = "kubernetes://"
 VOLATILE_KINDS: Final = frozenset({(DISCOVERY, "EndpointSlice"), (CORE, "Endpoints"), (CORE, "Pod")})
 """Kinds that the controllers of a cluster update all the time: they describe the state, not the configuration."""
 
@@ -145,5 +144,5 @@ def _without_position(document: Document) -> Document:
     """
     status = document.status
     if document.key.group == GATEWAY_API:
-        status = Map({OWN_PROXIES: decided_own_proxies(document) is True})
+        status = Map({OWN_PROXIES: has_own_proxies(document)})
     return attrs.evolve(document, origin=Origin(), status=status, generation=0)

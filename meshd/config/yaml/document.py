@@ -25,6 +25,9 @@ Path = tuple[str | int, ...]
 _STEP = re.compile(r"\[(\d+)\]|\[\"((?:[^\"\\]|\\.)*)\"\]|([^.\[\]]+)")
 _PLAIN = re.compile(r"[^.\[\]\"]+")
 
+CLUSTER_PREFIX = "kubernetes://"
+"""The beginning of the file name in the origin of a Kubernetes object."""
+
 
 @attrs.frozen(order=True)
 class Origin:

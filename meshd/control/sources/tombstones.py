@@ -14,7 +14,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.documents.version import CLUSTER_PREFIX
 from meshd.config.kinds.fields import Map, grouped
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.kubernetes import Service as KubernetesService
@@ -28,7 +27,7 @@ from meshd.config.model.hosts import is_visible, namespace_of, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.config.model.settings import config_of
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Origin
 from meshd.control.sources.sidecars.workloads import UNREADY, is_silent_service
 
 ORIGIN: Final = Origin("remembered")

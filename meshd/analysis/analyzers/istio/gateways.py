@@ -18,7 +18,13 @@ from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSSettings
 from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.model.codes import Code
-from meshd.config.model.discovery.kubernetes import GATEWAY_LABELS, GATEWAY_NAMESPACE, KnownWorkload, labels_text
+from meshd.config.model.discovery.kubernetes import (
+    GATEWAY_LABELS,
+    GATEWAY_NAMESPACE,
+    GATEWAY_PROXY,
+    KnownWorkload,
+    labels_text,
+)
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.model.secrets import value_of
@@ -107,7 +113,10 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
     if not workloads:
         yield _no_workload_problem(gateway)
         return
-    offered = set(DEFAULT_PORTS if _has_default_service(context, gateway, workloads) else ())
+    # The Service of Istio's gateway does not lead to the one that replaces it.
+    own = tuple(each for each in workloads if GATEWAY_PROXY in each.labels.items())
+    workloads = own or workloads
+    offered = set(DEFAULT_PORTS if not own and _has_default_service(context, gateway, workloads) else ())
     for workload in workloads:
         for service in selecting_services(context, workload):
             for port in service.resource.ports:

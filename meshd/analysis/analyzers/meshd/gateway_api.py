@@ -36,12 +36,14 @@ from meshd.config.model.gateway_api.backends import (
 )
 from meshd.config.model.gateway_api.conversion import listeners_of
 from meshd.config.model.gateway_api.listeners import (
+    ISTIO_CLASS,
     ROUTE_KINDS_BY_PROTOCOL,
     UNSERVED_CLASSES,
     WAYPOINT_CLASS,
     GatewayListener,
     allows_listener_sets,
     gateway_of_listener_set,
+    has_foreign_class,
     serves_gateway_class,
 )
 from meshd.config.model.gateway_api.routes import is_default_gateway, is_gateway_parent, is_service_parent
@@ -285,6 +287,17 @@ def _grants(context: AnalyzerContext) -> Grants:
     return Grants(context.all(ReferenceGrant))
 
 
+def _check_foreign_class(context: AnalyzerContext, name: str, *, exists: bool) -> Iterator[Problem]:
+    path: Path = ("spec", "gatewayClassName")
+    if (exists or name == ISTIO_CLASS) and context.pods.select({"app": "istiod"}):
+        yield FOREIGN_GATEWAY.problem(path, f"the class {name} belongs to Istio", at_value=True)
+    elif exists or name != ISTIO_CLASS:
+        reason = "belongs to Istio, which does not run here" if exists else "does not exist"
+        hint = "delete that class" if name == ISTIO_CLASS else "use the class meshd"
+        message = f"meshd starts no proxy, because the GatewayClass {name} {reason}: {hint}"
+        yield NOT_SERVED.problem(path, message, at_value=True)
+
+
 def _check_gateway(
     context: AnalyzerContext, document: Document, classes: dict[str, GatewayClass], served: set[tuple[Key, int]]
 ) -> Iterator[Problem]:
@@ -300,6 +313,8 @@ def _check_gateway(
         controller = classes[name].controllerName
         yield FOREIGN_GATEWAY.problem(path, f"the class {name} belongs to the controller {controller}", at_value=True)
     else:
+        if has_foreign_class(document, classes) and infrastructure.is_deployed(document):
+            yield from _check_foreign_class(context, name, exists=name in classes)
         for index, listener in enumerate(document.resource.listeners):
             if (
                 listener.protocol in ROUTE_KINDS_BY_PROTOCOL

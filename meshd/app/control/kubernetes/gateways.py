@@ -23,6 +23,7 @@ from meshd.config.model.gateway_api.own_proxies import (
     GatewayDeployments,
     GatewayName,
     proxies_of_single_gateways,
+    with_istio_class,
 )
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, ResourceStatus
 from meshd.config.model.gateway_api.status.evaluation import resource_statuses
@@ -79,12 +80,11 @@ class StatusWriterInput:
         if mesh is None:
             return ()
         statuses: tuple[Status, ...] = ()
-        if any(
-            each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._documents
-        ):
+        documents = self._documents if self.faults is None else with_istio_class(self._documents)
+        if any(each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in documents):
             proxies = tuple(node.scope for node in self.nodes)
             deployments = GatewayDeployments(self.faults is not None, faults=self._faults)
-            statuses += await self.work(partial(_gateway_statuses, self._documents, mesh, proxies, deployments))
+            statuses += await self.work(partial(_gateway_statuses, documents, mesh, proxies, deployments))
         if any(each.kind == "Ingress" for each in self._documents):
             statuses += await self.work(
                 partial(ingress_statuses, self._documents, mesh.config, self.namespace, self.revision)
@@ -143,7 +143,7 @@ class DeploymentPlanInput:
         sidecar = self.sidecar()
         if sidecar is None:
             return DeploymentPlan()
-        used = used_documents(self._seen_documents)
+        used = used_documents(with_istio_class(self._seen_documents))
         if (used, sidecar) != (self._used_documents, self._sidecar):
             self._plan = await self.work(partial(deployment_plan, used, sidecar))
             self._used_documents, self._sidecar = used, sidecar

@@ -13,13 +13,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
 from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.kinds import security as api
+from meshd.config.model.replacement import (
+    REPLACED_ACCOUNTS,
+)
 from meshd.config.model.resource import NamedResource
 from meshd.policy.authz.attributes import account_pattern
 from meshd.protocol.snapshot import names
@@ -231,6 +235,44 @@ def path_match(text: str, *, lax: bool) -> StringMatch:
     return StringMatch(MatchKind.REGEX, pattern)
 
 
+_CALLER_FIELDS: Final = {
+    "source.principal": ("principals", "notPrincipals", "{2}/ns/{0}/sa/{1}"),
+    "source.serviceAccount": ("serviceAccounts", "notServiceAccounts", "{0}/{1}"),
+    "source.namespace": ("namespaces", "notNamespaces", "{0}"),
+}
+"""The fields of a source for each key of a condition, and their format for a namespace, an account and a trust domain."""
+
+
+def _names_account(
+    key: str, values: tuple[str, ...], account: tuple[str, str], owner: str, domains: tuple[str, ...]
+) -> bool:
+    """Whether a value of a policy in the namespace ``owner`` matches a service account."""
+    texts = [_CALLER_FIELDS[key][2].format(*account, each) for each in (MESH_DOMAIN_ALIAS, *domains)]
+    if key == "source.serviceAccount" and account[0] == owner:
+        texts.append(account[1])
+    return any(_matches_domain(value.removeprefix("spiffe://"), text) for value in values for text in texts)
+
+
+def _with_replacements(key: str, values: tuple[str, ...], owner: str, domains: tuple[str, ...]) -> tuple[str, ...]:
+    """The callers that a rule refuses, with the replacements of Istio's gateways among them."""
+    for replaced, replacement in (
+        REPLACED_ACCOUNTS if any("istio" in each or "gateway" in each for each in values) else ()
+    ):
+        is_named = partial(_names_account, key, values, owner=owner, domains=domains)
+        if is_named(replaced) and not is_named(replacement):
+            values += (_CALLER_FIELDS[key][2].format(*replacement, MESH_DOMAIN_ALIAS),)
+    return values
+
+
+def _restrict_replacements(source: api.Source, owner: str, domains: tuple[str, ...], *, allow: bool) -> api.Source:
+    """What is denied to a gateway of Istio is also denied to its replacement. No identity gains a permission."""
+    fields = {fields[allow]: key for key, fields in _CALLER_FIELDS.items()}
+    values: dict[str, Any] = {
+        name: _with_replacements(key, getattr(source, name), owner, domains) for name, key in fields.items()
+    }
+    return attrs.evolve(source, **values)
+
+
 @attrs.frozen
 class _RuleCompiler:
     """Converts the rules of one policy."""
@@ -281,6 +323,7 @@ class _RuleCompiler:
         has_token = self._evaluates_token(
             source.requestPrincipals, source.notRequestPrincipals, _UnmatchableAlternative
         )
+        source = _restrict_replacements(source, self.namespace, self.trust_domains, allow=self.allow)
         return Source(
             request_principals=tuple(map(principal_match, source.requestPrincipals)) if has_token else (),
             not_request_principals=tuple(map(principal_match, source.notRequestPrincipals)) if has_token else (),
@@ -396,6 +439,12 @@ class _RuleCompiler:
     def _condition(self, condition: api.Condition) -> Condition:
         key = condition.key
         compare = self._comparison(key)
+        if key in _CALLER_FIELDS:
+            field = "notValues" if self.allow else "values"
+            values = _with_replacements(key, getattr(condition, field), self.namespace, self.trust_domains)
+            condition = (
+                attrs.evolve(condition, notValues=values) if self.allow else attrs.evolve(condition, values=values)
+            )
         # Service accounts and trust domains are parts of the principal.
         key = "source.principal" if key in {"source.serviceAccount", "source.trustDomain"} else key
         return Condition(key, compare(condition.values), compare(condition.notValues))

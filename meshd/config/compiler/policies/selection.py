@@ -17,10 +17,13 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import ExtensionProvider, all_providers
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.kinds.telemetry import Telemetry
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.replacement import (
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.validation.selectors import WorkloadPolicy
 
@@ -36,9 +39,8 @@ def applies_to(policy: NamedResource[Policy], namespace: str, labels: Mapping[st
     """
     targets = target_refs(policy.resource)
     if not targets:
-        return policy.namespace in {namespace, root_namespace} and selects(
-            selector_labels(policy.resource).items(), labels
-        )
+        namespaces = (namespace, root_namespace, replaced_namespace(namespace, labels))
+        return policy.namespace in namespaces and selects_labels(selector_labels(policy.resource).items(), labels)
     name = labels.get(GATEWAY_NAME, "")
     return policy.namespace == namespace and any(
         (target.group, target.kind, target.name) == (GATEWAY_API, "Gateway", name)
@@ -84,14 +86,16 @@ def telemetries_for(
         labels: The labels of the workload.
         root_namespace: The namespace whose documents without a selector apply to all namespaces.
     """
-    listed = [each for each in telemetries if each.namespace in {namespace, root_namespace}]
+    own = (replaced_namespace(namespace, labels), namespace)
+    namespaces = dict.fromkeys((root_namespace, *own))
+    listed = [each for each in telemetries if each.namespace in namespaces]
     defaults: dict[str, NamedResource[Telemetry]] = {}
     for each in listed:
         if _has_no_selector(each.resource):
             defaults.setdefault(each.namespace, each)
-    levels = [defaults[name] for name in dict.fromkeys((root_namespace, namespace)) if name in defaults]
+    levels = [defaults[name] for name in namespaces if name in defaults]
     # Unlike policies, Telemetries of the root namespace with a selector only apply to workloads of the root namespace.
-    with_selector = [each for each in listed if each.namespace == namespace and not _has_no_selector(each.resource)]
+    with_selector = [each for each in listed if each.namespace in own and not _has_no_selector(each.resource)]
     return (*levels, *(each for each in with_selector if applies_to(each, namespace, labels, root_namespace)))
 
 

@@ -9,8 +9,11 @@ import attrs
 
 from meshd.config.kinds.fields import StringMatch as ApiMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, L4MatchAttributes, TLSMatchAttributes
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import MESH, gateway_name
+from meshd.config.model.replacement import (
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.validation.matches import CLAIM_PREFIX
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
@@ -59,8 +62,9 @@ def connection_match_applies(match: SourceMatchFields, owner: str, context: Matc
 
 
 def _is_source(match: SourceMatchFields, context: MatchContext) -> bool:
-    in_namespace = match.sourceNamespace in {"", context.namespace}
-    return in_namespace and selects(match.sourceLabels.items(), dict(context.labels))
+    labels = dict(context.labels)
+    in_namespace = match.sourceNamespace in {"", context.namespace, replaced_namespace(context.namespace, labels)}
+    return in_namespace and selects_labels(match.sourceLabels.items(), labels)
 
 
 def string_match(match: ApiMatch, *, ignore_case: bool = False) -> StringMatch:

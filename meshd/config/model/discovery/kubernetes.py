@@ -28,6 +28,10 @@ from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, format_locality, locality_of
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, selects, sort_backends
+from meshd.config.model.replacement import (
+    replaced_labels,
+    selects_labels,
+)
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
@@ -129,7 +133,7 @@ class WorkloadInventory:
         return tuple(
             each
             for each in candidates
-            if (namespace is None or each.namespace == namespace) and selects(selector.items(), each.labels)
+            if (namespace is None or each.namespace == namespace) and selects_labels(selector.items(), each.labels)
         )
 
     @cached_property
@@ -141,7 +145,11 @@ class WorkloadInventory:
 
     @cached_property
     def _by_label(self) -> dict[tuple[str, str], list[KnownWorkload]]:
-        return grouped((pair, each) for each in self.everything for pair in each.labels.items())
+        return grouped(
+            (pair, each)
+            for each in self.everything
+            for pair in {*each.labels.items(), *replaced_labels(each.labels).items()}
+        )
 
 
 def known_workload(document: Document) -> KnownWorkload | None:

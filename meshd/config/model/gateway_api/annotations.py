@@ -29,3 +29,7 @@ CONFIG_MAP: Final = "configmap://"
 OWN_PROXIES: Final = "meshd.dev/OwnProxies"
 """Condition in the status of a Gateway: whether the control plane starts proxies only for this Gateway. It is also the
 annotation of the converted objects."""
+SHARED_GATEWAY: Final = "meshd.dev/shared-gateway"
+"""Annotation of a Gateway: with ``true``, the gateways with ``istio: ingressgateway`` serve it, and it gets no proxies."""
+SERVICE_TYPE: Final = "networking.istio.io/service-type"
+"""Annotation of a Gateway: the type of its Service."""

@@ -32,15 +32,18 @@ from meshd.config.model.gateway_api.annotations import (
     GATEWAY_NAMESPACE,
     GATEWAY_SERVICE,
     OWN_PROXIES,
+    SERVICE_TYPE,
+    SHARED_GATEWAY,
 )
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, decided_own_proxies
 from meshd.config.model.gateway_api.tls import backend_certificate, tls_of
 from meshd.config.model.hosts import NameIndex, is_wildcard, overlaps, service_host
 from meshd.config.model.resource import NamedResource
-from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Key
 
 CONTROLLER: Final = "istio.io/gateway-controller"
+ISTIO_CLASS: Final = "istio"
 WAYPOINT_CLASS: Final = "istio-waypoint"
 UNSERVED_CLASSES: Final = frozenset({WAYPOINT_CLASS, "istio-remote", "istio-east-west"})
 """Istio's classes that are not for gateways at the edge."""
@@ -98,6 +101,8 @@ class GatewayListener:
     """The certificate that its proxies send to backends."""
     usable: bool = True
     """Whether its settings are valid. Routes are attached to it in any case."""
+    is_dedicated: bool = False
+    """Whether the shared gateways must not serve it."""
 
     @property
     def listener(self) -> Listener:
@@ -162,7 +167,7 @@ class GatewayListener:
             self.name,
             Gateway((server,), SELECTOR),
             owner.age_key,
-            annotations=_proxy_annotations(self.gateway, self.certificate),
+            annotations=_proxy_annotations(self.gateway, self.certificate, is_dedicated=self.is_dedicated),
             gateway_api=True,
             http_origins=((f"{owner.kind} {owner.namespace}/{owner.name}", self.index),),
         )
@@ -190,7 +195,8 @@ def attachable_listeners(
     for document in gateways:
         if serves_gateway_class(document.resource, controllers):
             merged = merge_listener_sets(document, sets_of.get((document.namespace, document.name), ()), namespaces)
-            listeners += _gateway_listeners(document, merged.accepted, namespaces, grants)
+            is_dedicated = has_own_proxies(document) or has_foreign_class(document, controllers)
+            listeners += _gateway_listeners(document, merged.accepted, namespaces, grants, is_dedicated=is_dedicated)
     return tuple(listeners)
 
 
@@ -199,6 +205,28 @@ def serves_gateway_class(gateway: KubernetesGateway, classes: Mapping[str, Gatew
     gateway_class = classes.get(gateway.gatewayClassName)
     has_controller = gateway_class is None or gateway_class.controllerName in {CONTROLLER, OWN_CONTROLLER}
     return has_controller and gateway.gatewayClassName not in UNSERVED_CLASSES
+
+
+def wants_shared_gateway(gateway: Document) -> bool:
+    """Whether the author of a Gateway has asked for the shared gateways."""
+    return gateway.annotations.get(SHARED_GATEWAY) == "true"
+
+
+def has_own_proxies(gateway: Document) -> bool:
+    """Whether a Gateway has its own proxies. An internal one is not published while it waits for the decision."""
+    decided = decided_own_proxies(gateway)
+    if decided is None:
+        decided = (
+            gateway.origin.file.startswith(CLUSTER_PREFIX) and gateway.annotations.get(SERVICE_TYPE) == "ClusterIP"
+        )
+    return decided and not wants_shared_gateway(gateway)
+
+
+def has_foreign_class(gateway: Document, classes: Mapping[str, GatewayClass]) -> bool:
+    """Whether a Gateway in a cluster was written for another controller, which would give it a separate address."""
+    name = gateway.resource.gatewayClassName
+    is_own = classes[name].controllerName == OWN_CONTROLLER if name in classes else name == "meshd"
+    return gateway.origin.file.startswith(CLUSTER_PREFIX) and not is_own and not wants_shared_gateway(gateway)
 
 
 def gateway_of_listener_set(listener_set: Document) -> tuple[str, str] | None:
@@ -283,7 +311,12 @@ def _shared_port(listener: Listener) -> tuple[int, str]:
 
 
 def _gateway_listeners(
-    gateway: Document, accepted: Sequence[tuple[Document, int]], namespaces: Mapping[str, Labels], grants: Grants
+    gateway: Document,
+    accepted: Sequence[tuple[Document, int]],
+    namespaces: Mapping[str, Labels],
+    grants: Grants,
+    *,
+    is_dedicated: bool,
 ) -> Iterator[GatewayListener]:
     certificate = backend_certificate(gateway, grants)
     listeners: list[Listener] = [owner.resource.listeners[index] for owner, index in accepted]
@@ -297,7 +330,7 @@ def _gateway_listeners(
         usable = listener.protocol in ROUTE_KINDS_BY_PROTOCOL and not (has_tls and tls is None)
         allowed = _allowed_namespaces(listener.allowedRoutes, owner.namespace, namespaces)
         yield GatewayListener(
-            gateway, owner, index, allowed, tls, port_hosts[_shared_port(listener)], certificate, usable
+            gateway, owner, index, allowed, tls, port_hosts[_shared_port(listener)], certificate, usable, is_dedicated
         )
 
 
@@ -326,12 +359,12 @@ def matches_label_selector(selector: LabelSelector, labels: Labels, name: str) -
     )
 
 
-def _proxy_annotations(gateway: Document, certificate: str) -> Map[str, str]:
+def _proxy_annotations(gateway: Document, certificate: str, *, is_dedicated: bool) -> Map[str, str]:
     """The proxies that serve a Gateway: the workloads of the Services in its addresses, else those with its name."""
     values = {GATEWAY_NAME: gateway.name, GATEWAY_NAMESPACE: gateway.namespace}
     if certificate:
         values[BACKEND_CERTIFICATE] = certificate
-    if decided_own_proxies(gateway):
+    if is_dedicated:
         values[OWN_PROXIES] = "true"
     if services := gateway_service_hosts(gateway):
         values[GATEWAY_SERVICE] = ",".join(services)

@@ -13,9 +13,10 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.gateway_api.gateway import Gateway
+from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass
+from meshd.config.model.discovery.kubernetes import is_istiod
 from meshd.config.model.discovery.networks import external_addresses
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, OWN_PROXIES
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, OWN_PROXIES, SHARED_GATEWAY
 from meshd.config.model.gateway_api.infrastructure import (
     CLASS_NAME,
     MANAGED,
@@ -23,8 +24,13 @@ from meshd.config.model.gateway_api.infrastructure import (
     infrastructure_name,
     is_deployed,
 )
-from meshd.config.model.gateway_api.listeners import gateway_service_hosts
-from meshd.config.model.gateway_api.status.conditions import Condition, condition_in_status, decided_own_proxies
+from meshd.config.model.gateway_api.listeners import ISTIO_CLASS, gateway_service_hosts, wants_shared_gateway
+from meshd.config.model.gateway_api.status.conditions import (
+    OWN_CONTROLLER,
+    Condition,
+    condition_in_status,
+    decided_own_proxies,
+)
 from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
@@ -36,6 +42,8 @@ ADDRESS_TYPE: Final = "networking.istio.io/address-type"
 """Annotation of a Gateway: the type of its address if it has no load balancer, ``Hostname`` (default) or ``IPAddress``."""
 LATE_CLASS_THRESHOLD: Final = 300.0
 """Seconds. If a GatewayClass is this much younger than a Gateway, the Gateway worked without the class."""
+SHARED: Final = "SharedGateway"
+DEFAULT_ISTIO_CLASS: Final = Document.of(GatewayClass(OWN_CONTROLLER), ISTIO_CLASS, derived=True)
 BAD_PARAMETERS: Final = "InvalidParameters"
 PARAMETERS: Final = ("serviceAccount", "service", "deployment", "horizontalPodAutoscaler", "podDisruptionBudget")
 """The keys of a ConfigMap with parameters: the objects that they change (Istio)."""
@@ -43,6 +51,15 @@ GatewayName = tuple[str, str]
 """Namespace and name of a Gateway."""
 Addresses = Mapping[GatewayName, tuple[str, ...]]
 """The addresses of the proxies of Gateways."""
+
+
+def with_istio_class(documents: tuple[Document, ...]) -> tuple[Document, ...]:
+    """The resources of a cluster. Without Istio, the class ``istio`` belongs to meshd.
+
+    The class is not written to the cluster, where it would stop a later installation of Istio from taking it.
+    """
+    has_owner = any(is_istiod(each) or (each.kind, each.name) == ("GatewayClass", ISTIO_CLASS) for each in documents)
+    return documents if has_owner else (*documents, DEFAULT_ISTIO_CLASS)
 
 
 @attrs.frozen
@@ -146,6 +163,8 @@ class Proxies:
             return None
         if not is_deployed(gateway):
             return Condition(OWN_PROXIES, "OtherAddresses", "its addresses name an existing gateway", holds=False)
+        if wants_shared_gateway(gateway):
+            return Condition(OWN_PROXIES, SHARED, f"it has the annotation {SHARED_GATEWAY}", holds=False)
         if not self._deployments.enabled and key not in self._deployments.managed:
             return Condition(OWN_PROXIES, "Disabled", "the control plane starts no proxies", holds=False)
         if has_proxies is None:
@@ -157,11 +176,13 @@ class Proxies:
 
     def _was_served(self, gateway: Document) -> bool:
         """Whether gateways of the operator served the Gateway before the control plane could start proxies for it."""
+        gateway_class = self._classes.get(gateway.resource.gatewayClassName)
+        if gateway_class is DEFAULT_ISTIO_CLASS or condition_in_status(gateway, OWN_PROXIES).get("reason") == SHARED:
+            return False
         programmed = condition_in_status(gateway, "Programmed")
         if programmed.get("status") == "True" and programmed.get("message") == SERVED_MESSAGE:
             return True
         # Gateways also serve a Gateway whose class does not exist. Then it has no status.
-        gateway_class = self._classes.get(gateway.resource.gatewayClassName)
         if (gateway.namespace, gateway.name) not in self._serving or gateway_class is None:
             return False
         return _seconds(gateway_class.creation_timestamp) - _seconds(gateway.creation_timestamp) > LATE_CLASS_THRESHOLD

@@ -14,9 +14,12 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import MESH, NameIndex, gateway_name, is_visible, is_wildcard, resolve, specificity
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.replacement import (
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource
 
 Rule = TypeVar("Rule")
@@ -76,13 +79,18 @@ class DestinationRules:
         """
         index = self._by_namespace.get(viewer)
         rules = index.first(service.host) if index is not None else ()
+        by_name = dict(labels)
+        replaced = replaced_namespace(viewer, by_name)
+        if not rules and replaced != viewer and (index := self._by_namespace.get(replaced)) is not None:
+            rules = index.first(service.host)
+            viewer, rules = (replaced, rules) if _effective_rules(rules, replaced, by_name) else (viewer, ())
         for namespace in dict.fromkeys((service.namespace, self._root)):
             if rules:
                 break
             index = self._exported.get(namespace)
             listed = index.first(service.host) if index is not None else ()
             rules = tuple(rule for rule in listed if is_visible(rule.export_to, rule.namespace, viewer))
-        merged = _effective_rules(rules, viewer, dict(labels)) if rules else ()
+        merged = _effective_rules(rules, viewer, by_name) if rules else ()
         policies = self._backend_tls.get((service.namespace, service.host))
         return merged if policies is None else (*merged, *policies)
 
@@ -108,7 +116,7 @@ def _effective_rules(
         if selector is None:
             same = chosen is not None and _export_set(chosen) == _export_set(rule)
             chosen = chosen if same else rule
-        elif rule.namespace == viewer and selects(selector.matchLabels.items(), labels):
+        elif rule.namespace == viewer and selects_labels(selector.matchLabels.items(), labels):
             chosen = rule
             break
     if chosen is None:

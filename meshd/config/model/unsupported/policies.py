@@ -15,7 +15,9 @@ from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTP
 from meshd.config.kinds.security import DRY_RUN, Action, AuthorizationPolicy
 from meshd.config.model.ambient import SETTING
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.gateway_api.infrastructure import OLD_NAME_LABEL
 from meshd.config.model.hosts import DOMAIN, service_host
+from meshd.config.model.resource import selector_labels
 from meshd.config.model.unsupported.envoy_values import FIRST_ERROR_STATUS
 from meshd.config.model.unsupported.parts import (
     ALL_DIRECTIONS,
@@ -71,7 +73,11 @@ def gateway_refusals(document: Document, targets: Targets) -> Iterator[TrafficRe
 
     No finding reports this, because it depends on the flags of a proxy.
     """
-    for name in (each.name for each in references_of(document) if each.kind == "Gateway" and can_refuse(document)):
+    names = [each.name for each in references_of(document) if each.kind == "Gateway"]
+    names += (
+        value for key, value in selector_labels(document.resource).items() if key in {GATEWAY_NAME, OLD_NAME_LABEL}
+    )
+    for name in dict.fromkeys(names) if can_refuse(document) else ():
         reason = (
             f"this proxy does not get {document.key}, so it refuses the traffic of its Gateway: start it with "
             f"--namespace {document.namespace} --label {GATEWAY_NAME}={name}"

@@ -7,11 +7,13 @@ from functools import partial
 
 import trio
 
-from meshd.config.kinds.fields import grouped
-from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE
+from meshd.config.kinds.fields import Map, grouped
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE, OWN_PROXIES
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY
+from meshd.config.model.replacement import (
+    selects_labels,
+)
 from meshd.config.model.secrets import acme_grants, may_have_key, split_secret_name
 from meshd.control.api.context import ApiContext
 from meshd.control.api.served_certs import ServingProxy
@@ -56,15 +58,20 @@ def unserved_gateways(context: ApiContext) -> tuple[str, ...]:
     proxies = [dict(node.scope.labels) for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY]
     names = {labels[GATEWAY_NAME] for labels in proxies if GATEWAY_NAME in labels}
     by_selector = grouped(
-        (each.resource.selector, str(each))
+        (
+            Map({GATEWAY_NAME: each.annotations[GATEWAY_NAME]})
+            if OWN_PROXIES in each.annotations and each.gateway_api
+            else each.resource.selector,
+            str(each),
+        )
         for each in mesh.gateways
         if GATEWAY_SERVICE not in each.annotations and each.annotations.get(GATEWAY_NAME) not in names
     )
     # The gateway in a pod may belong to another mesh.
     pods = (each.labels for each in context.nodes.documents if each.kind == "Pod")
-    unserved = [each for each in by_selector if not any(selects(each.items(), labels) for labels in proxies)]
+    unserved = [each for each in by_selector if not any(selects_labels(each.items(), labels) for labels in proxies)]
     for labels in pods if unserved else ():
-        unserved = [each for each in unserved if not selects(each.items(), labels)]
+        unserved = [each for each in unserved if not selects_labels(each.items(), labels)]
     return tuple(
         f"{first_names(sorted(set(by_selector[each])), 1)}: {' '.join(map('='.join, sorted(each.items()))) or 'any labels'}"
         for each in unserved

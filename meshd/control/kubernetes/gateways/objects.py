@@ -15,7 +15,7 @@ import yaml
 
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.registry import GATEWAY_API
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, SERVICE_TYPE
 from meshd.config.model.gateway_api.infrastructure import (
     CLASS_NAME,
     MANAGED,
@@ -39,8 +39,6 @@ from meshd.control.kubernetes.injection.selection import INJECT, PROXY, object_a
 from meshd.control.sources.kubernetes.kinds import collection_path
 from meshd.errors import ConfigError
 
-SERVICE_TYPE: Final = "networking.istio.io/service-type"
-"""Annotation of a Gateway: the type of its Service."""
 ADDRESS_FIELDS: Final = {"LoadBalancer": "loadBalancerIP", "ClusterIP": "clusterIP"}
 """The field for a certain IP address, by the type of the Service. Source: GEP-1762."""
 

@@ -11,7 +11,7 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.gateway_api.infrastructure import is_deployed
-from meshd.config.model.gateway_api.listeners import merge_listener_sets
+from meshd.config.model.gateway_api.listeners import merge_listener_sets, wants_shared_gateway
 from meshd.config.model.gateway_api.own_proxies import BAD_PARAMETERS, DeploymentFault, GatewayName
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, condition_in_status, decided_own_proxies
 from meshd.config.yaml.document import Document
@@ -76,12 +76,12 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
         is_ours = gateway.labels.get(REVISION, sidecar.revision) == sidecar.revision
         if owner is None or not is_deployed(gateway) or not is_ours:
             continue
-        has_changed_controller = owner.resource.controllerName != OWN_CONTROLLER
-        if not has_changed_controller and not decided_own_proxies(gateway):
+        has_other_proxies = owner.resource.controllerName != OWN_CONTROLLER or wants_shared_gateway(gateway)
+        if not has_other_proxies and not decided_own_proxies(gateway):
             continue
         if _is_programmed(gateway):
             served.add((gateway.namespace, gateway.name))
-        if not has_changed_controller:
+        if not has_other_proxies:
             accepted = merge_listener_sets(gateway, sets, namespaces).accepted
             listeners = [holder.resource.listeners[index] for holder, index in accepted]
             user = ProxyUser.of_namespace(annotations.get(gateway.namespace, {}))

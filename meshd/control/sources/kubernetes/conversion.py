@@ -15,11 +15,10 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.documents.text import LAST_APPLIED
-from meshd.config.documents.version import CLUSTER_PREFIX
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
 from meshd.config.model.discovery.kubernetes import controller_of
-from meshd.config.yaml.document import Key
+from meshd.config.yaml.document import CLUSTER_PREFIX, Key
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 

@@ -39,6 +39,9 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in_group
+from meshd.config.model.replacement import (
+    with_default_labels,
+)
 from meshd.config.yaml.document import Document, Origin
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
@@ -79,6 +82,8 @@ class Workload(RegisteredWorkload):
         registration = self.registration
         # Its group may set another value.
         labels = {"app": registration.service} if registration.service and not registration.group else {}
+        if labels and registration.kind == "gateway":
+            labels = with_default_labels(registration.service, dict(registration.labels))
         labels |= dict(registration.labels)
         if registration.kind == "sidecar":
             labels[TLS_MODE] = "istio"

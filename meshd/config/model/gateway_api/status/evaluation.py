@@ -293,7 +293,7 @@ def resource_statuses(
     evaluator = _Evaluator(kinds, others, mesh, gateways, Proxies(serving, deployments, others | kinds, mesh))
     accepted = Condition("Accepted", "Accepted", "meshd serves this class")
     return (
-        *(ResourceStatus(each, (accepted,), features=SUPPORTED_FEATURES) for each in classes),
+        *(ResourceStatus(each, (accepted,), features=SUPPORTED_FEATURES) for each in classes if not each.derived),
         *(evaluator.gateway(each) for each in gateways.values()),
         *filter(None, map(evaluator.listener_set, kinds.get("ListenerSet", ()))),
         *filter(None, (evaluator.route(each) for kind in ROUTE_KINDS for each in kinds.get(kind, ()))),
