@@ -6,7 +6,12 @@ from typing import Any
 
 import pytest
 
-from meshd.config.model.gateway_api.own_proxies import DeploymentFault, GatewayDeployments, proxies_of_single_gateways
+from meshd.config.model.gateway_api.own_proxies import (
+    DeploymentFault,
+    GatewayDeployments,
+    proxies_of_single_gateways,
+    with_istio_class,
+)
 from meshd.config.model.gateway_api.status.conditions import ResourceStatus
 from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import Mesh
@@ -21,6 +26,7 @@ OTHERS = 'conditions: [{type: meshd.dev/OwnProxies, status: "False", reason: Not
 DISABLED = OTHERS.replace("NotDeployed", "Disabled")
 MANUAL = "addresses: [{type: Hostname, value: mine}]"
 SERVED = 'conditions: [{type: Programmed, status: "True", message: a gateway serves it}]'
+WAS_SHARED = SERVED.replace("]", ', {type: meshd.dev/OwnProxies, status: "False", reason: SharedGateway}]')
 BY_ISTIO = 'conditions: [{type: Programmed, status: "True", message: Resource programmed}]'
 
 
@@ -59,6 +65,8 @@ def stands(text: str, known: GatewayDeployments, serving: Any = ()) -> ResourceS
         (gateway(), GatewayDeployments(), None),
         (gateway(OWN), GatewayDeployments(managed=KEY), "True Deployed"),
         (gateway(OWN), GatewayDeployments(), "False Disabled"),
+        (gateway(OWN, 'meshd.dev/shared-gateway: "true"'), GatewayDeployments(enabled=True), "False SharedGateway"),
+        (gateway(WAS_SHARED), GatewayDeployments(enabled=True), "True Deployed"),
     ],
 )
 def test_the_decision(text: str, known: GatewayDeployments, decided: str | None) -> None:
@@ -158,3 +166,14 @@ def test_proxies_that_serve_one_gateway() -> None:
     assert found(named) == (False, True)
     assert found(named, namespace="shop") == (False, False)
     assert found(("istio", "ingressgateway")) == (False, False)
+
+
+def test_the_class_istio_gets_proxies_only_without_istio():
+    def decisions(more):
+        found = with_istio_class(documents(gateway(SERVED).replace("Name: meshd", "Name: istio") + more))
+        statuses = resource_statuses(found, Mesh.of(found), {}, GatewayDeployments(enabled=True))
+        return [condition_texts(each.conditions)["meshd.dev/OwnProxies"] for each in statuses]
+
+    assert decisions("") == ["True Deployed"]
+    assert not decisions(resource("Pod", "istiod", {}, api="v1", labels={"app": "istiod"}))
+    assert not decisions(resource("GatewayClass", "istio", {"controllerName": "istio.io/gateway-controller"}))
