@@ -111,6 +111,25 @@ spec:
     - {destination: {host: reviews, subset: v1}, weight: 50}
     - {destination: {host: reviews, subset: v2}, weight: 50}
 """
+INTERNAL_GATEWAY = """
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: staff, annotations: {networking.istio.io/service-type: ClusterIP}}
+spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP, hostname: staff.test}]}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: staff}
+spec: {parentRefs: [{name: staff}], rules: [{backendRefs: [{name: reviews, port: 80}]}]}
+"""
+ALLOW_LIST = """
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: office}
+spec:
+  selector: {matchLabels: {app: istio-ingressgateway}}
+  rules: [{from: [{source: {ipBlocks: [198.51.100.0/24]}}]}]
+"""
 
 
 def objects(text):
@@ -333,6 +352,23 @@ def test_an_ingress_and_a_gateway_get_their_addresses(node):
         address = node.get(f"service {service}")["spec"]["clusterIP"]
         node.until(f"curl -s -H 'Host: hello.example.com' http://{address}/", "Directory listing")
     node.run("kubectl delete gtw public; kubectl delete -f hello.yaml --wait=false")
+
+
+def test_routes_for_istio_keep_their_protection(node):
+    node.apply(INTERNAL_GATEWAY)
+    curl = "curl -s -m 5 -o /dev/null -w '%{{http_code}}' -H 'Host: {}' http://{}/".format
+    public = node.get("service meshd-gateway -n meshd-system")["spec"]["clusterIP"]
+    node.run("kubectl create namespace istio-system")
+    node.apply(ALLOW_LIST, "istio-system")
+    node.until(curl("meshd-gateway.meshd-system", public), "403")
+    node.run("kubectl -n istio-system delete authorizationpolicy office")
+    node.run("kubectl -n shop wait --for=condition=Programmed gtw/staff --timeout=150s")
+    node.until(curl("staff.test", node.get("service staff-istio -n shop")["spec"]["clusterIP"]), "200")
+    node.until(curl("staff.test", public), "404")
+    node.run("kubectl -n shop annotate gtw staff meshd.dev/shared-gateway=true")
+    node.until(curl("staff.test", public), "200")
+    node.until("! kubectl -n shop get service staff-istio")
+    node.run("kubectl -n shop delete gtw/staff httproute/staff")
 
 
 def test_the_control_plane_returns_with_its_authority(node):

@@ -49,6 +49,7 @@ from meshd.config.model.routing.delegates import merge_delegates
 from meshd.config.model.secrets import ca_config_maps
 from meshd.config.model.settings import config_of
 from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenforced
+from meshd.config.model.unsupported.policies import selected_gateway
 from meshd.config.model.unsupported.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_refusals
 from meshd.config.model.unsupported.targets import Targets
 from meshd.config.yaml.document import Document, Key
@@ -118,7 +119,11 @@ class _DocumentIndex:
     def refusals(self, config: MeshConfig, envoy_filters: Iterable[EnvoyFilter]) -> tuple[TrafficRefusal, ...]:
         """The traffic that proxies refuse because meshd cannot carry out its protection."""
         policies = (each for group, name in POLICIES for each in self.kind(name, group))
-        attached = (each for each in policies if each.resource.targetRefs or getattr(each.resource, "targetRef", None))
+        attached = (
+            each
+            for each in policies
+            if each.resource.targetRefs or getattr(each.resource, "targetRef", None) or selected_gateway(each)
+        )
         translated = {each.resource for each in envoy_filters if each.translated}
         return find_refusals(chain(self.untyped, attached), Targets(self.kind, config), translated)
 

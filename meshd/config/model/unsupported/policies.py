@@ -68,16 +68,19 @@ def unsupported_waypoint_targets(document: Document, targets: Targets) -> Iterat
             )
 
 
+def selected_gateway(document: Document) -> str:
+    """The name of the Gateway whose proxies a valid policy selects by their label, or ""."""
+    labels = selector_labels(document.resource)
+    return labels.get(GATEWAY_NAME) or labels.get(OLD_NAME_LABEL, "")
+
+
 def gateway_refusals(document: Document, targets: Targets) -> Iterator[TrafficRefusal]:
     """The routes of a valid policy's Gateways, at proxies that serve them without getting the policy.
 
     No finding reports this, because it depends on the flags of a proxy.
     """
     names = [each.name for each in references_of(document) if each.kind == "Gateway"]
-    names += (
-        value for key, value in selector_labels(document.resource).items() if key in {GATEWAY_NAME, OLD_NAME_LABEL}
-    )
-    for name in dict.fromkeys(names) if can_refuse(document) else ():
+    for name in filter(None, (*names, selected_gateway(document))) if can_refuse(document) else ():
         reason = (
             f"this proxy does not get {document.key}, so it refuses the traffic of its Gateway: start it with "
             f"--namespace {document.namespace} --label {GATEWAY_NAME}={name}"
