@@ -16,8 +16,11 @@ from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.proxy_config import ForwardClientCertDetails, ProxyProtocolConfiguration, Topology
 from meshd.config.kinds.networking.proxies import ProxyConfig
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.replacement import (
+    replaced_namespace,
+    selects_labels,
+)
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.yaml.document import Document
 from meshd.protocol.messages.proxy import GatewayTopology
@@ -113,7 +116,8 @@ def _applicable_configs(
     """
     labels = dict(scope.labels)
     configs = [(each.namespace, selector_labels(each.resource), each.resource) for each in proxy_configs]
-    for namespace in dict.fromkeys((root, scope.namespace)):
+    own = (replaced_namespace(scope.namespace, labels), scope.namespace)
+    for namespace in dict.fromkeys((root, *own)):
         yield from islice((each for owner, selector, each in configs if owner == namespace and not selector), 1)
-    with_selector = ((selector, each) for owner, selector, each in configs if owner == scope.namespace and selector)
-    yield from islice((each for selector, each in with_selector if selects(selector.items(), labels)), 1)
+    with_selector = ((selector, each) for owner, selector, each in configs if owner in own and selector)
+    yield from islice((each for selector, each in with_selector if selects_labels(selector.items(), labels)), 1)

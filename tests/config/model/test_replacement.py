@@ -5,11 +5,13 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.analysis.analyzers.istio.gateways import check_workload_ports
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.replacement import REPLACES, with_default_labels
 from meshd.config.model.secrets import find_secret
 from meshd.config.yaml.document import Origin
+from tests.analysis.analyzers.cases import sorted_findings
 from tests.support.builders.analysis import explained, fresh_findings
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
@@ -132,8 +134,8 @@ PRINCIPAL = "cluster.local/ns/istio-system/sa/istio-ingressgateway-service-accou
 )
 def test_a_replacement_inherits_denials_and_no_permissions(action, rule, others):
     text = resource("AuthorizationPolicy", "reviews", {"action": action, "rules": [rule]})
-    assert explained(text, from_="meshd-system/meshd-gateway").verdict.name == "DENY"
-    assert explained(text, from_="shop/client").verdict.name == others
+    assert explained(text, "http://reviews.default/", from_="meshd-system/meshd-gateway").verdict.name == "DENY"
+    assert explained(text, "http://reviews.default/", from_="shop/client").verdict.name == others
 
 
 INSTALLED = pod("new", "meshd-system", CHART) + app_service(
@@ -163,6 +165,7 @@ def test_explain_applies_the_policy():
 )
 def test_analyze_reports_what_does_not_carry_over(text, codes):
     found = {each.code for each in fresh_findings(documents(INSTALLED + text))}
+    found |= {each.code for each in sorted_findings(check_workload_ports, INSTALLED + text)}
     assert found & {"IST0101", "IST0127", "IST0162", "MD0181"} == codes
 
 
