@@ -46,7 +46,7 @@ from meshd.certs.storage import Keystore
 from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
 from meshd.errors import ConfigError, IdentityError, StartError
 from meshd.net.address import Address
-from meshd.net.owners import process_problems
+from meshd.net.owners import Contained, Owner, process_problems, run_job, run_owned
 from meshd.protocol.messages.node import (
     MAX_ENTRIES_SIZE,
     REPORT_INTERVAL,
@@ -190,13 +190,13 @@ class NodeAgent:
                 "this machine has joined the mesh", extra={"node": self.node, "control": str(self._failover.current)}
             )
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._enrolment.run, renewals)
-                nursery.start_soon(self._keys.run, certificates)
-                nursery.start_soon(self._poll, polls)
+                nursery.start_soon(run_job, self._enrolment.run, renewals)
+                nursery.start_soon(run_job, self._keys.run, certificates)
+                nursery.start_soon(run_job, self._poll, polls)
                 for address in self._failover.addresses if len(self._failover) > 1 else ():
-                    nursery.start_soon(self._report_presence, address)
+                    nursery.start_soon(run_job, self._report_presence, address)
                 if self._file is not None:
-                    nursery.start_soon(self._save_changes, self._file)
+                    nursery.start_soon(run_job, self._save_changes, self._file)
         finally:
             for channel in (renewals, polls, certificates):
                 channel.close()
@@ -215,7 +215,7 @@ class NodeAgent:
 
         async with trio.open_nursery() as leave_nursery:
             for address in self._failover.addresses if self._holder.current is not None else ():
-                leave_nursery.start_soon(send, address)
+                leave_nursery.start_soon(run_owned, Contained(Owner.REQUEST, "unregister"), send, address)
 
     async def _report_presence(self, address: Address) -> NoReturn:
         """Poll a control plane while another one is in use, so that it does not miss this agent.

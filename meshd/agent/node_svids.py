@@ -40,6 +40,7 @@ from meshd.certs.x509.parser import KeyAndRequest
 from meshd.certs.x509.roots import TrustBundle, split_pem
 from meshd.errors import ConfigError, IdentityError
 from meshd.net import clock_jumps
+from meshd.net.owners import run_job
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import (
     MAX_CERTIFICATE_BATCH,
@@ -187,9 +188,8 @@ class NodeKeys:
 
     async def run(self, channel: Channel) -> NoReturn:
         """Get and renew certificates, until cancelled."""
-        # A bug in either task ends the agent.
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._expire)
+            nursery.start_soon(run_job, self._expire)
             while True:
                 now = self._deps.wall_clock()
                 if due := self._due_entries(now)[:MAX_CERTIFICATE_BATCH]:

@@ -10,11 +10,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from functools import partial
-from types import TracebackType
 
 import attrs
 
-from meshd.errors import first_error
 from meshd.net.timers import Timers
 
 BURST = 10
@@ -50,7 +48,6 @@ class LogLimit:
         *,
         kind: Mapping[str, object] = _NO_FIELDS,
         extra: Mapping[str, object] = _NO_FIELDS,
-        error: BaseException | None = None,
     ) -> bool:
         """Write a message, or count it.
 
@@ -61,7 +58,6 @@ class LogLimit:
             kind: Fields that distinguish kinds of the event, each with its own count: a listener, or one of a few
                 reasons. Never a value that a client can choose.
             extra: All other fields.
-            error: A bug, which is logged with its traceback. Bugs in different places are different kinds.
 
         Returns:
             Whether the message was written.
@@ -69,7 +65,7 @@ class LogLimit:
         if not logger.isEnabledFor(level):
             return False
         if not logger.isEnabledFor(logging.DEBUG):
-            key = (logger, message, *kind.values(), *_error_location(error))
+            key = (logger, message, *kind.values())
             count = self._counts.get(key)
             if count is None:
                 count = self._counts[key] = _Count()
@@ -78,7 +74,7 @@ class LogLimit:
                 count.left_out += 1
                 return False
             count.logged += 1
-        logger.log(level, message, exc_info=error, extra={**kind, **extra})
+        logger.log(level, message, extra={**kind, **extra})
         return True
 
     def _log_summary(self, key: tuple[object, ...], level: int, kind: dict[str, object]) -> None:
@@ -106,16 +102,3 @@ class ProblemLog:
         before, self.problem = self.problem, str(problem)
         if self.problem not in ("", before):
             self._logger.log(level, self._message, extra={**extra, "error": self.problem})
-
-
-def _error_location(error: BaseException | None) -> tuple[object, ...]:
-    """The place of a bug: the type of the exception, and the innermost line of code."""
-    if error is None:
-        return ()
-    error = first_error(error)
-    innermost: TracebackType | None = error.__traceback__
-    while innermost is not None and innermost.tb_next is not None:
-        innermost = innermost.tb_next
-    if innermost is None:
-        return (type(error),)
-    return type(error), innermost.tb_frame.f_code.co_filename, innermost.tb_lineno

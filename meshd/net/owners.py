@@ -22,7 +22,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from enum import StrEnum
 from types import TracebackType
-from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVarTuple
+from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVar, TypeVarTuple
 
 import trio
 
@@ -43,6 +43,7 @@ MAX_JOB_FAILURES: Final = 3
 BUG_FILE_VARIABLE: Final = "PYTEST_MESHD_BUG_FILE"
 """For meshd's own tests: every process appends its tracebacks to this file."""
 
+T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 
@@ -228,6 +229,28 @@ async def run_job(function: Callable[[*Arguments], Awaitable[object]], *argument
             return
         failures = failures + 1 if trio.current_time() < started + MIN_UPTIME else 1
         await trio.sleep(plan_restart(name, failures))
+
+
+async def run_job_in(
+    scope: trio.CancelScope, function: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments
+) -> None:
+    """The same, until the scope is cancelled. The job itself could enter a scope only once."""
+    with scope:
+        await run_job(function, *arguments)
+
+
+async def accept_next(accept: Callable[[], Awaitable[T]]) -> T:
+    """Call the method of a listener, and again after each bug. Raises ``trio.ClosedResourceError`` as that does."""
+    failures = 0
+    while True:
+        try:
+            return await accept()
+        except trio.ClosedResourceError:
+            raise
+        except Exception as error:  # noqa: BLE001
+            report_bug(error, Owner.LISTENER)
+        failures += 1
+        await trio.sleep(plan_restart(name_of(accept), failures))
 
 
 def plan_restart(name: str, failures: int) -> float:

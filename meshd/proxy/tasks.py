@@ -11,7 +11,7 @@ from functools import partial
 
 import trio
 
-from meshd.net.owners import run_job
+from meshd.net.owners import run_job_in
 
 Work = Callable[[], Awaitable[None]]
 
@@ -28,7 +28,7 @@ class BackgroundTasks:
         scope = trio.CancelScope()
         self._work[scope] = work
         if self._nursery is not None:
-            self._nursery.start_soon(_run_work, scope, work)
+            self._nursery.start_soon(run_job_in, scope, work)
         return partial(self._end, scope)
 
     def _end(self, scope: trio.CancelScope) -> None:
@@ -42,12 +42,7 @@ class BackgroundTasks:
             self._nursery = nursery
             try:
                 for scope, work in self._work.items():
-                    nursery.start_soon(_run_work, scope, work)
+                    nursery.start_soon(run_job_in, scope, work)
                 await trio.sleep_forever()
             finally:
                 self._nursery = None
-
-
-async def _run_work(scope: trio.CancelScope, work: Work) -> None:
-    with scope:
-        await run_job(work)

@@ -181,6 +181,8 @@ class Process(Generic[P]):
         host = self._host
         timers, problems = Timers(), Problems()
         SIMULATED_PROBLEMS.set(problems)
+        bugs: list[BaseException] = []
+        problems.on_bug.append(bugs.append)
         deps = ProcessDependencies(
             network=run.network,
             timers=timers,
@@ -193,8 +195,6 @@ class Process(Generic[P]):
             work=inline,
         )
         try:
-            # As in a real process, an error in any task ends all tasks, including the timers. An expected error is
-            # stored in `failure`. Any other error is a bug, and fails the test.
             with run.scope:
                 async with trio.open_nursery() as process_nursery:
                     process_nursery.start_soon(timers.run)
@@ -208,6 +208,9 @@ class Process(Generic[P]):
             run.network.die()
             self._current = None
             run.ended.set()
+            if bugs:
+                # The process has survived them, but the test must not.
+                raise BaseExceptionGroup(f"bugs in {self.name}", bugs)
 
 
 def make_seeded_random(seed: object, *names: object) -> random.Random:

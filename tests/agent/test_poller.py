@@ -274,6 +274,7 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expected_bugs")
 async def test_a_bug_while_reading_does_not_end_the_proxy(
     control: RunningControl, monkeypatch: pytest.MonkeyPatch, sidecar: RunningAgent
 ) -> None:

@@ -253,6 +253,7 @@ async def test_going_back_to_what_is_applied_clears_the_refusal(control: Running
     assert sidecar.agent.status.refused == ""
 
 
+@pytest.mark.usefixtures("expected_bugs")
 async def test_a_bug_while_applying_is_a_refusal_not_an_end(control: RunningControl, sidecar: RunningAgent) -> None:
     good, sidecar.applied = sidecar.applied, None  # type: ignore[assignment]
     control.publish(reviews=snapshot("two"))

@@ -70,19 +70,6 @@ async def test_another_kind_is_not_drowned(limit, caplog, autojump_clock) -> Non
     assert [message for message, *_ in seen(caplog)] == [REFUSED, "broken request"]
 
 
-async def test_a_bug_is_told_with_its_traceback_whatever_other_bugs_there_are(limit, caplog, autojump_clock) -> None:
-    def fail(how: str) -> None:
-        try:
-            int(how) if how else [].pop()
-        except (ValueError, IndexError) as error:
-            limit.log(logger, logging.ERROR, "a bug", error=error)
-
-    for _ in range(100):
-        fail("one")
-    fail("")
-    assert [record.exc_info[0] for record in caplog.records] == [ValueError, ValueError, ValueError, IndexError]
-
-
 async def test_debug_has_all_of_them(limit, caplog, autojump_clock) -> None:
     caplog.set_level(logging.DEBUG, "meshd")
     refuse(limit, 100)

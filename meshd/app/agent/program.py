@@ -30,6 +30,7 @@ from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, IdentityError, StartError, describe_os_error
 from meshd.net.network import SocketListener, SocketNetwork
+from meshd.net.owners import run_job
 from meshd.protocol.messages.node import JoinRequest
 
 logger = logging.getLogger(__name__)
@@ -71,7 +72,7 @@ class AgentProgram:
                     from meshd.app.agent.admin import admin_server
 
                     nursery.start_soon(admin_server(agent, server, deps.timers).serve, admin)
-                nursery.start_soon(_report_ready, agent, path, deps)
+                nursery.start_soon(run_job, _report_ready, agent, path, deps)
         finally:
             path.unlink(missing_ok=True)
             agent.close()

@@ -32,6 +32,7 @@ from meshd.control.autosave import load_json, save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
 from meshd.errors import ConfigError
+from meshd.net.owners import run_job
 from meshd.protocol.snapshot.codec import read_json
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.units import SECONDS
@@ -189,7 +190,7 @@ class GatewayCertificates:
         """Order the certificates of connected gateways until cancelled."""
         # Both run as long as the control plane.
         async with trio.open_nursery() as certificate_nursery:
-            certificate_nursery.start_soon(self.certificates.run)
+            certificate_nursery.start_soon(run_job, self.certificates.run)
             hosts: tuple[str, ...] = ()
             while True:
                 scopes = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}

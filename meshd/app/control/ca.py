@@ -26,6 +26,7 @@ from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import VaultSettings
 from meshd.errors import ConfigError, IdentityError
+from meshd.net.owners import run_job
 from meshd.telemetry.metrics.prometheus import Registry
 
 logger = logging.getLogger(__name__)
@@ -142,8 +143,8 @@ class Upstream:
         """Renew the intermediate certificate and the login at Vault, until cancelled."""
         # Both tasks handle the errors that they expect.
         async with trio.open_nursery() as upstream_nursery:
-            upstream_nursery.start_soon(self.renewal.run)
-            upstream_nursery.start_soon(self._vault.run)
+            upstream_nursery.start_soon(run_job, self.renewal.run)
+            upstream_nursery.start_soon(run_job, self._vault.run)
 
 
 def register_ca_metrics(registry: Registry, authority: Authority, issuer: Issuer) -> None:

@@ -29,6 +29,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.abc import Work
+from meshd.net.owners import Owner, report_bug
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.text import parse_json
 
@@ -49,7 +50,7 @@ def _contain_bugs() -> Iterator[None]:
     except MeshdError:
         raise
     except Exception as error:
-        logger.exception("a request for an explanation failed: this is a bug of meshd")
+        report_bug(error, Owner.REQUEST, "explain")
         raise Refusal(
             500, "bug", "the explanation failed because of a bug of meshd; its log has the details"
         ) from error

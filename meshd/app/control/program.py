@@ -57,6 +57,7 @@ from meshd.control.store.members import EtcdMembers
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.network import SocketNetwork
+from meshd.net.owners import run_job
 from meshd.protocol.messages.health import HealthResponse
 
 if TYPE_CHECKING:
@@ -244,14 +245,15 @@ class ControlPlane:
             health.capture.run,
             *([members.run] if members is not None else ()),
             *([health.watch_shared_state] if self._shared is not None else ()),
-            *self._servers(listeners, health),
             self._report_ready,
         )
+        servers = tuple(self._servers(listeners, health))
         self.started = True
-        # Each task handles the errors that it expects. Every other failure is a bug and ends the process.
         async with trio.open_nursery() as control_nursery:
             for task in tasks:
-                control_nursery.start_soon(task)
+                control_nursery.start_soon(run_job, task)
+            for server in servers:
+                control_nursery.start_soon(server)
             self._log_addresses(listeners)
 
     def _state_tasks(self) -> Iterator[Task]:

@@ -32,6 +32,7 @@ from meshd.control.replicas.sync import LOCK, StateCopy, initialize_copy, lock_c
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
+from meshd.net.owners import run_job
 from meshd.text import NotText, read_text
 
 logger = logging.getLogger(__name__)
@@ -80,12 +81,12 @@ class SharedState:
             components.audit.share = partial(receipts.request_replication, components.state)
         # All tasks handle the errors that they expect.
         async with trio.open_nursery() as shared_nursery:
-            shared_nursery.start_soon(replica.run)
-            shared_nursery.start_soon(replica.quota_sync.run)
+            shared_nursery.start_soon(run_job, replica.run)
+            shared_nursery.start_soon(run_job, replica.quota_sync.run)
             # Each control plane with etcd knows all proxies, so each may write. The next one may start in a moment.
             save_checkpoint = partial(self.checkpoint.run, lambda: True, at_once=True)
             for task in self.cluster.tasks() if self.cluster is not None else (save_checkpoint,):
-                shared_nursery.start_soon(task)
+                shared_nursery.start_soon(run_job, task)
 
     def close(self) -> None:
         """Release the directory for another process."""

@@ -34,6 +34,7 @@ from meshd.certs import files
 from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork
+from meshd.net.owners import run_job
 from meshd.protocol.messages.docker import REPORT_INTERVAL, ProxyTokenRequest
 from meshd.protocol.messages.node import JoinToken
 from meshd.protocol.messages.proxy import read, write
@@ -108,7 +109,7 @@ class DockerAgent:
             deps.on_ready()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch, watcher)
-                nursery.start_soon(self._send_reports, watcher)
+                nursery.start_soon(run_job, self._send_reports, watcher)
                 await self._run_node_agent(network, attrs.evolve(deps, on_ready=lambda: None))
 
     @property
@@ -129,7 +130,7 @@ class DockerAgent:
     async def _watch(self, watcher: EngineWatcher) -> None:
         with self._watching:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._prepare_cleaner, watcher)
+                nursery.start_soon(run_job, self._prepare_cleaner, watcher)
                 await watcher.run()
         self._stopped.set()
 

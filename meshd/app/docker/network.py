@@ -29,6 +29,7 @@ from meshd.errors import ConfigError, ConnectionLost, Denied
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.network import SocketListener, SocketNetwork
+from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.sniffing import inspect
 from meshd.net.tcp import SocketConnection
 from meshd.protocol.messages.docker import service_address
@@ -145,7 +146,7 @@ class PreparingListener:
         self.address = self._listeners[0].address
         self._sender, self._receiver = trio.open_memory_channel[SocketConnection](0)
         for listener, prepare in sources.items():
-            nursery.start_soon(self._accept_from, listener, prepare, nursery)
+            nursery.start_soon(run_job, self._accept_from, listener, prepare, nursery)
 
     async def accept(self) -> Connection:
         return await self._receiver.receive()
@@ -162,7 +163,9 @@ class PreparingListener:
         with suppress(trio.ClosedResourceError):
             while True:
                 await slots.acquire()
-                nursery.start_soon(self._deliver, await listener.accept(), prepare, slots)
+                nursery.start_soon(
+                    run_owned, Contained(Owner.CONNECTION), self._deliver, await listener.accept(), prepare, slots
+                )
 
     async def _deliver(self, connection: SocketConnection, prepare: Prepare, slots: trio.Semaphore) -> None:
         delivered = False
@@ -212,7 +215,7 @@ class ContainerNetwork:
         self._reconnect({each.service for each in replaced})
         for run in self._connections.keys() - {each.run for each in state.peers}:
             if any(each.run == run for each in replaced):
-                self.nursery.start_soon(self._connections.pop(run).abort_later)
+                self.nursery.start_soon(run_job, self._connections.pop(run).abort_later)
             else:
                 self._connections.pop(run).abort()
         self._subnets = tuple(ip_network(each, strict=False) for each in state.subnets)

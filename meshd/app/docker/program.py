@@ -32,6 +32,7 @@ from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
+from meshd.net.owners import run_job
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import filters
 from meshd.protocol.snapshot.listener import FilterChain
@@ -85,7 +86,7 @@ class ContainerProxy:
 
             network.adopt(state)
             nursery.start_soon(serve)
-            nursery.start_soon(self._check_certificate, proxy)
+            nursery.start_soon(run_job, self._check_certificate, proxy)
             while proxy.feed is None:
                 await trio.lowlevel.checkpoint()
             await self._follow(channel, state, network, proxy)
@@ -105,7 +106,7 @@ class ContainerProxy:
     async def _follow(self, channel: Channel, state: ContainerState, network: ContainerNetwork, proxy: Proxy) -> None:
         """Apply each state of the container, until it has ended."""
         assert isinstance(proxy.feed, ControlFeed)
-        network.nursery.start_soon(self._report, proxy, channel)
+        network.nursery.start_soon(run_job, self._report, proxy, channel)
         while not state.has_ended:
             network.adopt(state)
             if proxy.engine is not None:
@@ -121,7 +122,7 @@ class ContainerProxy:
                     return
                 for each in sockets:
                     each.sock.close()
-                network.nursery.start_soon(self._report, proxy, channel)
+                network.nursery.start_soon(run_job, self._report, proxy, channel)
             state = received
 
     async def _check_certificate(self, proxy: Proxy) -> None:

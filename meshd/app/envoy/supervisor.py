@@ -53,6 +53,7 @@ from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.http.limits import HttpLimits
 from meshd.net.network import SocketNetwork
+from meshd.net.owners import run_job
 from meshd.net.unix import listen_unix
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.problems import OWN_LISTENER, OWN_PROCESS
@@ -207,17 +208,16 @@ class EnvoyDataPlane:
         except ConfigError as error:
             raise StartError(str(error)) from error
         try:
-            # The end of an Envoy is handled. Every other failure in this nursery ends the proxy.
             async with trio.open_nursery() as envoy_nursery:
                 envoy_nursery.start_soon(
                     ApiListener(self._manager.handle, self._deps.timers, limits=limits).serve, listener
                 )
-                envoy_nursery.start_soon(self._watch_identity)
-                envoy_nursery.start_soon(self._patcher.run, self._send)
-                envoy_nursery.start_soon(self._send_commands)
-                envoy_nursery.start_soon(self._poll_counters)
-                envoy_nursery.start_soon(self._probe)
-                envoy_nursery.start_soon(self._engine.certificate_check.run)
+                envoy_nursery.start_soon(run_job, self._watch_identity)
+                envoy_nursery.start_soon(run_job, self._patcher.run, self._send)
+                envoy_nursery.start_soon(run_job, self._send_commands)
+                envoy_nursery.start_soon(run_job, self._poll_counters)
+                envoy_nursery.start_soon(run_job, self._probe)
+                envoy_nursery.start_soon(run_job, self._engine.certificate_check.run)
                 envoy_nursery.start_soon(self._manager.run, self._restarted.inc)
                 task_status.started()
         finally:

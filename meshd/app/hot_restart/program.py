@@ -46,6 +46,7 @@ from meshd.app.settings import ProxySettings
 from meshd.control import discovery
 from meshd.errors import ConfigError, ConnectionLost, StartError
 from meshd.net.handover import Channel, TransferableResources, send_sockets
+from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.units import SECONDS
 
 if TYPE_CHECKING:
@@ -92,7 +93,12 @@ class Handover:
                 with trio.socket.from_stdlib_socket(sock) as listener:
                     while True:
                         client, _ = await listener.accept()
-                        clients_nursery.start_soon(self._receive, Channel(socket.socket(fileno=client.detach())))
+                        clients_nursery.start_soon(
+                            run_owned,
+                            Contained(Owner.CONNECTION, "hot restart"),
+                            self._receive,
+                            Channel(socket.socket(fileno=client.detach())),
+                        )
         finally:
             path.unlink(missing_ok=True)
 
@@ -204,7 +210,7 @@ class RestartableProgram:
                         self._notifier.following()
                         await takeover.finish(self.who)
                         resources.succeed()
-                        program_nursery.start_soon(handover.run, directory)
+                        program_nursery.start_soon(run_job, handover.run, directory)
                     resources.forget()
                     log_unclaimed(resources)
                     self._notifier.ready()
@@ -212,11 +218,11 @@ class RestartableProgram:
                         self.report_ready()
                     deps.on_ready()
 
-                program_nursery.start_soon(self._notifier.keep_alive)
+                program_nursery.start_soon(run_job, self._notifier.keep_alive)
                 program_nursery.start_soon(run)
                 program_nursery.start_soon(follow)
                 if takeover is None:
-                    program_nursery.start_soon(handover.run, directory)
+                    program_nursery.start_soon(run_job, handover.run, directory)
                 await handover.taken.wait()
                 self._handed_over = True
                 await self.program.hand_over(renamed=handover.renamed)

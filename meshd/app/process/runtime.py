@@ -1,6 +1,6 @@
 """Runs a program as a long-running process: signals, event loop, timers, shutdown, and the listeners of its own servers.
 
-Everything else depends on the tasks in the nursery of a process, so a crash in it ends the process. The program runs
+A bug outside of all other owners (``net/owners.py``), such as one during the start, ends the process. The program runs
 until the first SIGTERM or SIGINT. Then it drains, and is cancelled afterwards. A second signal ends the process at
 once. SIGHUP makes the program read its configuration again, and SIGUSR1 makes it open its log files again
 (``signals.py``).
@@ -43,6 +43,7 @@ from meshd.net.dns.resolver import SystemResolver
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.handover import TransferableResources
 from meshd.net.network import open_socket_network
+from meshd.net.owners import Contained, Owner, run_job
 from meshd.net.timers import Timers
 
 if TYPE_CHECKING:
@@ -188,9 +189,8 @@ async def _main(program: Program) -> None:
             logger.info("reading the configuration again")
             program.reload()
 
-        # These tasks run as long as the process. A crash of one ends it.
         await process_nursery.start(_watch_signals, program, streams, stop)
-        process_nursery.start_soon(serve_reloads, reload, deps.reload_checks, variable_digests(os.environ))
+        process_nursery.start_soon(run_job, serve_reloads, reload, deps.reload_checks, variable_digests(os.environ))
         process_nursery.start_soon(run)
         await stop.wait()
         await program.drain()
@@ -207,7 +207,7 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
         timers_nursery.start_soon(timers.run)
         # This is the only place that reads the system time. All other parts get it as an argument.
         wall_clock = time.time  # noqa: TID251
-        timers_nursery.start_soon(clock_jumps.watch, wall_clock)
+        timers_nursery.start_soon(run_job, clock_jumps.watch, wall_clock)
         try:
             rng = random.Random(os.urandom(16))
             yield ProcessDependencies(
@@ -246,14 +246,16 @@ async def _watch_signals(
             extra = {"signal": name_of(number)}
             match effect_of(number):
                 case Effect.RELOAD:
-                    streams.reopen()
-                    logger.info("reading the configuration again", extra=extra)
-                    program.reload()
+                    with Contained(Owner.REQUEST, name_of(number)):
+                        streams.reopen()
+                        logger.info("reading the configuration again", extra=extra)
+                        program.reload()
                 case Effect.REOPEN:
-                    streams.reopen()
-                    logger.info("opening the log files again", extra=extra)
-                    # A program opens its log files again when it reads its configuration again.
-                    program.reload()
+                    with Contained(Owner.REQUEST, name_of(number)):
+                        streams.reopen()
+                        logger.info("opening the log files again", extra=extra)
+                        # A program opens its log files again when it reads its configuration again.
+                        program.reload()
                 case Effect.NONE:
                     logger.warning("this signal has no effect", extra=extra)
                 case Effect.LIMIT if not stop.is_set():

@@ -21,6 +21,7 @@ from meshd.app.process.runtime import ProcessDependencies, Program
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, TransferableResources
+from meshd.net.owners import run_job
 
 logger = logging.getLogger(__name__)
 
@@ -133,7 +134,7 @@ class Notifier:
         Also send the reports that the socket did not accept. Runs until cancelled.
         """
         async with trio.open_nursery() as reports_nursery:
-            reports_nursery.start_soon(self._send_later)
+            reports_nursery.start_soon(run_job, self._send_later)
             while self.address and self.watchdog_timeout:
                 # An old one is worthless, so it is not sent later.
                 self._send("WATCHDOG=1")
@@ -227,7 +228,7 @@ class Service:
 
         # The process ends with the program, also after a crash.
         async with trio.open_nursery() as program_nursery:
-            program_nursery.start_soon(self._notifier.keep_alive)
+            program_nursery.start_soon(run_job, self._notifier.keep_alive)
             await self.program.run(attrs.evolve(deps, on_ready=on_ready))
             program_nursery.cancel_scope.cancel()
 

@@ -18,6 +18,7 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address, is_loopback
+from meshd.net.owners import run_job, run_job_in
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.problems import NOT_PROBED
 from meshd.protocol.snapshot.root import Probe
@@ -119,8 +120,8 @@ class Application:
         """Run both checks until cancelled. ``get_snapshot`` returns the current configuration."""
         # Neither task ends, and no behaviour of the application makes them fail.
         async with trio.open_nursery() as application_nursery:
-            application_nursery.start_soon(self._check_port, deps)
-            application_nursery.start_soon(self._follow, deps, get_snapshot)
+            application_nursery.start_soon(run_job, self._check_port, deps)
+            application_nursery.start_soon(run_job, self._follow, deps, get_snapshot)
 
     async def _check_port(self, deps: ProcessDependencies) -> None:
         is_local = is_loopback(self.upstream.host)
@@ -162,19 +163,22 @@ class Application:
         if deps.resources.opening is not None:
             # The predecessor of this process has already found it healthy.
             self._probe_known = True
-        probing = trio.CancelScope()
+        probing: trio.CancelScope | None = None
         # There is only one probe at a time.
         async with trio.open_nursery() as probe_nursery:
             while True:
                 self._probe_changed = trio.Event()
                 snapshot = get_snapshot()
                 wanted = self._allowed(snapshot.probe) if snapshot is not None else None
-                if snapshot is not None and (wanted != self._probe or not self._probe_known):
-                    probing.cancel()
+                if snapshot is not None and (
+                    wanted != self._probe or not self._probe_known or (wanted and probing is None)
+                ):
+                    if probing is not None:
+                        probing.cancel()
                     self._set_probe(wanted)
                     if wanted is not None:
                         probing = trio.CancelScope()
-                        probe_nursery.start_soon(self._run_probe, deps, wanted, probing)
+                        probe_nursery.start_soon(run_job_in, probing, self._run_probe, deps, wanted)
                 await self._probe_changed.wait()
 
     def _allowed(self, probe: Probe | None) -> Probe | None:
@@ -200,23 +204,22 @@ class Application:
             self._update(NOT_PROBED, self._port_problem)
         self._probe, self._probe_known = probe, True
 
-    async def _run_probe(self, deps: ProcessDependencies, probe: Probe, scope: trio.CancelScope) -> None:
+    async def _run_probe(self, deps: ProcessDependencies, probe: Probe) -> None:
         # Loaded only when there is a probe.
         from meshd.proxy.health.probes import Prober
         from meshd.proxy.health.thresholds import HealthState
 
         prober = Prober(self.upstream, deps.network, deps.resolver, deps.timers)
         health_state = HealthState(probe, healthy=self.healthy)
-        with scope:
-            await trio.sleep(probe.initial_delay)
-            while True:
-                due = trio.current_time() + max(probe.period, CHECK_INTERVAL)
-                reason = await prober.run_probe(probe)
-                if health_state.count(succeeded=not reason):
-                    self._note_probe_result(reason)
-                elif reason and self._probe_problem == NOT_PROBED:
-                    self._update(reason, self._port_problem)
-                await trio.sleep_until(due)
+        await trio.sleep(probe.initial_delay)
+        while True:
+            due = trio.current_time() + max(probe.period, CHECK_INTERVAL)
+            reason = await prober.run_probe(probe)
+            if health_state.count(succeeded=not reason):
+                self._note_probe_result(reason)
+            elif reason and self._probe_problem == NOT_PROBED:
+                self._update(reason, self._port_problem)
+            await trio.sleep_until(due)
 
     def _note_probe_result(self, reason: str) -> None:
         if reason:

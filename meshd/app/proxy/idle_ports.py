@@ -21,6 +21,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.server import serve_connection
+from meshd.net.owners import Contained, Owner, report_bug, run_job, run_owned
 from meshd.net.timers import Timers
 from meshd.request.exchange import REASON_HEADER
 from meshd.units import SECONDS
@@ -79,7 +80,9 @@ class IdlePorts:
                     self._accepting = listener_nursery.cancel_scope
                     for address, reserved in self._reserved.items():
                         for listener in self._acceptors(reserved):
-                            listener_nursery.start_soon(self._accept, listener, self._due[address], connection_nursery)
+                            listener_nursery.start_soon(
+                                run_job, self._accept, listener, self._due[address], connection_nursery
+                            )
                     await trio.sleep_forever()
 
     async def _accept(self, listener: Listener, due: float, connection_nursery: trio.Nursery) -> None:
@@ -91,7 +94,9 @@ class IdlePorts:
                 connection = await listener.accept()
                 if self._open < MAX_CONNECTIONS:
                     self._open += 1
-                    connection_nursery.start_soon(self._serve, connection)
+                    connection_nursery.start_soon(
+                        run_owned, Contained(Owner.CONNECTION, "idle port", connection.abort), self._serve, connection
+                    )
                 else:
                     connection.close()
 
@@ -101,7 +106,9 @@ class IdlePorts:
         drain.announce()
         try:
             with trio.move_on_after(CONNECTION_TIMEOUT), suppress(OSError):
-                await serve_connection(connection, self._respond, timers=self._timers, accept_http_10=True, drain=drain)
+                await serve_connection(
+                    connection, self._respond, timers=self._timers, accept_http_10=True, drain=drain, on_bug=report_bug
+                )
         finally:
             connection.close()
             self._open -= 1

@@ -29,6 +29,7 @@ from meshd.children import die_with_parent, wait_exit
 from meshd.errors import StartError
 from meshd.net import open_files
 from meshd.net.address import Address
+from meshd.net.owners import run_job
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -89,7 +90,7 @@ class ApplicationRunner:
                 await ready.wait()
                 if not self._stopping:
                     self._child = self._start()
-                    runner_nursery.start_soon(self._warn_if_not_listening)
+                    runner_nursery.start_soon(run_job, self._warn_if_not_listening)
                     self.code = shell_exit_code(await wait_exit(self._child))
                     self._ended.set()
                 if not self._stopping:

@@ -154,7 +154,7 @@ class WorkerHandle:
         self.pid, self.last_seen = process.pid, trio.current_time()
         problem = ""
         try:
-            # Every failure in this nursery is a bug and ends the supervisor. The loss of a worker is not a failure.
+            # A bug in this nursery ends the worker, and the supervisor starts another one.
             async with trio.open_nursery() as channel_nursery:
                 channel_nursery.start_soon(self._send_loop, channel)
                 problem = await self._receive_loop(channel)

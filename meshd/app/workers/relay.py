@@ -16,6 +16,7 @@ import trio
 
 from meshd.app.workers.messages import LeaseRequest, LeaseResponse
 from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.policy.limits.leases.ledger import LeaseStore, LeaseStoreError
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 
@@ -36,10 +37,9 @@ class RateLimitRelay:
 
     async def run(self) -> None:
         """Process the requests of the workers until cancelled."""
-        # The worker gets the reason of a failed request. Every other failure is a bug and ends the proxy.
         async with trio.open_nursery() as relay_nursery:
             async for request, reply in self._requests:
-                relay_nursery.start_soon(self._relay, request, reply)
+                relay_nursery.start_soon(run_owned, Contained(Owner.REQUEST, "lease"), self._relay, request, reply)
 
     async def _relay(self, request: LeaseRequest, reply: Reply) -> None:
         try:

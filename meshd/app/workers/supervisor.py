@@ -42,6 +42,7 @@ from meshd.children import MIN_UPTIME, RestartBackoff
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
 from meshd.net.linux import require_linux
+from meshd.net.owners import run_job
 from meshd.policy.limits.leases.ledger import NoLeaseStore
 from meshd.protocol.messages.problems import OWN_PROCESS
 from meshd.protocol.messages.proxy import write
@@ -242,16 +243,15 @@ class WorkerSupervisor:
             StartError: a worker cannot be started at all.
         """
         try:
-            # The end of a worker is handled. Every other failure in this nursery ends the proxy.
             async with trio.open_nursery() as workers_nursery:
-                workers_nursery.start_soon(self._watch)
-                workers_nursery.start_soon(self._open)
-                workers_nursery.start_soon(self._relay.run)
-                workers_nursery.start_soon(self._engine.certificate_check.run)
+                workers_nursery.start_soon(run_job, self._watch)
+                workers_nursery.start_soon(run_job, self._open)
+                workers_nursery.start_soon(run_job, self._relay.run)
+                workers_nursery.start_soon(run_job, self._engine.certificate_check.run)
                 task_status.started()
                 await self._workers_created.wait()
                 for worker in self._workers:
-                    workers_nursery.start_soon(self._supervise, worker)
+                    workers_nursery.start_soon(run_job, self._supervise, worker)
         finally:
             if self.shared_memory != NO_MEMORY:
                 os.close(self.shared_memory)

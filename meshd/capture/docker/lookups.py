@@ -24,6 +24,7 @@ import attrs
 import trio
 
 from meshd.capture.docker.kernel import Kernel
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.units import SECONDS
 
 LOOKUP_TIMEOUT: Final = 30 * SECONDS
@@ -104,7 +105,14 @@ class LookupGate:
                         file, process = _EVENT.unpack(os.read(self._group, _EVENT.size))
                         identifier = self._find_held(process)
                         if identifier and len(nursery.child_tasks) < MAX_WAITING_LOOKUPS:
-                            nursery.start_soon(self._delay, file, identifier, self._held[identifier])
+                            nursery.start_soon(
+                                run_owned,
+                                Contained(Owner.REQUEST, "DNS"),
+                                self._delay,
+                                file,
+                                identifier,
+                                self._held[identifier],
+                            )
                         else:
                             self._allow(file)
         finally:

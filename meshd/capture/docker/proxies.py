@@ -31,6 +31,7 @@ from meshd.net.address import Address
 from meshd.net.forward_proxy import PROXY_VARIABLES
 from meshd.net.handover import BoundSocket, Channel, send_sockets
 from meshd.net.network import SocketNetwork, open_listener
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.tcp import Pipes, relay_until_end
 from meshd.protocol.messages.proxy import write
 from meshd.units import SECONDS
@@ -296,7 +297,7 @@ async def _serve_socket(listener: socket.socket, handle: Callable[[socket.socket
             await trio.lowlevel.wait_readable(listener)
             await slots.acquire()
             try:
-                nursery.start_soon(serve, listener.accept()[0])
+                nursery.start_soon(run_owned, Contained(Owner.CONNECTION, "proxy"), serve, listener.accept()[0])
             except OSError:
                 slots.release()
                 await trio.sleep(RETRY_INTERVAL)

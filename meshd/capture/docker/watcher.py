@@ -46,7 +46,8 @@ from meshd.capture.docker.proxies import ProxyContext, wait_exit
 from meshd.capture.docker.rules import Hold
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.sidecar import SCAN_INTERVAL, CapturedContainer
-from meshd.errors import DeadlineExceeded, MeshdError
+from meshd.errors import BUG, DeadlineExceeded, MeshdError
+from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import (
     MAX_REPORTED_CONTAINERS,
@@ -152,26 +153,29 @@ class EngineWatcher:
         """Watch the engine until cancelled. Cancellation: the rules stay, and the proxies continue."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._lookups.run)
-            nursery.start_soon(self._watch_events)
-            nursery.start_soon(self._watch_interfaces)
-            nursery.start_soon(self._keep_rules)
-            nursery.start_soon(self._scan_containers)
-            nursery.start_soon(self._report_join)
-            while True:
-                self._wake, before = trio.Event(), (self._hold, *self._find_health_errors())
-                await self._try_pass(nursery)
-                self._publish()
-                if (self._hold, *self._find_health_errors()) != before:
-                    await self._apply_hold()
-                if self._plan.history != self.history:
-                    with _log_failure("save the owners of names"):
-                        await trio.to_thread.run_sync(self.save_history, self._plan.history)
-                        self.history = self._plan.history
-                is_unfinished = self._engine_problem or self._plan.undecided
-                with trio.move_on_at(trio.current_time() + RETRY_INTERVAL if is_unfinished else self._next_full_pass):
-                    await self._wake.wait()
-                if is_unfinished or self._wake.is_set():
-                    self._interfaces = None
+            nursery.start_soon(run_job, self._watch_events)
+            nursery.start_soon(run_job, self._watch_interfaces)
+            nursery.start_soon(run_job, self._keep_rules)
+            nursery.start_soon(run_job, self._scan_containers)
+            nursery.start_soon(run_job, self._report_join)
+            await run_job(self._run_passes, nursery)
+
+    async def _run_passes(self, nursery: trio.Nursery) -> None:
+        while True:
+            self._wake, before = trio.Event(), (self._hold, *self._find_health_errors())
+            await self._try_pass(nursery)
+            self._publish()
+            if (self._hold, *self._find_health_errors()) != before:
+                await self._apply_hold()
+            if self._plan.history != self.history:
+                with _log_failure("save the owners of names"):
+                    await trio.to_thread.run_sync(self.save_history, self._plan.history)
+                    self.history = self._plan.history
+            is_unfinished = self._engine_problem or self._plan.undecided
+            with trio.move_on_at(trio.current_time() + RETRY_INTERVAL if is_unfinished else self._next_full_pass):
+                await self._wake.wait()
+            if is_unfinished or self._wake.is_set():
+                self._interfaces = None
 
     async def wait_applications(self) -> None:
         """At ``docker compose down``, wait while applications stop. Their last calls need the rules."""
@@ -314,7 +318,7 @@ class EngineWatcher:
         await self._capture_members(nursery, is_full=is_full)
         if not self._has_read_engine:
             self._has_read_engine = True
-            nursery.start_soon(self._gateway.run)
+            nursery.start_soon(run_job, self._gateway.run)
         self._hold = plan.wanted_hold(wanted, interfaces, list(self._failures.values()), self._hold)
         self._plan_warnings = (
             *find_other_meshes(state),
@@ -329,7 +333,7 @@ class EngineWatcher:
         if is_full:
             # A difference that lasts for only one pass may be a start or a stop in progress.
             before, self._repairs = self._repairs, frozenset(plan.find_repairs(state, wanted, self.wall_clock()))
-            nursery.start_soon(self._repair, before & self._repairs)
+            nursery.start_soon(run_owned, Contained(Owner.JOB, "repair"), self._repair, before & self._repairs)
 
     async def _read_machine(self) -> None:
         engine = self.context.engine
@@ -385,10 +389,13 @@ class EngineWatcher:
     async def _capture_members(self, nursery: trio.Nursery, *, is_full: bool) -> None:
         async def capture(container: Container) -> None:
             if not (reason := self._plan.refused.get(container.id)):
-                try:
-                    await self._capture(container, nursery, is_full=is_full)
-                except (MeshdError, OSError) as error:
-                    reason = str(error)
+                with Contained(Owner.RESOURCE, container.name) as contained:
+                    try:
+                        await self._capture(container, nursery, is_full=is_full)
+                    except (MeshdError, OSError) as error:
+                        reason = str(error)
+                if contained.error is not None:
+                    reason = BUG
             if reason and (failure := await self._examine_failure(container, reason)) is not None:
                 failures[container.id] = failure
                 if container.run not in reported:
@@ -421,7 +428,9 @@ class EngineWatcher:
             if is_retry:
                 await captured.capture(container, iptables, is_retry=True)
             failure.pop_all()
-        nursery.start_soon(captured.run)
+        nursery.start_soon(
+            run_owned, Contained(Owner.RESOURCE, container.name, partial(self._forget, captured)), captured.run
+        )
         if not is_retry:
             # The sidecar starts meanwhile. It serves nothing before its first state, which follows the capture.
             try:
@@ -452,6 +461,11 @@ class EngineWatcher:
             if present is None or present.run != container.run:
                 return None
         return Failure(container, reason, None)
+
+    def _forget(self, captured: CapturedContainer, _error: Exception) -> None:
+        """Its rules keep the container closed, until a later pass captures it again."""
+        if self._captured.get(captured.container.id) is captured:
+            del self._captured[captured.container.id]
 
     async def _repair(self, repairs: frozenset[Repair]) -> None:
         """The next full pass finds a difference again if its repair fails."""

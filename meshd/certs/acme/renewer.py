@@ -47,6 +47,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net import clock_jumps
 from meshd.net.clients.http import ClientContext
+from meshd.net.owners import BUG_TTL, Contained, Owner, run_job
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.units import SECONDS
 
@@ -252,10 +253,9 @@ class AutomaticCertificates:
     async def run(self) -> None:
         """Order and renew certificates until cancelled."""
         try:
-            # The end of each step is recorded. Every other error is a bug and ends the process.
             async with trio.open_nursery() as step_nursery:
                 if self.dns is not None:
-                    step_nursery.start_soon(self._clean_dns, self.dns)
+                    step_nursery.start_soon(run_job, self._clean_dns, self.dns)
                 while True:
                     self._wakeup = trio.Event()
                     if self.lease is not None and not await self.lease.take():
@@ -306,12 +306,16 @@ class AutomaticCertificates:
 
     async def _step(self, host: str, task: Task) -> None:
         try:
-            async with self._limiter:
-                record = self._records.get(host)
-                if record is None:
-                    # The host was removed from the configuration.
-                    return
-                await (self._fetch_renewal_time(record) if task is Task.ASK else self._order(record))
+            with Contained(Owner.RESOURCE, f"the certificate of {host}") as contained:
+                async with self._limiter:
+                    record = self._records.get(host)
+                    if record is None:
+                        # The host was removed from the configuration.
+                        return
+                    await (self._fetch_renewal_time(record) if task is Task.ASK else self._order(record))
+            if contained.error is not None:
+                # Quick repetitions would use up the rate limits of the CA.
+                await trio.sleep(BUG_TTL)
         finally:
             self._busy.discard(host)
             self._wakeup.set()

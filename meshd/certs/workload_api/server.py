@@ -37,6 +37,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.log_limit import LogLimit
 from meshd.net.network import SocketListener, SocketNetwork
 from meshd.net.open_files import max_sockets
+from meshd.net.owners import Contained, Owner, accept_next, report_bug, run_owned
 from meshd.net.timers import Timers
 from meshd.net.unix import listen_unix
 from meshd.units import KIB, SECONDS
@@ -158,11 +159,9 @@ class WorkloadApiServer:
         """
         limits = self._limits
         try:
-            # The task of a connection handles all errors that its peer can cause. Any other error is a bug, and ends
-            # the agent.
             async with trio.open_nursery() as connections:
                 while True:
-                    accepted = await listener.accept()
+                    accepted = await accept_next(listener.accept)
                     if (
                         self.connections >= limits.max_connections
                         or self._connections_by_user[accepted.uid] >= limits.max_connections_per_user
@@ -177,7 +176,9 @@ class WorkloadApiServer:
                         continue
                     # Count here, because several connections may be accepted before the first task runs.
                     self._connections_by_user[accepted.uid] += 1
-                    connections.start_soon(self._serve_one, accepted)
+                    connections.start_soon(
+                        run_owned, Contained(Owner.CONNECTION, "Workload API"), self._serve_one, accepted
+                    )
         finally:
             listener.close()
 
@@ -197,7 +198,7 @@ class WorkloadApiServer:
     async def serve_caller(self, connection: Connection, caller: AttestedCaller, uid: int = -1) -> None:
         """Serve one connection to its end."""
         methods = {path: method for service in self._services for path, method in service.methods(caller).items()}
-        server = GrpcServer(methods, max_size=self._limits.max_message_size, on_bug=self._on_bug)
+        server = GrpcServer(methods, max_size=self._limits.max_message_size, on_bug=report_bug)
 
         async def handle(stream: ServerStream) -> None:
             if self._calls_by_user[uid] >= self._limits.max_calls_per_user:
@@ -209,7 +210,4 @@ class WorkloadApiServer:
             finally:
                 self._calls_by_user[uid] -= 1
 
-        await serve_connection(connection, handle, timers=self._timers, limits=self._limits.http, on_bug=self._on_bug)
-
-    def _on_bug(self, error: BaseException) -> None:
-        self._log_limit.log(log, logging.ERROR, "a bug in meshd", error=error)
+        await serve_connection(connection, handle, timers=self._timers, limits=self._limits.http, on_bug=report_bug)

@@ -24,6 +24,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.log_limit import LogLimit
 from meshd.net.open_files import max_sockets
+from meshd.net.owners import Contained, Owner, accept_next, report_bug, run_owned
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
 from meshd.units import SECONDS
@@ -122,11 +123,9 @@ class ApiListener:
         Cancellation: closes the listener and every connection.
         """
         try:
-            # The task of a connection handles all errors that its peer can cause. Any other error is a bug: the control
-            # plane ends, and its supervisor restarts it.
             async with trio.open_nursery() as connections:
                 while True:
-                    connection = await listener.accept()
+                    connection = await accept_next(listener.accept)
                     is_full = (
                         self._open >= self._limits.max_connections or self._anonymous >= self._limits.max_anonymous
                     )
@@ -135,7 +134,9 @@ class ApiListener:
                         continue
                     self._open += 1
                     self._anonymous += 1
-                    connections.start_soon(self._serve_one, connection)
+                    connections.start_soon(
+                        run_owned, Contained(Owner.CONNECTION, "API", connection.abort), self._serve_one, connection
+                    )
         finally:
             listener.close()
 
@@ -156,7 +157,7 @@ class ApiListener:
                 limits=self._limits.http,
                 protocol="http/1.1" if self._secure else "auto",
                 drain=self._drain,
-                on_bug=self._on_bug,
+                on_bug=report_bug,
             )
         finally:
             self._open -= 1
@@ -164,9 +165,6 @@ class ApiListener:
             connection.close()
             if not self._open:
                 self._all_closed.unpark_all()
-
-    def _on_bug(self, error: BaseException) -> None:
-        self._log_limit.log(log, logging.ERROR, "a bug in meshd", error=error)
 
     async def _handshake(self, connection: Connection) -> Connection | None:
         if self._secure is None:

@@ -31,6 +31,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.errors import IdentityError, MeshdError
 from meshd.net import clock_jumps
+from meshd.net.owners import run_job_in
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE
 
 log = logging.getLogger(__name__)
@@ -171,8 +172,7 @@ class FederatedDomains:
 
     async def _run_fetch(self, url: str, scope: trio.CancelScope) -> None:
         try:
-            with scope:
-                await self._refresh(url)
+            await run_job_in(scope, self._refresh, url)
         finally:
             if self._fetches.get(url) is scope:
                 del self._fetches[url]

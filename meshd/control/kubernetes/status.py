@@ -23,6 +23,7 @@ from meshd.control.kubernetes.election import Election
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
 from meshd.control.sources.kubernetes.kinds import collection_path
 from meshd.net.clients.service import ServiceError
+from meshd.net.owners import run_job
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -69,7 +70,7 @@ class StatusWriter:
         while not await self.evaluate():
             await self._wait()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.election.run)
+            nursery.start_soon(run_job, self.election.run)
             while True:
                 if self.election.elected:
                     await self._write(each for each in await self.evaluate() if not each.is_current)

@@ -28,6 +28,7 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, scope_of
 from meshd.errors import MeshdError
 from meshd.net.abc import Work
+from meshd.net.owners import run_job
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.proxy import read, write
 from meshd.units import SECONDS
@@ -162,12 +163,15 @@ class PeerExchange:
         self._started_at = trio.current_time()
         # Each link handles the errors that it expects.
         async with trio.open_nursery() as link_nursery:
+            # After a restart of this job, the links have no tasks.
+            for link in self._links:
+                link_nursery.start_soon(run_job, self._follow, link)
             while True:
                 linked = {_identity(link.peer) for link in self._links}
                 for peer in self.peers.running:
                     if _identity(peer) not in linked:
                         self._links.append(Link(peer, self.connect(peer)))
-                        link_nursery.start_soon(self._follow, self._links[-1])
+                        link_nursery.start_soon(run_job, self._follow, self._links[-1])
                 await trio.sleep(CHECK_INTERVAL)
 
     async def _follow(self, link: Link) -> None:

@@ -18,6 +18,7 @@ import attrs
 import trio
 
 from meshd.errors import ConfigError, MeshdError
+from meshd.net.owners import run_job_in
 from meshd.protocol.messages.proxy import read
 from meshd.units import SECONDS
 
@@ -131,21 +132,22 @@ class Peers:
 
     async def run(self) -> None:
         """Renew the record of this control plane and read the others, until cancelled or until ``leave``."""
-        if self.roster is None:
-            return
-        with self._scope:
-            while True:
-                try:
-                    with trio.fail_after(ROSTER_TIMEOUT):
-                        await self._exchange(self.roster)
-                except (MeshdError, OSError, trio.TooSlowError) as error:
-                    problem = str(error) or f"no response within {ROSTER_TIMEOUT:g} s"
-                    if not self.problem:
-                        log.warning("the list of control planes cannot be used", extra={"error": problem})
-                    self.problem = problem
-                else:
-                    self.problem = ""
-                await trio.sleep(RENEW_INTERVAL)
+        if self.roster is not None:
+            await run_job_in(self._scope, self._follow, self.roster)
+
+    async def _follow(self, roster: Roster) -> None:
+        while True:
+            try:
+                with trio.fail_after(ROSTER_TIMEOUT):
+                    await self._exchange(roster)
+            except (MeshdError, OSError, trio.TooSlowError) as error:
+                problem = str(error) or f"no response within {ROSTER_TIMEOUT:g} s"
+                if not self.problem:
+                    log.warning("the list of control planes cannot be used", extra={"error": problem})
+                self.problem = problem
+            else:
+                self.problem = ""
+            await trio.sleep(RENEW_INTERVAL)
 
     async def leave(self) -> None:
         """Tell the others that this control plane stops on purpose. Never fails."""

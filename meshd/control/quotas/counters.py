@@ -29,6 +29,7 @@ from meshd.certs import files
 from meshd.control.autosave import save_on_change
 from meshd.control.quotas.leases import Accounts, HolderRow, Row
 from meshd.errors import ConfigError
+from meshd.net.owners import run_job
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
@@ -288,7 +289,7 @@ class SharedQuotas:
     async def _maintain(self) -> None:
         # Both tasks handle the expected error: the disk rejects writes.
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(save_on_change, lambda: self._changed, self._save, "quotas")
+            nursery.start_soon(run_job, save_on_change, lambda: self._changed, self._save, "quotas")
             next_cleanup = trio.current_time() + MINUTES
             while True:
                 await trio.sleep(CHECK_INTERVAL)

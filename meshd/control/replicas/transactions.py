@@ -30,6 +30,7 @@ from meshd.control.replicas.state import REPORTS_PREFIX
 from meshd.control.replicas.sync import FILE, StateCopy
 from meshd.errors import MeshdError
 from meshd.net.clients.etcd import WatchBatch
+from meshd.net.owners import Owner, report_bug, run_job
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -115,10 +116,10 @@ class Replica:
         try:
             # Each task handles the expected error: etcd does not respond.
             async with trio.open_nursery() as replica_nursery:
-                replica_nursery.start_soon(self._decide)
-                replica_nursery.start_soon(self._serve_commands)
-                replica_nursery.start_soon(self._follow)
-                replica_nursery.start_soon(self._keep_lease)
+                replica_nursery.start_soon(run_job, self._decide)
+                replica_nursery.start_soon(run_job, self._serve_commands)
+                replica_nursery.start_soon(run_job, self._follow)
+                replica_nursery.start_soon(run_job, self._keep_lease)
         finally:
             with contextlib.suppress(OSError):
                 self.copy.remember(self._revision)
@@ -159,7 +160,9 @@ class Replica:
             async with self._lock:
                 with trio.fail_after(RETRY_TIMEOUT if self.problem else DECISION_TIMEOUT):
                     await self._commit_batch(batch)
-        except (MeshdError, OSError, trio.TooSlowError) as error:
+        except Exception as error:  # noqa: BLE001 - the waiting requests need a result
+            if not isinstance(error, MeshdError | OSError | trio.TooSlowError):
+                report_bug(error, Owner.REQUEST, "shared state")
             reason = (
                 f"{self.copy.store.place} did not respond in time" if isinstance(error, trio.TooSlowError) else error
             )

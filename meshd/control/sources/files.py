@@ -22,6 +22,7 @@ from meshd.incremental.persistent import difference
 from meshd.internals.watcher import INTERNAL, Notifications
 from meshd.net.abc import Work
 from meshd.net.clients.liveness import MAX_SILENCE, run_first
+from meshd.net.owners import Owner, report_bug
 
 log = logging.getLogger(__name__)
 
@@ -139,6 +140,9 @@ class NativeWatcher:
                     "the notifications about file changes have stopped; the files are polled instead",
                     extra={"reason": str(error)},
                 )
+                break
+            except Exception as error:  # noqa: BLE001 - the files are still polled
+                token.run_sync_soon(report_bug, error, Owner.JOB, "file notifications")
                 break
         self._notifications.close()
 

@@ -73,6 +73,7 @@ class SourceMerger:
         self._changed = trio.Event()
         self._pending = False
         self._debounced = False
+        self._is_flushing = False
 
     @property
     def pending(self) -> bool:
@@ -111,6 +112,10 @@ class SourceMerger:
 
     async def run(self) -> None:
         """Pass on changes after a quiet time, until cancelled."""
+        if self._is_flushing:
+            # A bug has interrupted the last delivery, which may have had a new policy.
+            self.forget()
+            self._changed.set()
         deadline = trio.current_time() + OPTIONAL_SOURCE_TIMEOUT
         while True:
             # The time limit does not apply to required sources.
@@ -120,7 +125,9 @@ class SourceMerger:
                 await self._wait_quiet()
             if self._expected and not self._required and trio.current_time() >= deadline:
                 self._stop_waiting()
+            self._is_flushing = True
             self.flush()
+            self._is_flushing = False
             self._flushed_at = trio.current_time()
 
     def flush(self) -> None:

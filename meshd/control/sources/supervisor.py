@@ -23,6 +23,7 @@ from meshd.config.yaml.document import Origin
 from meshd.errors import MeshdError
 from meshd.incremental.persistent import ChunkCache
 from meshd.net.backoff import Backoff
+from meshd.net.owners import Owner, report_bug, run_job
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -116,7 +117,7 @@ class Supervisor:
         self._valid[source.name] = ChunkCache(lambda some: [each for each in some if each.document is not None])
         self.status[source.name] = SourceStatus(source.name, State.WAITING, self._wall_clock())
         if self._nursery is not None:
-            self._nursery.start_soon(self._supervise, source)
+            self._nursery.start_soon(run_job, self._supervise, source)
 
     def remove(self, name: str) -> None:
         """Remove a source. It publishes nothing more; the caller must remove its last set."""
@@ -131,10 +132,9 @@ class Supervisor:
 
     async def run(self) -> None:
         """Run all sources until cancelled."""
-        # ``_supervise`` handles the errors of sources. Any other error is a bug of the supervisor, and ends the process.
         async with trio.open_nursery() as self._nursery:
             for source in tuple(self._sources.values()):
-                self._nursery.start_soon(self._supervise, source)
+                self._nursery.start_soon(run_job, self._supervise, source)
 
     def _has(self, source: Source) -> bool:
         return self._sources.get(source.name) is source
@@ -161,11 +161,13 @@ class Supervisor:
                 await source.run(partial(self._accept, source))
         except* Exception as error:  # noqa: BLE001 - the other sources continue; at the end, a group also has Cancelled
             expected = _expected_error(error)
-            self._record_failure(source, str(expected) if expected is not None else BUG, None if expected else error)
+            if expected is None:
+                report_bug(error, Owner.JOB, f"source {source.name}")
+            self._record_failure(source, str(expected) if expected is not None else BUG)
         else:
             if scope.cancelled_caught:
                 return True
-            self._record_failure(source, "the source ended unexpectedly: " + BUG, None)
+            self._record_failure(source, "the source ended unexpectedly: " + BUG)
         return False
 
     def _accept(self, source: Source, incoming: SourceSet) -> None:
@@ -188,18 +190,17 @@ class Supervisor:
             problem=str(incoming.findings[0]) if incoming.findings else "",
         )
 
-    def _record_failure(self, source: Source, problem: str, bug: Exception | None) -> None:
+    def _record_failure(self, source: Source, problem: str) -> None:
         if not self._has(source):
             return
         name = source.name
         status = self.status[name]
         is_new = status.state is not State.FAILING
-        if is_new or (bug is not None and status.problem != problem):
+        if is_new:
             log.error(
                 "a source fails and is retried; %s",
                 status.failure_effect,
                 extra={"source": name, "error": problem},
-                exc_info=bug,
             )
         self.status[name] = attrs.evolve(
             status,

@@ -13,6 +13,7 @@ import trio
 
 from meshd.errors import MeshdError
 from meshd.net.clients.etcd import EtcdClient
+from meshd.net.owners import run_job
 from meshd.protocol.messages.health import RESTART_PERIOD
 
 log = logging.getLogger(__name__)
@@ -44,7 +45,7 @@ class EtcdMembers:
         with closing(self.client):
             # Both tasks handle the errors of etcd.
             async with trio.open_nursery() as members_nursery:
-                members_nursery.start_soon(self._follow_list)
+                members_nursery.start_soon(run_job, self._follow_list)
                 while True:
                     started = trio.current_time()
                     self._note(await self._probe(), started)

@@ -25,6 +25,7 @@ from meshd.envoy.patches.resources import APPLY_TO, apply_patches
 from meshd.envoy.resources import Resources
 from meshd.envoy.values import ReportOmission
 from meshd.errors import MeshdError
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.protocol.snapshot.envoy import EnvoyPatch, EnvoyPatches
 from meshd.protocol.snapshot.root import Snapshot
 
@@ -156,7 +157,9 @@ class EnvoyPatcher:
             # A download handles its own errors.
             async with trio.open_nursery() as download_nursery:
                 for module in missing:
-                    download_nursery.start_soon(self._download, module, on_loaded)
+                    download_nursery.start_soon(
+                        run_owned, Contained(Owner.RESOURCE, "a Wasm module"), self._download, module, on_loaded
+                    )
             failures = failures + 1 if missing else 0
             with trio.move_on_after(restart_delay(failures, FIRST_RETRY_DELAY) if failures else float("inf")):
                 await self._changed.wait()

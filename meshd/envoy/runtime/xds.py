@@ -26,6 +26,7 @@ from meshd.errors import MeshdError, ProtocolError
 from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.http.abc import ServerStream, read_all
 from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.owners import report_bug
 from meshd.net.protobuf import field, read
 from meshd.units import MIB, SECONDS
 
@@ -150,7 +151,7 @@ class XdsServer:
     def __init__(self) -> None:
         self._shown: dict[Key, Resource] = {}
         self.endpoints = Endpoints(self._shown)
-        self._calls = GrpcServer({METHOD: self.endpoints.serve})
+        self._calls = GrpcServer({METHOD: self.endpoints.serve}, on_bug=report_bug)
         self._states: dict[Key, _ResourceState] = {}
 
     def show(self, resources: Mapping[Key, Resource]) -> None:

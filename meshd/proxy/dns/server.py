@@ -22,6 +22,7 @@ from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.dns.client import MAX_MESSAGE_SIZE, PORT, ResolvConf, SendQuery, query_servers, query_udp, server_order
 from meshd.net.dns.message import HEADER, Code, denies_name, is_response_to, make_error_response
+from meshd.net.owners import Contained, Owner, accept_next, run_job, run_owned
 from meshd.proxy.dns.records import Names, Reply, reply_to
 from meshd.proxy.limits import DnsLimits
 from meshd.telemetry.metrics.prometheus import Registry
@@ -79,7 +80,7 @@ class DnsServer:
     async def serve_udp(self, sock: trio.socket.SocketType) -> None:
         """Answer queries over UDP, and close the socket at the end. Each forwarded query has its own task."""
         with sock:
-            await self._serve_udp(sock)
+            await run_job(self._serve_udp, sock)
 
     async def _serve_udp(self, sock: trio.socket.SocketType) -> None:
         # A failure in this nursery concerns a single query.
@@ -95,11 +96,16 @@ class DnsServer:
         except ConnectionError:
             # An earlier response could not be delivered because its client is gone.
             return
-        reply = self._local_reply(message, udp=True)
+        with Contained(Owner.REQUEST, "DNS") as contained:
+            reply = self._local_reply(message, udp=True)
+        if contained.error is not None:
+            return
         if reply is None or reply.tentative:
             if self._forwarding < self._limits.dns_questions:
                 self._forwarding += 1
-                query_nursery.start_soon(self._forward_udp, sock, message, client, reply)
+                query_nursery.start_soon(
+                    run_owned, Contained(Owner.REQUEST, "DNS"), self._forward_udp, sock, message, client, reply
+                )
                 return
             reply = Reply("limit", make_error_response(message, Code.SERVER_FAILURE))
         await self._send(sock, reply, client)
@@ -114,7 +120,7 @@ class DnsServer:
         async with trio.open_nursery() as client_nursery:
             while True:
                 try:
-                    connection = await listener.accept()
+                    connection = await accept_next(listener.accept)
                 except trio.ClosedResourceError:
                     break
                 if self._connections >= self._limits.dns_connections:
@@ -122,7 +128,9 @@ class DnsServer:
                     connection.close()
                     continue
                 self._connections += 1
-                client_nursery.start_soon(self._serve_client, connection)
+                client_nursery.start_soon(
+                    run_owned, Contained(Owner.CONNECTION, "DNS", connection.abort), self._serve_client, connection
+                )
 
     def _local_reply(self, message: bytes, *, udp: bool) -> Reply | None:
         if trio.current_time() - self._read_at >= RESOLV_CONF_TTL:

@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from meshd.net.backoff import Backoff
+from meshd.net.owners import Owner, report_bug
 from meshd.request.exchange import Exchange, Subrequest, SubrequestResult
 from meshd.telemetry.collectors.otlp import count_rejected, pause_before_retry
 from meshd.telemetry.metrics.prometheus import Registry
@@ -122,8 +123,8 @@ class Sender:
         for encode, exchange, now, wall in unencoded:
             try:
                 encoded = encode(exchange, now, wall)
-            except Exception:  # noqa: BLE001 - a bug loses only the items of one exchange
-                self._lose_by_bug(1)
+            except Exception as error:  # noqa: BLE001 - a bug loses only the items of one exchange
+                self._lose_by_bug(error, 1)
             else:
                 for each in [encoded] if isinstance(encoded, bytes) else encoded:
                     self.add(each, exchange)
@@ -187,8 +188,8 @@ class Sender:
             subrequest = self._make_request(batch)
             result = await self._send_with_retries(subrequest)
             lost, reason = count_rejected(result, len(batch), grpc=subrequest.grpc, otlp=self._otlp)
-        except Exception:  # noqa: BLE001 - a bug loses only this batch
-            self._lose_by_bug(len(batch))
+        except Exception as error:  # noqa: BLE001 - a bug loses only this batch
+            self._lose_by_bug(error, len(batch))
             return
         finally:
             self._sending = False
@@ -233,9 +234,8 @@ class Sender:
                 self._send_now = trio.Event()
                 await self._send_now.wait()
 
-    def _lose_by_bug(self, count: int) -> None:
-        extra = {"provider": self._provider}
-        _log.exception("a bug while sending to a collector: %s are lost", self._signal.name, extra=extra)
+    def _lose_by_bug(self, error: Exception, count: int) -> None:
+        report_bug(error, Owner.JOB, f"{self._signal.name} for {self._provider}")
         self._record_loss(count, "a bug in meshd")
 
     def _record_loss(self, count: int, reason: str) -> None:

@@ -151,13 +151,14 @@ async def test_too_much_at_once(autojump_clock: trio.testing.MockClock) -> None:
     assert (raised.value.status, raised.value.hint) == (503, "send fewer calls at a time")
 
 
+@pytest.mark.usefixtures("expected_bugs")
 async def test_a_bug_in_an_explanation_ends_nothing(caplog: pytest.LogCaptureFixture) -> None:
     present: list[tuple[Document, ...]] = [(None,)]  # type: ignore[list-item]
     asked = explainer(present)
     with pytest.raises(Refusal, match="a bug of meshd") as raised:
         await ask(asked, {"calls": [CALL]})
     assert raised.value.status == 500
-    assert "this is a bug of meshd" in caplog.text
+    assert "a bug in meshd" in caplog.text
     present.append(documents(MESH))
     assert len(await ask(asked, {"calls": [CALL]})) == 1
 

@@ -90,6 +90,7 @@ async def test_it_keeps_what_it_had(autojump_clock: MockClock, nursery: trio.Nur
 
 
 @pytest.mark.parametrize("end", [KeyError("x"), None, ExceptionGroup("", [ConnectionLost("x"), KeyError("y")])])
+@pytest.mark.usefixtures("expected_bugs")
 async def test_a_bug_is_told_as_one_and_tried_again(
     end: Exception | None, autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -98,8 +99,7 @@ async def test_a_bug_is_told_as_one_and_tried_again(
     await trio.sleep(1.01)
     assert running.status("consul").state is State.FAILING
     assert BUG in running.status("consul").problem
-    (record,) = caplog.records
-    assert (record.exc_info is not None) == (end is not None)
+    assert any(record.exc_info for record in caplog.records) == (end is not None)
     await trio.sleep(10)
     assert running.status("consul").state is State.WORKING
 

@@ -26,6 +26,7 @@ from meshd.control.kubernetes.gateways.environment import GatewayEnvironments
 from meshd.control.kubernetes.injection.annotations import ENVOY_IMAGE
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
+from meshd.net.owners import run_job
 
 if TYPE_CHECKING:
     from meshd.net.abc import Listener
@@ -72,7 +73,7 @@ async def serve_webhooks(
 
     api = ApiListener(webhooks.handle, deps.timers, secure=secure, limits=ServingLimits().within(deps.max_open_files))
     async with trio.open_nursery() as webhook_nursery:
-        webhook_nursery.start_soon(identity.run)
+        webhook_nursery.start_soon(run_job, identity.run)
         webhook_nursery.start_soon(api.serve, listener)
         place = own_cluster(settings)
         if place is not None:
@@ -81,10 +82,16 @@ async def serve_webhooks(
                 server, CONFIGURATION, lambda: authority.bundle.pem, UninjectedPods(server, service.namespace)
             )
             components.api_context.health.webhooks = bundles.problem
-            webhook_nursery.start_soon(bundles.run)
-            webhook_nursery.start_soon(GatewayEnvironments(server, service.namespace, loaded_settings).run)
+            webhook_nursery.start_soon(run_job, bundles.run)
+            webhook_nursery.start_soon(run_job, GatewayEnvironments(server, service.namespace, loaded_settings).run)
         webhook_nursery.start_soon(
-            _update_remote_webhooks, remotes, deps, lambda: authority.bundle.pem, service.namespace, loaded_settings
+            run_job,
+            _update_remote_webhooks,
+            remotes,
+            deps,
+            lambda: authority.bundle.pem,
+            service.namespace,
+            loaded_settings,
         )
 
 

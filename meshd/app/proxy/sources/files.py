@@ -43,6 +43,7 @@ from meshd.control.sources.files import FileSource, Store, make_watcher, wait_un
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import Supervisor
 from meshd.errors import UNUSABLE, ConfigError, StartError
+from meshd.net.owners import run_job
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
@@ -219,15 +220,14 @@ class StaticFeed:
         # Only this proxy reads the files, so the pauses between attempts need no random part.
         supervisor = Supervisor((self._files,), merger.accept, wall_clock=self.wall_clock, rng=Random(0))
         self._supervisor = supervisor
-        # The supervisor handles errors of the files. Every other crash is a bug and ends the process.
         async with trio.open_nursery() as feed_nursery:
-            feed_nursery.start_soon(merger.run)
-            feed_nursery.start_soon(supervisor.run)
-            feed_nursery.start_soon(self._quotas.run)
+            feed_nursery.start_soon(run_job, merger.run)
+            feed_nursery.start_soon(run_job, supervisor.run)
+            feed_nursery.start_soon(run_job, self._quotas.run)
             if self.acme is not None:
-                feed_nursery.start_soon(self.acme.run)
+                feed_nursery.start_soon(run_job, self.acme.run)
             if self.agent_identity is not None:
-                feed_nursery.start_soon(self.agent_identity.run, self._use_identity)
+                feed_nursery.start_soon(run_job, self.agent_identity.run, self._use_identity)
 
     def _use_identity(self) -> None:
         """The proxy has got an identity.
