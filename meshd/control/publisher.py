@@ -286,7 +286,8 @@ class Publisher(Generic[M, S]):
                 raise
             entry.generation = self.generation
             return
-        self._set_deviation(entry, Deviation(joined.left_out) if joined.left_out else NO_DEVIATION)
+        deviation = Deviation(joined.left_out, oversized=joined.oversized)
+        self._set_deviation(entry, NO_DEVIATION if deviation == NO_DEVIATION else deviation)
         entry.generation = self.generation
         if not entry.versions or entry.versions[-1].version != joined.version:
             entry.versions.append(PublishedConfig.of(proxy_half, shared, joined))

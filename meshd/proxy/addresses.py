@@ -19,6 +19,7 @@ from meshd.net import abc as net
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 
 MAX_PORT_ATTEMPTS = 100
 """Number of ports to try for a movable binding."""
@@ -62,31 +63,42 @@ class Bindings:
                 return binding
         return Binding(Address(listener.host, listener.port))
 
-    def plan(self, listeners: Iterable[Listener]) -> dict[str, Binding]:
+    def plan(self, listeners: Iterable[Listener], failures: dict[str, ConfigError] | None = None) -> dict[str, Binding]:
         """The address for each listener, by name, without listeners that only captured connections reach.
 
         One listener may bind a port on a single address while another binds the same port on all addresses. The first
         one gets the connections to its address, the second one all others.
 
         Raises:
-            ConfigError: two listeners need the same address.
+            ConfigError: two listeners need the same address. If there is ``failures``, it gets the error instead.
         """
         bindings: dict[str, Binding] = {}
         taken: dict[Address, str] = {}
-        for listener in listeners:
-            binding = self.of(listener)
-            if binding is None:
-                continue
+        wanted = [(each, binding) for each in listeners if (binding := self.of(each)) is not None]
+        if failures is not None:
+            wanted.sort(key=lambda pair: self._rank(*pair))
+        for listener, binding in wanted:
             host, port = binding.address.host, binding.address.port
             address_key = Address("" if is_wildcard_host(host) else host, port)
             other = taken.setdefault(address_key, listener.name) if port else listener.name
-            if other != listener.name:
-                raise ConfigError(
-                    f"listener {other} uses {binding.address} too: give one of them another address",
-                    origin=f"listener {listener.name}",
-                )
-            bindings[listener.name] = binding
+            if other == listener.name:
+                bindings[listener.name] = binding
+                continue
+            message = f"listener {other} uses {binding.address} too: give one of them another address"
+            error = ConfigError(message, origin=f"listener {listener.name}")
+            if failures is None or self.is_required(listener.name):
+                raise error
+            failures[listener.name] = error
         return bindings
+
+    def is_required(self, listener: str) -> bool:
+        """Whether a listener belongs to the proxy itself, and not to a resource."""
+        return listener in {VIRTUAL_INBOUND, VIRTUAL_OUTBOUND} or any(name == listener for name, _ in self.names)
+
+    def _rank(self, listener: Listener, binding: Binding) -> tuple[bool, ...]:
+        """In a conflict, the options of the process win, and then the listener for all addresses."""
+        has_option = any(binding is each for _, each in self.ports)
+        return not self.is_required(listener.name), not has_option, not is_wildcard_host(listener.host)
 
 
 MAX_OWN_CONNECTIONS = 1024

@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLOCK_ALL, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+from meshd.protocol.snapshot.route import VirtualHost
 from meshd.proxy.config import (
     CompiledConnectionManager,
     CompiledFilterChain,
@@ -49,6 +49,7 @@ from meshd.proxy.http.router import (
     reject_misdirected_requests,
 )
 from meshd.proxy.http.upload import hold_body
+from meshd.proxy.isolation import Isolation
 from meshd.proxy.metrics import ProxyCounters
 from meshd.request.exchange import (
     AnyConnectionFilter,
@@ -92,7 +93,7 @@ def compile_config(
     """Compile a snapshot. Routes that are equal in the version ``previous`` are reused.
 
     ``claim`` holds the state of filters. The caller releases it after a failure, or when the result is no longer used.
-    ``services`` compiles the parts that are in packs. With ``isolate``, an invalid route refuses its requests instead of
+    ``services`` compiles the parts that are in packs. With ``isolate``, an invalid part refuses its traffic instead of
     raising an error.
 
     Raises:
@@ -100,18 +101,16 @@ def compile_config(
     """
     context = filter_context(deps, claim)
     before = previous.router if previous is not None else None
-    router, refused_routes = _compile_router(snapshot.route_tables, before, context, isolate=isolate)
+    isolation = Isolation()
+    router = _compile_router(snapshot, before, context, isolation if isolate else None)
     inline_tables = {table.name for table in snapshot.route_tables}
 
     def selector(http: HttpManager) -> Selector:
         packed = http.route_by_port or http.route_table not in inline_tables
         return services.selector(http) if services is not None and packed else router.selector(http)
 
-    listeners: dict[str, CompiledListener] = {}
-    for listener in snapshot.listeners:
-        if listener.name in listeners:
-            raise ConfigError("two listeners have the same name", origin=f"listener {listener.name}")
-        listeners[listener.name] = compile_listener(listener, selector, context, deps)
+    compile_one = partial(compile_listener, selector=selector, context=context, deps=deps)
+    listeners = _compile_listeners(snapshot.listeners, compile_one, isolation if isolate else None)
     telemetry = snapshot.telemetry
     counters = ProxyCounters(deps.registry)
     recorded = RecordedVersion(snapshot.version)
@@ -119,7 +118,7 @@ def compile_config(
     return CompiledSnapshot(
         snapshot=snapshot,
         listeners=listeners if services is None else services.with_listeners(listeners),
-        outbound=_outbound_by_port(snapshot.listeners),
+        outbound=_outbound_by_port(each.listener for each in listeners.values()),
         router=router,
         rng=deps.rng,
         timers=deps.timers,
@@ -140,7 +139,7 @@ def compile_config(
         send_subrequest=partial(_send_subrequest, deps.outages),
         services=services,
         recorded=recorded,
-        refused_routes=refused_routes,
+        isolation=isolation,
     )
 
 
@@ -168,20 +167,34 @@ def _measure_body(exchange: Exchange, space: SpoolSpace) -> Awaitable[None]:
     return measure_body(exchange, space)
 
 
+def _compile_listeners(
+    listeners: Iterable[Listener], compile_one: Callable[[Listener], CompiledListener], isolation: Isolation | None
+) -> dict[str, CompiledListener]:
+    compiled: dict[str, CompiledListener] = {}
+    for listener in listeners:
+        if listener.name in compiled:
+            raise ConfigError("two listeners have the same name", origin=f"listener {listener.name}")
+        try:
+            compiled[listener.name] = compile_one(listener)
+        except Exception:
+            if isolation is None:
+                raise
+            compiled[listener.name] = compile_one(isolation.check_listener(listener, compile_one))
+    return compiled
+
+
 def _compile_router(
-    tables: tuple[RouteTable, ...], before: Router | None, context: FilterContext, *, isolate: bool
-) -> tuple[Router, tuple[ConfigError, ...]]:
+    snapshot: Snapshot, before: Router | None, context: FilterContext, isolation: Isolation | None
+) -> Router:
     try:
-        router = Router.compile(tables, before)
+        router = Router.compile(snapshot.route_tables, before)
         plan_routes(router.entries(), context)
     except Exception:
-        if not isolate:
+        if isolation is None:
             raise
-        from meshd.proxy.isolation import isolate_tables
-
-        tables, errors = isolate_tables(tables, partial(compile_virtual_host, context=context))
-        return _compile_router(tables, before, context, isolate=False)[0], errors
-    return router, ()
+        isolation.check_tables(snapshot.route_tables, partial(compile_virtual_host, context=context))
+        return _compile_router(isolation.apply(snapshot), before, context, None)
+    return router
 
 
 def compile_virtual_host(

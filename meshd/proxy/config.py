@@ -34,6 +34,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.logins import Logins
 from meshd.proxy.http.router import Router, Selector
+from meshd.proxy.isolation import Isolation
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.request.exchange import (
@@ -226,7 +227,7 @@ class CompiledSnapshot:
     load_upstream: Callable[[str], Upstream | None] = lambda _name: None
     """Creates the upstream of a cluster in packs. Set by the engine."""
     recorded: RecordedVersion = attrs.Factory(lambda: RecordedVersion(""))
-    refused_routes: tuple[ConfigError, ...] = ()
+    isolation: Isolation = attrs.field(factory=Isolation)
     """The errors of the routes that could not be compiled (``isolation.py``)."""
     _names: Names | None = None
     _by_address: Mapping[tuple[str, int], Listener] | None = None

@@ -34,10 +34,11 @@ from meshd.protocol.snapshot.matches import WORKLOAD
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.compiler import compile_config, compile_snapshot_observers
 from meshd.proxy.config import CompiledSnapshot
-from meshd.proxy.dependencies import UNLOADED, ProxyDependencies
+from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
 from meshd.proxy.http.headers import RequestIds
+from meshd.proxy.isolation import FailedParts, without_sockets
 from meshd.proxy.limits import ConnectionLimits, Readiness
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.overload import Overload, PausedExchanges
@@ -115,6 +116,9 @@ class Engine:
         self._filter_state = FilterStateStore()
         self._services: LoadedServices | None = None
         self._sweep_timer: Timer | None = None
+        self.unbound: Mapping[str, ConfigError] = {}
+        """The listeners of the configuration that have no socket."""
+        self._failed_parts = FailedParts(deps.on_problem)
         self.draining = False
         self._ended = trio.Event()
 
@@ -124,7 +128,7 @@ class Engine:
         """Compile a snapshot and open the sockets that it needs. Nothing that runs changes.
 
         With packs, no other task may run before ``commit``, because a call may load a service. ``sweep`` leaves out the
-        idle services. With ``isolate``, an invalid route refuses its requests, and does not reject the snapshot.
+        idle services. With ``isolate``, a route or listener that cannot run fails alone (``proxy/isolation.py``).
 
         Raises:
             ConfigError: the proxy cannot run the snapshot; the message says what is wrong and where.
@@ -135,7 +139,7 @@ class Engine:
             and (config := self.config) is not None
             and _differ_only_in_secrets(snapshot, config.snapshot)
         ):
-            return PreparedSnapshot(config, Sockets({}, {}), {}, equivalent=snapshot)
+            return PreparedSnapshot(config, Sockets({}, {}, {}), {}, equivalent=snapshot)
         services, catalog = None, None
         loaded: tuple[ClusterEndpoints, ...] | None = ()
         with ExitStack() as undo:
@@ -152,7 +156,7 @@ class Engine:
                     and services is before
                     and _differ_only_in_packs(snapshot, config.snapshot)
                 ):
-                    return PreparedSnapshot(config, Sockets({}, {}), {}, services, catalog, equivalent=snapshot)
+                    return PreparedSnapshot(config, Sockets({}, {}, {}), {}, services, catalog, equivalent=snapshot)
                 loaded = None
                 if services is not before:
                     undo.callback(services.kept.release)
@@ -163,7 +167,7 @@ class Engine:
             config = compile_config(
                 snapshot, self.deps, self._request_ids, claim, self.config, services=services, isolate=isolate
             )
-            sockets = self._acceptors.prepare(snapshot.listeners)
+            sockets = self._acceptors.prepare(snapshot.listeners, isolate=isolate)
             undo.pop_all()
         return PreparedSnapshot(config, sockets, endpoints, services, catalog, loaded)
 
@@ -208,7 +212,7 @@ class Engine:
         self._active.adopt(config)
         self._acceptors.settle()
         self._check_certificates(config)
-        self._report_routes(() if previous is None else previous.refused_routes, config.refused_routes)
+        self._report_failures(config, prepared.sockets)
         old_claims = [] if previous is None else [previous.kept]
         if before is not None and before is not prepared.services:
             before.routes.end(prepared.services)
@@ -218,13 +222,27 @@ class Engine:
                 # Running requests of the old configuration may still use the state of its filters.
                 self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, claim))
 
-    def _report_routes(self, before: tuple[ConfigError, ...], after: tuple[ConfigError, ...]) -> None:
-        old, new = set(map(str, before)), set(map(str, after))
-        for problem in sorted(old - new):
-            self.deps.on_problem(UNLOADED, problem, "")
-        for problem in sorted(new - old):
-            _log.error("requests of a route are refused, because it cannot be loaded", extra={"error": problem})
-            self.deps.on_problem(UNLOADED, problem, f"the proxy cannot load a route: {problem}")
+    def _report_failures(self, config: CompiledSnapshot, sockets: Sockets) -> None:
+        self.unbound = sockets.failures
+        self._failed_parts.update((*sockets.failures.values(), *config.isolation.errors))
+
+    def bind_again(self) -> bool:
+        """Try to open the sockets of ``unbound``. Returns whether there is a new one."""
+        config = self.config
+        if config is None or self.draining:
+            return False
+        sockets = self._acceptors.prepare(config.snapshot.listeners, isolate=True)
+        if sockets.opened:
+            self._acceptors.adopt(sockets)
+            config.listen_addresses = self._active.current.listen_addresses = frozenset(self.addresses.values())
+            _log.info("listening now", extra={"listeners": ",".join(sockets.opened)})
+        self._report_failures(config, sockets)
+        return bool(sockets.opened)
+
+    def running_part(self, snapshot: Snapshot) -> Snapshot:
+        """The committed snapshot for another data plane, without the failed parts. Usually it is the same object."""
+        assert self.config is not None
+        return without_sockets(self.config.isolation.apply(snapshot), self.unbound)
 
     def _check_certificates(self, config: CompiledSnapshot) -> None:
         snapshot = config.snapshot

@@ -1,65 +1,168 @@
-"""Replaces a route that the proxy cannot compile by one that refuses its requests, so that all other routes work.
+"""Replaces the parts of a snapshot that a data plane cannot run by parts that refuse their traffic.
 
-Validation should find every such problem. A proxy imports this module only when validation has missed one.
+All other parts are then applied. A failed part never keeps its older version, whose policies may be more open. It also
+keeps its conditions, so that no less specific route or filter chain gets its traffic.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TypeAlias
+import logging
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final, TypeVar
 
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.net.owners import Owner, report_bug
-from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
+from meshd.net.owners import Contained, Owner
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 
-Compile: TypeAlias = Callable[[VirtualHost], object]
+_log = logging.getLogger(__name__)
+
+NOT_APPLIED: Final = "not applied, so its traffic is refused"
+MAX_CONFLICTS: Final = 16
+"""For one listener. Each needs a search, so after this number, all newer filter chains are left out."""
+
+T = TypeVar("T")
+Check = Callable[[T], object]
+"""Raises if the data plane cannot run a part."""
 
 
-def isolate_tables(
-    tables: Iterable[RouteTable], compile_host: Compile
-) -> tuple[tuple[RouteTable, ...], tuple[ConfigError, ...]]:
-    """The tables with ``isolate_routes`` applied to each virtual host, and all errors."""
-    isolated: list[RouteTable] = []
-    errors: list[ConfigError] = []
-    for table in tables:
-        results = [isolate_routes(host, compile_host) for host in table.virtual_hosts]
-        isolated.append(attrs.evolve(table, virtual_hosts=tuple(host for host, _ in results)))
-        errors.extend(error for _, found in results for error in found)
-    return tuple(isolated), tuple(errors)
+class Isolation:
+    """Collects the replacements for one snapshot, and their reasons."""
+
+    def __init__(self) -> None:
+        self.errors: list[ConfigError] = []
+        self._tables: dict[str, RouteTable] = {}
+        self._listeners: dict[str, Listener] = {}
+        self._clusters: set[str] = set()
+
+    def apply(self, snapshot: Snapshot) -> Snapshot:
+        """The snapshot with all replacements."""
+        if not self.errors:
+            return snapshot
+        return attrs.evolve(
+            snapshot,
+            route_tables=tuple(self._tables.get(each.name, each) for each in snapshot.route_tables),
+            listeners=tuple(self._listeners.get(each.name, each) for each in snapshot.listeners),
+            clusters=tuple(each for each in snapshot.clusters if each.name not in self._clusters),
+        )
+
+    def check_tables(self, tables: Iterable[RouteTable], check: Check[VirtualHost]) -> None:
+        """Replace the routes that fail."""
+        for table in tables:
+            results = [isolate_routes(host, check) for host in table.virtual_hosts]
+            self._tables[table.name] = attrs.evolve(table, virtual_hosts=tuple(host for host, _ in results))
+            self.errors += (error for _, errors in results for error in errors)
+
+    def check_clusters(self, clusters: Iterable[Cluster], check: Check[Cluster]) -> None:
+        """Remove the clusters that fail. Their routes then respond with an error."""
+        for cluster in clusters:
+            if (error := _attempt(check, cluster)) is not None:
+                self._clusters.add(cluster.name)
+                self.errors.append(ConfigError(str(error), origin=f"cluster {cluster.name}"))
+
+    def check_listener(self, listener: Listener, check: Check[Listener]) -> Listener:
+        """Replace the filter chains that fail, and return the resulting listener."""
+        if _attempt(check, listener) is None:
+            return listener
+
+        def attempt(*chains: FilterChain) -> ConfigError | None:
+            return _attempt(check, attrs.evolve(listener, chains=chains, default_chain=None))
+
+        def report(error: ConfigError | None) -> None:
+            self.errors.append(ConfigError(str(error), origin=f"a filter chain of {listener.name}"))
+
+        def replace(chain: FilterChain) -> FilterChain:
+            if (error := attempt(chain)) is None:
+                return chain
+            report(error if error.origin else ConfigError(error.message, origin=chain.name))
+            reason = f"the proxy cannot load this filter chain: {error}"
+            return next((each for each in _denying(chain, reason) if attempt(each) is None), chain.closed(reason))
+
+        isolated = listener.map_chains(replace)
+        chains = list(isolated.chains)
+        for remaining in reversed(range(MAX_CONFLICTS)):
+            if not chains or (conflict := attempt(*chains)) is None:
+                break
+            # Of two chains with the same conditions, the first one gets the connections.
+            report(conflict)
+            index = bisect_left(range(len(chains)), 1, key=lambda last: attempt(*chains[: last + 1]) is not None)
+            del chains[index : index + 1 if remaining else None]
+        isolated = attrs.evolve(isolated, chains=tuple(chains))
+        if (error := _attempt(check, isolated)) is not None:
+            report(error)
+            closed = (FilterChain(listener.name).closed(f"the proxy cannot load this listener: {error}"),)
+            isolated = attrs.evolve(listener, chains=closed, default_chain=None, proxy_senders=None)
+        self._listeners[listener.name] = isolated
+        return isolated
 
 
-def isolate_routes(host: VirtualHost, compile_host: Compile) -> tuple[VirtualHost, tuple[ConfigError, ...]]:
-    """The virtual host with a refusal in place of each route for which ``compile_host`` fails, and the errors."""
+def _denying(chain: FilterChain, reason: str) -> Iterator[FilterChain]:
+    """An HTTP chain that denies all requests. It also applies to open connections at once."""
+    # Many proxies have no filters.
+    from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule
+
+    if chain.http is not None:
+        deny = Authorization((AuthorizationPolicy("not-applied", (AuthorizationRule(),), reason=reason),))
+        yield attrs.evolve(chain, filters=(), http=attrs.evolve(chain.http, filters=(deny,)))
+
+
+def isolate_routes(host: VirtualHost, check: Check[VirtualHost]) -> tuple[VirtualHost, tuple[ConfigError, ...]]:
+    """The virtual host with a refusal in place of each route that fails, and the errors."""
     routes: list[Route] = []
     errors: list[ConfigError] = []
     for route in host.routes:
-        error = _try_route(host, route, compile_host)
+        error = _attempt(check, attrs.evolve(host, routes=(route,)))
         if error is None:
             routes.append(route)
             continue
-        errors.append(error)
-        action = DirectResponse(503, reason=f"the proxy cannot load this route: {error}")
-        refusal = Route(route.name, route.match, action, origin=route.origin)
-        if _try_route(host, refusal, compile_host) is not None:
-            # The condition is the invalid part. Later routes must not get the requests that it would have matched.
-            refusal = attrs.evolve(refusal, match=RouteMatch())
-        routes.append(refusal)
-    return attrs.evolve(host, routes=tuple(routes)), tuple(errors)
+        resource = route.origin.resource
+        path = f"rule {route.origin.rule}" if resource else ""
+        errors.append(ConfigError(error.message, origin=resource or f"virtual host {host.name}", path=path))
+        reason = f"the proxy cannot load this route: {errors[-1]}"
+        # If the condition is the invalid part, later routes must not get the requests that it would have matched.
+        has_invalid_match = _attempt(check, attrs.evolve(host, routes=(route.refusing(reason),))) is not None
+        routes.append(route.refusing(reason, everything=has_invalid_match))
+    return attrs.evolve(host, routes=tuple(routes)) if errors else host, tuple(errors)
 
 
-def _try_route(host: VirtualHost, route: Route, compile_host: Compile) -> ConfigError | None:
-    try:
-        compile_host(attrs.evolve(host, routes=(route,)))
-    except ConfigError as error:
-        message = error.message
-    except Exception as error:  # noqa: BLE001 - a bug refuses one route and nothing else
-        report_bug(error, Owner.RESOURCE, f"a route of {host.name}")
-        message = f"internal error: {type(error).__name__}"
-    else:
+def _attempt(check: Check[T], part: T) -> ConfigError | None:
+    with Contained(Owner.RESOURCE, type(part).__name__) as contained:
+        try:
+            check(part)
+        except ConfigError as error:
+            return error
         return None
-    origin = route.origin
-    if not origin.resource:
-        return ConfigError(message, origin=f"virtual host {host.name}")
-    return ConfigError(message, origin=origin.resource, path=f"rule {origin.rule}")
+    return ConfigError(f"internal error: {type(contained.error).__name__}")
+
+
+def without_sockets(snapshot: Snapshot, names: Collection[str]) -> Snapshot:
+    """The snapshot in which these listeners are not bound. Those of a sidecar still get captured connections."""
+    if not names:
+        return snapshot
+    kept = (each for each in snapshot.listeners if each.name not in names or each.direction is not Direction.GATEWAY)
+    listeners = tuple(attrs.evolve(each, bound=False) if each.name in names else each for each in kept)
+    return attrs.evolve(snapshot, listeners=listeners)
+
+
+class FailedParts:
+    """Logs and reports each failed part once, and withdraws the report when the part works or is gone."""
+
+    def __init__(self, on_problem: Callable[[str, str, str], None]) -> None:
+        self._on_problem = on_problem
+        self._reported: set[tuple[str, str]] = set()
+
+    def update(self, errors: Iterable[ConfigError]) -> None:
+        """Take all current errors."""
+        before = self._reported
+        self._reported = {(each.origin, str(ConfigError(each.message, path=each.path))) for each in errors}
+        for origin, problem in sorted(before - self._reported):
+            self._on_problem(origin, problem, "")
+        for origin, problem in sorted(self._reported - before):
+            _log.error("%s is %s: %s", origin, NOT_APPLIED, problem)
+            self._on_problem(origin, problem, f"{NOT_APPLIED}: {problem}")

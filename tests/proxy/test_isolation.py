@@ -4,7 +4,7 @@ import pytest
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.matches import RouteMatch
-from meshd.proxy.isolation import isolate_tables
+from meshd.proxy.isolation import isolate_routes
 from tests.support.builders.snapshots import forward, route, table
 
 
@@ -16,7 +16,7 @@ def test_an_invalid_route_is_replaced(part):
         if getattr(host.routes[0], part) == getattr(invalid, part):
             raise ConfigError("invalid")
 
-    (isolated,), errors = isolate_tables([table(valid, invalid)], compile_host)
-    first, refusal = isolated.virtual_hosts[0].routes
+    isolated, errors = isolate_routes(table(valid, invalid).virtual_hosts[0], compile_host)
+    first, refusal = isolated.routes
     assert (first, refusal.action.status, len(errors)) == (valid, 503, 1)
     assert refusal.match == (invalid.match if part == "action" else RouteMatch())

@@ -12,6 +12,7 @@ import attrs
 
 from meshd.app.limits import FIELDS_WITH_FLAG, GATEWAY, SERVER_ONLY_FIELDS, SIDECAR, Limits
 from meshd.config.documents.directory import DirectoryLimits
+from meshd.config.validation.cost import ResourceLimits
 from meshd.config.yaml import parser
 from meshd.control.graph.builder import GraphLimits
 from meshd.net.http.limits import HttpLimits
@@ -122,6 +123,15 @@ Time and memory grow with the number of resources. With 5,000 services, each wit
 """
 
 
+RESOURCES = """
+## Resources
+
+A resource above one of these limits is invalid.
+Several resources can share a host, a listener or a cluster. If it exceeds 16 MiB, its largest parts refuse their traffic, and `meshd check` reports this.
+After 64 MiB of large hosts in one proxy, this limit is 128 KiB; the same holds for listeners and clusters.
+"""
+
+
 GRAPH = """
 ## Service graph
 
@@ -202,5 +212,6 @@ def page() -> str:
         + table("DNS queries", DnsLimits)
         + DETAILS
         + fixed(FILES, parser.Limits, DirectoryLimits)
+        + fixed(RESOURCES, ResourceLimits)
         + fixed(GRAPH, GraphLimits)
     )

@@ -41,7 +41,7 @@ from meshd.config.model.mesh import MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.registry.proxies import ProxySource
-from meshd.control.registry.status import deviation_findings, duplicate_name_findings, problem_findings
+from meshd.control.registry.status import deviation_findings, duplicate_name_findings, named_problems, problem_findings
 from meshd.control.sources.files import wait_until
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
@@ -256,7 +256,8 @@ class ConfigPipeline:
 
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
-        named = ((node.full_name, node.problems) for node in nodes)
+        mesh = self._components.api_context.publisher.mesh
+        named = ((node.full_name, named_problems(node, mesh)) for node in nodes)
         deviations = map(self._components.api_context.deviation, nodes)
         return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))
 

@@ -60,6 +60,7 @@ from meshd.protocol.messages.problems import OWN_LISTENER, OWN_PROCESS
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
+from meshd.proxy.isolation import FailedParts, Isolation
 from meshd.proxy.limits import Readiness
 from meshd.text import first_names
 from meshd.units import SECONDS
@@ -130,16 +131,19 @@ class EnvoyDataPlane:
         self._secrets = SecretTranslator()
         self._unpatched: Resources | None = None
         self._identity: Identity | None = None
+        self._is_standalone = settings.is_standalone
+        self._isolation = Isolation()
+        self._failed_parts = FailedParts(engine.deps.on_problem)
         self._was_ready = False
         self._level = settings.logging.level
         self._rejections: dict[str, str] = {}
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
 
     def pack(self, snapshot: Snapshot) -> Resources:
-        """Translate a snapshot for Envoy. Unsupported settings are rejected before anything changes.
+        """Translate a snapshot for Envoy. A part with an unsupported setting refuses its traffic.
 
         Raises:
-            ConfigError: the snapshot has a security setting that Envoy does not support.
+            ConfigError: the first snapshot from files has such a part.
         """
         return self._translate(snapshot, self._planned_addresses(snapshot))
 
@@ -152,22 +156,25 @@ class EnvoyDataPlane:
         self._set_resources(snapshot, packed)
 
     def _planned_addresses(self, snapshot: Snapshot) -> dict[str, Address]:
-        bindings = self._engine.deps.bindings.plan(snapshot.listeners)
+        bindings = self._engine.deps.bindings.plan(snapshot.listeners, {})
         return {name: binding.address for name, binding in bindings.items()}
 
     def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
-        return self._translator.translate(snapshot, addresses, self._feed.identity.current)
+        isolate = self._snapshot is not None or not self._is_standalone
+        return self._translator.translate(snapshot, addresses, self._feed.identity.current, isolate=isolate)
 
     def _set_resources(self, snapshot: Snapshot, resources: Resources) -> None:
         self._snapshot, self._identity = snapshot, self._feed.identity.current
         self._metrics.adopt(snapshot)
-        self._unpatched = resources
+        self._unpatched, self._isolation = resources, self._translator.isolation
+        self._failed_parts.update(self._isolation.errors)
         self._send()
 
     def _send(self) -> None:
         snapshot, resources = self._snapshot, self._unpatched
         assert snapshot is not None
         assert resources is not None
+        snapshot = self._isolation.apply(snapshot)
         secrets = self._secrets.translate(snapshot, self._identity, self._engine.deps.tls.secrets)
         self._manager.want(self._patcher.apply(resources, snapshot), secrets)
 

@@ -11,6 +11,9 @@ import attrs
 
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
+from meshd.envoy.filters.chain import table_filters
+from meshd.envoy.grpc import extra_clusters
+from meshd.envoy.listeners import listener
 from meshd.envoy.logs import LogOutput, access_loggers
 from meshd.envoy.resources import (
     Key,
@@ -20,6 +23,7 @@ from meshd.envoy.resources import (
     discovery_response,
     encode_resource,
 )
+from meshd.envoy.routes.tables import route_configuration
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.stats import connection_logger, request_logger
 from meshd.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of
@@ -28,9 +32,13 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address, is_ip_literal, is_wildcard_host
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.legacy import with_service_listeners
+from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
+from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+from meshd.proxy.isolation import Isolation
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 
@@ -70,12 +78,17 @@ class SnapshotTranslator:
     log: str
     # Unchanged parts are reused, and each unsupported setting is reported once.
     translator: Translator = attrs.field(factory=Translator, init=False)
+    isolation: Isolation = attrs.field(factory=Isolation, init=False)
     _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
     _unsupported: set[str] = attrs.field(factory=set, init=False)
     _last: tuple[tuple[object, ...], Resources] | None = attrs.field(default=None, init=False)
 
-    def translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], identity: Identity | None) -> Resources:
+    def translate(
+        self, snapshot: Snapshot, addresses: Mapping[str, Address], identity: Identity | None, *, isolate: bool = False
+    ) -> Resources:
         """All resources that Envoy may request, except secrets.
+
+        With ``isolate``, a part without a translation refuses its traffic, and is recorded in ``isolation``.
 
         Raises:
             ConfigError: the snapshot has a security setting that Envoy does not support.
@@ -83,17 +96,54 @@ class SnapshotTranslator:
         # A renewed certificate changes none of these resources.
         inputs = (attrs.evolve(snapshot, version="", secrets=()), dict(addresses), self._peers_of(identity))
         if self._last is None or self._last[0] != inputs:
-            self._last = inputs, self._translate(snapshot, addresses)
+            isolation = Isolation()
+            try:
+                resources = self._translate(snapshot, addresses, self.translator)
+            except Exception:
+                if not isolate:
+                    raise
+                isolation = self._isolate(snapshot, addresses)
+                resources = self._translate(isolation.apply(snapshot), addresses, self.translator)
+            self._last, self.isolation = (inputs, resources), isolation
         return attrs.evolve(self._last[1], version=snapshot.version)
 
-    def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
+    def _isolate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Isolation:
+        """Translate each part alone."""
+        isolation, groups = Isolation(), {each.cluster: each for each in snapshot.endpoints}
+
+        def check_host(host: VirtualHost) -> None:
+            route_configuration(RouteTable("", (host,)), self.log_unsupported)
+
+        def check_cluster(cluster: Cluster) -> None:
+            endpoints = (groups[cluster.name],) if cluster.name in groups else ()
+            self._translate(Snapshot(clusters=(cluster,), endpoints=endpoints), {}, Translator())
+
+        isolation.check_tables(snapshot.route_tables, check_host)
+        isolation.check_clusters(snapshot.clusters, check_cluster)
+        context = self._context(isolation.apply(snapshot))
+
+        def check_listener(spec: Listener) -> None:
+            listener(spec, "", addresses[spec.name].port if spec.name in addresses else 0, context)
+            filters = [one for each in spec.every_chain if each.http is not None for one in each.http.filters]
+            table_filters(tuple(dict.fromkeys(filters)))
+            tuple(extra_clusters(filters, context.clusters, groups, ()))
+
+        for each in snapshot.listeners:
+            isolation.check_listener(each, check_listener)
+        return isolation
+
+    def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], translator: Translator) -> Resources:
         snapshot = with_service_listeners(snapshot)
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             # A listener of Envoy can have a second address, so it needs no copy.
             others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
             snapshot = attrs.evolve(snapshot, listeners=others)
+        bound = {name: (_ip_literal(address.host), address.port) for name, address in addresses.items()}
+        return translator.translate(snapshot, bound, self._context(snapshot))
+
+    def _context(self, snapshot: Snapshot) -> TranslationContext:
         logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), self.log_unsupported)
-        context = TranslationContext(
+        return TranslationContext(
             sockets=self.sockets,
             omit=self.log_unsupported,
             tables={each.name: each for each in snapshot.route_tables},
@@ -107,8 +157,6 @@ class SnapshotTranslator:
             environment=os.environ,
             peers=self._peers,
         )
-        bound = {name: (_ip_literal(address.host), address.port) for name, address in addresses.items()}
-        return self.translator.translate(snapshot, bound, context)
 
     def _with_counters(
         self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], counter_of: Callable[[Direction], Json]

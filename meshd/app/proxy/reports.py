@@ -14,12 +14,14 @@ from meshd.protocol.messages.reports import (
     EJECTED_HEADER,
     MAX_EJECTED_ENDPOINTS,
     MAX_EJECTION_TIME,
+    MAX_TEXT_LENGTH,
     EjectedHost,
     Ejections,
 )
 from meshd.proxy.engine import Engine
 from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.recorder.json import RecordFilter, render_records
+from meshd.text import mask_unprintable
 
 if TYPE_CHECKING:
     from meshd.app.proxy.data_plane import DataPlane
@@ -43,7 +45,7 @@ class EjectedEndpoints:
         self._ejections = {key: each for key, each in self._ejections.items() if each.until > now}
         longest = sorted(self._ejections.items(), key=lambda item: -item[1].until)
         named = (
-            EjectedHost(cluster, host, each.reason, min(ceil(each.until - now), MAX_EJECTION_TIME))
+            EjectedHost(_line(cluster), _line(host), _line(each.reason), min(ceil(each.until - now), MAX_EJECTION_TIME))
             for (cluster, host), each in longest[:MAX_EJECTED_ENDPOINTS]
         )
         return Ejections(tuple(named), max(0, len(longest) - MAX_EJECTED_ENDPOINTS))
@@ -52,6 +54,10 @@ class EjectedEndpoints:
         """The data about them for a request to the control plane."""
         ejections = self.ejections()
         return ((EJECTED_HEADER, write(ejections)),) if ejections else ()
+
+
+def _line(text: str) -> str:
+    return mask_unprintable(text[:MAX_TEXT_LENGTH])
 
 
 async def recorded_requests(

@@ -10,10 +10,10 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 import attrs
 
-from meshd.config.documents.substitute import restrictive_policy
+from meshd.config.documents.substitute import reduced_resource, restrictive_policy
 from meshd.config.kinds.problems import NO_OBJECT, Level, limit_problems
 from meshd.config.model.findings import Finding, load_findings, problem_finding
-from meshd.config.validation.registry import validate
+from meshd.config.validation.registry import validate_written
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
@@ -156,11 +156,11 @@ def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) ->
     findings = load_findings(loaded)
     document, invalid = loaded.document, loaded.without_resource
     if document is not None:
-        problems = limit_problems(validate(document, loader.without_certificate))
+        problems = limit_problems(validate_written(document, loaded.value, loader.without_certificate))
         findings += tuple(problem_finding(problem, document) for problem in problems)
         if any(finding.level is Level.ERROR for finding in findings):
             document, invalid = None, document
-    substitute = restrictive_policy(loader, loaded) if document is None else None
+    substitute = None if document else restrictive_policy(loader, loaded) or reduced_resource(loader, loaded)
     return Entry(
         loaded.key, document, findings, rank, loaded.origin.file, invalid, loaded.readable, substitute, loaded.creates
     )

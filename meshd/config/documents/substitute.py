@@ -38,7 +38,9 @@ from meshd.config.model.mixer.rules import CHECKING_KINDS, PERMISSION_DENIED
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.model.unsupported.nginx_controller import belongs_to_controller, protecting_keys
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED, REFUSAL_BODY, REFUSAL_STATUS
-from meshd.config.validation.registry import validate
+from meshd.config.validation.cost import LIMITS, check_cost
+from meshd.config.validation.names import check_names, with_escaped_names
+from meshd.config.validation.registry import validate_written
 from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.loader import ENVELOPE, Loader, LoadResult
@@ -90,6 +92,26 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
     return next(filter(None, substitutes), None)
 
 
+def reduced_resource(loader: Loader, loaded: LoadResult) -> Document | None:
+    """The substitute for a resource whose only errors are invalid names, or too many subsets.
+
+    Only these parts fail. Without the resource, its TLS settings would be lost, too.
+    """
+    if loaded.document is None or loaded.value is None:
+        return None
+    excess = [each.path for each in check_cost(loaded.document, loaded.value)]
+    if excess != [("spec", "subsets")] and (excess or not any(check_names(loaded.value))):
+        return None
+    value = with_escaped_names(loaded.value)
+    if excess:
+        del value["spec"]["subsets"][LIMITS.clusters :]
+    document = loader.load_again(loaded, value).document
+    if document is None:
+        return None
+    problems = validate_written(document, value, loader.without_certificate)
+    return None if any(each.level is Level.ERROR for each in problems) else attrs.evolve(document, stands_in=True)
+
+
 def _nginx_settings(loaded: LoadResult, key: Key, value: Mapping[str, Any]) -> Document | None:
     """The protections in an invalid ConfigMap of ingress-nginx. Its values may lack their quotes."""
     labels = Map({str(name): str(each) for name, each in _fields(value["metadata"].get("labels")).items()})
@@ -131,7 +153,8 @@ def _load_substitute(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Do
         loaded, {"apiVersion": value["apiVersion"], "kind": key.kind, "metadata": metadata, "spec": spec}
     )
     # The marks belong to the original document: they are correct for lines, but not for the presence of fields.
-    problems = () if reloaded.document is None else validate(attrs.evolve(reloaded.document, marks=None))
+    document = reloaded.document and attrs.evolve(reloaded.document, marks=None)
+    problems = () if document is None else validate_written(document, reloaded.value)
     errors = (each.path for each in (*reloaded.problems, *problems) if each.level is Level.ERROR)
     error_paths = {path for path in errors if path[:1] != ("metadata",)}
     if error_paths or reloaded.document is None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
 
 import attrs
 
@@ -17,6 +18,7 @@ from meshd.config.kinds.problems import Level, Problem, error
 from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.validation import (
+    cost,
     destination_rule,
     extensions,
     fields,
@@ -25,6 +27,7 @@ from meshd.config.validation import (
     kubernetes,
     mesh,
     mixer,
+    names,
     security,
     services,
     sidecar,
@@ -81,6 +84,17 @@ def validate(document: Document, without_certificate: Level | None = Level.ERROR
             problems += gateway.missing_certificate_warnings(document.resource)
         document = attrs.evolve(document, resource=gateway.with_any_certificates(document.resource))
     return (*problems, *_all_problems(document))
+
+
+def validate_written(
+    document: Document, value: Mapping[str, Any] | None, without_certificate: Level | None = Level.ERROR
+) -> tuple[Problem, ...]:
+    """The same with the rules for all kinds, which read the plain data of the document."""
+    if too_expensive := tuple(cost.check_cost(document, value or {})):
+        return too_expensive
+    problems = validate(document, without_certificate)
+    invalid = {each.path for each in problems if each.level is Level.ERROR}
+    return (*problems, *(each for each in names.check_names(value or {}) if each.path not in invalid))
 
 
 def _all_problems(document: Document) -> Iterator[Problem]:

@@ -187,7 +187,7 @@ def _find(name: str, proxy: ServingProxy, report: ReportedCertificate) -> _Found
         return None
     secret, place = proxy.secret(name), f"Secret {proxy.place(name)}"
     if secret is None or not secret.certificate:
-        return _Found(place, "", "", _NO_REPORT if secret is None else ReportedCertificate(name, problem=_EMPTY))
+        return _Found(place, "", "", _NO_REPORT if secret is None else ReportedCertificate("", problem=_EMPTY))
     return _Found(place, secret.certificate, secret.key, report)
 
 

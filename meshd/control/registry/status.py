@@ -8,10 +8,12 @@ from collections.abc import Iterable, Iterator
 import attrs
 
 from meshd.certs.spiffe.svid import utc_text
+from meshd.config.compiler.origins import resource_of
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import matches_workload_name, service_host
+from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
@@ -19,7 +21,8 @@ from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import OUTAGES, RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
-from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport
+from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport, one_line
+from meshd.protocol.snapshot.sizes import REASON, Oversized
 from meshd.text import first_names
 
 MAX_OVERLAP_TIME = 12.0
@@ -286,6 +289,7 @@ class Deviation:
     """Optional features that its release does not support."""
     held_back: str = ""
     """Why it keeps an older configuration, or has none."""
+    oversized: tuple[Oversized, ...] = ()
 
 
 NO_DEVIATION = Deviation()
@@ -295,6 +299,7 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
     """Return one finding for each difference, for all affected proxies together."""
     different = set(deviations) - {NO_DEVIATION}
     features = sorted({feature for deviation in different for feature in deviation.left_out})
+    oversized = sorted({each for deviation in different for each in deviation.oversized})
     reasons = sorted({deviation.held_back for deviation in different if deviation.held_back})
     return (
         *(
@@ -314,7 +319,23 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
             )
             for feature in features
         ),
+        *(
+            Finding(
+                UNFULFILLED,
+                Level.ERROR,
+                f"{first_names(parts, 1)} refuses traffic, because {REASON}: use fewer or smaller rules",
+                resource,
+            )
+            for resource, parts in grouped((each.resource, each.part) for each in oversized).items()
+        ),
     )
+
+
+def named_problems(node: Node, mesh: Mesh | None) -> ProblemReport:
+    """Return the problems of a proxy, with Gateways in the place of their listeners."""
+    rows = node.problems.rows
+    names = (one_line(resource_of(each.resource, mesh, node.scope)) for each in rows)
+    return ProblemReport(tuple(attrs.evolve(each, resource=name) for each, name in zip(rows, names, strict=True)))
 
 
 def problem_findings(proxies: Iterable[tuple[str, ProblemReport]]) -> tuple[Finding, ...]:

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from functools import lru_cache, partial
+from itertools import accumulate
 from operator import attrgetter
 from typing import Any, Final, TypeVar
 
@@ -28,11 +29,21 @@ from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Quotas, RateLimit
 from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.listener import FilterChain, Listener
-from meshd.protocol.snapshot.merkle import Names, Node, canonical, digest, write_digests
+from meshd.protocol.snapshot.merkle import Limits, Names, Node, canonical, digest, write_digests
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.sizes import Oversized, shrink
+from meshd.units import KIB
 
 MIN_REUSED_CHAINS: Final = 64
 """A listener with fewer filter chains is written anew after each change."""
+MAX_LEAF_SIZE: Final = Limits().part_size
+MAX_BRANCH_SIZE: Final = Limits().total_size // 4
+"""For the large leaves of one kind together. Further ones must fit into ``SMALL_LEAF_SIZE``."""
+SMALL_LEAF_SIZE: Final = 128 * KIB
+_LEAF_RESERVE: Final = 4 * KIB
+"""Room for the name of a route table, and for a last route that refuses everything."""
+_FEW_ITEMS: Final = 16
+"""More routes or chains are measured one by one, because together they could exhaust the memory."""
 
 
 @attrs.frozen
@@ -45,6 +56,8 @@ class Leaf:
     left_out: tuple[str, ...]
     chains: Mapping[int, bytes] | None = None
     """For a large listener: its written filter chains by their ids."""
+    oversized: tuple[Oversized, ...] = ()
+    """The parts that refuse their traffic, so that the leaf fits."""
 
 
 _CURRENT_CODECS: Final = Codecs(FORMAT, features=SNAPSHOT_FEATURES)
@@ -135,29 +148,45 @@ def _write_leaves(
     """The leaves of a collection by name. ``before``: its last leaves, however old they are. Raises as ``encode``."""
     codecs = memo.codecs(reader)
     leaves: dict[str, Leaf] = {}
+    room = MAX_BRANCH_SIZE
     for name, key, value in _LEAVES[branch](collection):
         if name in leaves:
             raise ConfigError(f"a snapshot cannot contain two {branch} with the name {name!r}")
         leaf = before.get(name)
-        if leaf is None or leaf.key is not key:
-            write = partial(_write_leaf, codecs, branch, key, value)
+        if room <= 0:
+            write = partial(_write_leaf, codecs, branch, key, value, SMALL_LEAF_SIZE)
+            leaf = memo.leaf((reader, f"small {branch}", name), key, write)
+        elif leaf is None or leaf.key is not key or leaf.oversized:
+            write = partial(_write_leaf, codecs, branch, key, value, MAX_LEAF_SIZE)
             if isinstance(value, Listener) and len(value.chains) >= MIN_REUSED_CHAINS and codecs is _CURRENT_CODECS:
                 write = partial(_write_large_listener, value, (leaf and leaf.chains) or {})
             leaf = memo.leaf((reader, branch, name), key, write)
         leaves[name] = leaf
+        if len(leaf.content) > SMALL_LEAF_SIZE:
+            room -= len(leaf.content)
     return leaves
 
 
-def _write_leaf(codecs: Codecs, branch: str, key: object, value: object) -> Leaf:
+def _write_leaf(codecs: Codecs, branch: str, key: object, value: Any, limit: int) -> Leaf:
+    def measure(part: object) -> int:
+        return len(canonical(codecs.of(type(part)).write(part)))
+
     codecs.take_omitted()
+    write, is_host = codecs.of(BRANCHES[branch]).write, branch == "virtual_hosts"
+    oversized: tuple[Oversized, ...] = ()
     try:
-        content = canonical(codecs.of(BRANCHES[branch]).write(value))
+        plain: Any = write(value)
+        items = plain["host"]["routes"] if is_host else plain["chains"] if branch == "listeners" else ()
+        sizes = accumulate(len(canonical(each)) for each in items) if len(items) > _FEW_ITEMS else ()
+        if any(size > limit for size in sizes) or len(content := canonical(plain)) > limit:
+            smaller, oversized = shrink(value.host if is_host else value, limit - _LEAF_RESERVE, measure)
+            content = canonical(write(attrs.evolve(value, host=smaller) if is_host else smaller))
     except OmittedValue as error:
         message = (
             f"the new configuration needs {error} in its {branch}, which this release of the proxy does not support"
         )
         raise ConfigError(f"{message}; upgrade the proxy") from error
-    return Leaf(key, digest(content), content, codecs.take_omitted())
+    return Leaf(key, digest(content), content, codecs.take_omitted(), oversized=oversized)
 
 
 def _write_large_listener(listener: Listener, cache: Mapping[int, bytes]) -> Leaf:
@@ -169,6 +198,8 @@ def _write_large_listener(listener: Listener, cache: Mapping[int, bytes]) -> Lea
     fields = {name: canonical(value) for name, value in without_chains.items()}
     fields["chains"] = b"[%b]" % b",".join(chains)
     content = b"{%b}" % b",".join(b"%b:%b" % (canonical(name), fields[name]) for name in sorted(fields))
+    if len(content) > MAX_LEAF_SIZE:
+        return _write_leaf(_CURRENT_CODECS, "listeners", listener, listener, MAX_LEAF_SIZE)
     return Leaf(listener, digest(content), content, (), dict(zip(map(id, listener.chains), chains, strict=True)))
 
 
@@ -256,6 +287,7 @@ class _Branch:
     """The leaves and the nodes of their tree."""
     left_out: Collection[str]
     top: Node | None
+    oversized: frozenset[Oversized] = frozenset()
     _last_join: list[tuple[_Branch, Node | None, dict[str, bytes]]] = attrs.field(factory=list, init=False, repr=False)
     """The shared branch of the last join, the top of the joined tree, and its new parts."""
 
@@ -272,6 +304,8 @@ class _Branch:
         if self.top is None or new.keys() != set(old):
             return None
         if any(self.leaves[name].left_out != leaf.left_out for name, leaf in new.items()):
+            return None
+        if self.oversized or any(leaf.oversized for leaf in new.values()):
             return None
         parts: dict[str, bytes | None] = {self.leaves[name].digest: None for name in new}
         parts |= {leaf.digest: leaf.content for leaf in new.values()}
@@ -369,7 +403,8 @@ def _write_branch(
     left_out = {name for leaf in leaves.values() for name in leaf.left_out}
     names = {name: leaf.digest for name, leaf in leaves.items()}
     top = Node(names, parts, before=before.top if before is not None else None) if names else None
-    return _Branch(collection, codecs.wire_name(f"Snapshot.{kind}"), leaves, parts, left_out, top)
+    oversized = frozenset(each for leaf in leaves.values() for each in leaf.oversized)
+    return _Branch(collection, codecs.wire_name(f"Snapshot.{kind}"), leaves, parts, left_out, top, oversized)
 
 
 class Parts(Mapping[str, bytes]):
@@ -407,6 +442,7 @@ class Joined(Encoded):
 
     tops: Mapping[str, Node] = attrs.field(factory=dict, kw_only=True, repr=False)
     """The top of each branch."""
+    oversized: tuple[Oversized, ...] = attrs.field(default=(), kw_only=True)
 
     def since(self, before: Joined) -> tuple[bytes, ...]:
         """The parts that an earlier version does not have."""
@@ -428,7 +464,8 @@ def join(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo
             tops[branch.name] = top
     manifest = write_manifest({name: top.name for name, top in tops.items()}, proxy_half.snapshot.trust_domain)
     left_out = tuple(sorted(own_half.left_out | shared_half.left_out))
-    return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops)
+    oversized = [one for half in (own_half, shared_half) for each in half.branches.values() for one in each.oversized]
+    return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops, oversized=tuple(sorted(oversized)))
 
 
 def _proxy_leaves(names: Collection[str], proxy_branch: _Branch, kind: str) -> Names:

@@ -220,6 +220,10 @@ class FilterChain:
         """
         return f"{self.name} {'http' if self.http is not None else 'tcp'}{'+tls' if self.tls is not None else ''}"
 
+    def closed(self, reason: str) -> FilterChain:
+        """A replacement that closes the connections of this chain. Without it, another chain could get them."""
+        return FilterChain(self.name, self.match, tcp=TcpProxy.to("", reason))
+
     @property
     def patch_names(self) -> tuple[str, ...]:
         """The names by which an EnvoyFilter selects it. Before format 8, detected HTTP had the chain ``PORT-http``."""

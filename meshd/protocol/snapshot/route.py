@@ -203,6 +203,11 @@ class Route:
     """How many of ten thousand requests without a trace are sampled: at random, with ``x-client-trace-id``, and at
     most. None for the setting of the proxy."""
 
+    def refusing(self, reason: str, *, everything: bool = False) -> Route:
+        """A replacement that refuses the requests of this route, or also those of all later routes."""
+        name, match = ("", RouteMatch()) if everything else (self.name, self.match)
+        return Route(name, match, DirectResponse(503, reason=reason), origin=self.origin)
+
 
 def operation_name(route: Route, virtual_host: str) -> str:
     """The operation name in traces for requests of a route: ``reviews.default.svc.cluster.local:9080/*``."""

@@ -314,6 +314,8 @@ class Sockets:
     """The bindings by listener name."""
     opened: Mapping[str, net.Listener]
     """The newly opened sockets by listener name."""
+    failures: Mapping[str, ConfigError]
+    """The listeners without a socket."""
 
 
 class Acceptors:
@@ -330,23 +332,29 @@ class Acceptors:
 
     # Changing the configuration.
 
-    def prepare(self, listeners: Iterable[Listener]) -> Sockets:
+    def prepare(self, listeners: Iterable[Listener], *, isolate: bool = False) -> Sockets:
         """Open the missing sockets. Nothing that runs changes.
 
         Raises:
-            ConfigError: an address is not available, or two listeners need it.
+            ConfigError: an address is not available, or two listeners need it. With ``isolate``, this applies only to
+                the listeners of the proxy itself.
         """
-        bindings = self._context.deps.bindings.plan(listeners)
+        options = self._context.deps.bindings
+        failures: dict[str, ConfigError] = {}
+        bindings = options.plan(listeners, failures if isolate else None)
         opened: dict[str, net.Listener] = {}
-        try:
-            for name, binding in bindings.items():
+        for name, binding in bindings.items():
+            try:
                 if self._bound.get(name) != binding and self._previous_name(name, binding, bindings) is None:
                     opened[name] = self._open(name, binding)
-        except ConfigError:
-            for listener in opened.values():
-                listener.close()
-            raise
-        return Sockets(bindings, opened)
+            except ConfigError as error:
+                if not isolate or options.is_required(name):
+                    for listener in opened.values():
+                        listener.close()
+                    raise
+                # A traceback would keep the configuration in memory.
+                failures[name] = ConfigError(error.message, origin=error.origin)
+        return Sockets({name: each for name, each in bindings.items() if name not in failures}, opened, failures)
 
     def adopt(self, sockets: Sockets) -> None:
         """Switch to the acceptors of a configuration. ``settle`` must follow when the configuration is in force."""

@@ -32,6 +32,7 @@ from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, FILE_CERTIFICATE, Snapshot
 from meshd.protocol.snapshot.servers import ServerCertificates, server_certificates
 from meshd.proxy.tls.provider import TlsProvider
+from meshd.text import mask_unprintable
 
 REFRESH_INTERVAL: Final = 5.0
 """Seconds after which the certificates are examined again. Files change, and certificates expire, without an event."""
@@ -225,5 +226,6 @@ def _report_of(rows: Sequence[_Row], *, with_hosts: bool) -> CertificateReport:
         if (chain or row.problem) and len(row.name) <= MAX_NAME_LENGTH:
             remaining -= len(chain)
             hosts = (row.hosts, row.routed) if with_hosts else ()
-            reported.append(ReportedCertificate(row.name, chain, one_line(row.problem), one_line(row.warning), *hosts))
+            name = mask_unprintable(row.name)
+            reported.append(ReportedCertificate(name, chain, one_line(row.problem), one_line(row.warning), *hosts))
     return CertificateReport(tuple(reported), len(rows) - len(reported))

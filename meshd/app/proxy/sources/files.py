@@ -26,6 +26,7 @@ from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.origins import resource_of
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
@@ -49,6 +50,7 @@ from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
+from meshd.proxy.isolation import NOT_APPLIED
 from meshd.text import first_names, format_count
 
 if TYPE_CHECKING:
@@ -185,13 +187,17 @@ class StaticFeed:
                 and not (self._files.refreshing or self._merger.pending)
             )
         )
-        return [*error_lines(self._source_findings), *filter(None, (self._apply_error,))]
+        failed = (f"{resource}: {text}" for resource, text in self._named_problems() if text.startswith(NOT_APPLIED))
+        return [*error_lines(self._source_findings), *filter(None, (self._apply_error,)), *failed]
+
+    def _named_problems(self) -> list[tuple[str, str]]:
+        return [(resource_of(name, self.mesh, self.scope), text) for (name, _), text in self._problems.items()]
 
     def _page(self, _query: Query) -> Page:
         """The findings in the format of `meshd analyze`."""
         unread = self._supervisor.findings if self._supervisor is not None else ()
         rows = [each.to_json() for each in (*self._all_findings, *unread) if each.level is not Level.INFO]
-        errors = [("", self._apply_error), *((resource, problem) for (resource, _), problem in self._problems.items())]
+        errors = [("", self._apply_error), *self._named_problems()]
         rows += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
         return Page(json.dumps(rows).encode(), content_type="application/json")
 

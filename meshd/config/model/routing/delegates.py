@@ -13,7 +13,13 @@ from collections.abc import Sequence
 import attrs
 
 from meshd.config.kinds.fields import Map, StringMatch
-from meshd.config.kinds.networking.virtual_service import Destination, HTTPMatchRequest, HTTPRoute, VirtualService
+from meshd.config.kinds.networking.virtual_service import (
+    Destination,
+    HTTPDirectResponse,
+    HTTPMatchRequest,
+    HTTPRoute,
+    VirtualService,
+)
 from meshd.config.model.hosts import gateway_name, is_visible, resolve
 from meshd.config.model.resource import NamedResource
 from meshd.incremental.lists import ListMapper
@@ -33,6 +39,8 @@ INHERITED_FIELDS = (
     "headers",
 )
 """Settings that a route of a delegate takes from the root route if it does not have them."""
+MAX_MERGED_MATCHES = 20_000
+"""For one root, as for the routes of one resource. A root route that does not fit refuses its requests."""
 _TEXT_CONDITIONS = ("uri", "scheme", "method", "authority")
 _MAP_CONDITIONS = ("headers", "withoutHeaders", "queryParams")
 
@@ -59,6 +67,7 @@ def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -
         return root
     routes: list[HTTPRoute] = []
     origins: list[tuple[str, int]] = []
+    room = MAX_MERGED_MATCHES
     for index, route in enumerate(root.resource.http):
         if route.delegate is None:
             routes.append(route)
@@ -67,6 +76,11 @@ def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -
         delegate = delegates.get((route.delegate.namespace or root.namespace, route.delegate.name))
         if delegate is None or not is_visible(delegate.export_to, delegate.namespace, root.namespace):
             continue
+        if (count := count_merged_matches(route, delegate.resource)) > room:
+            routes.append(HTTPRoute(name=route.name, match=route.match, directResponse=HTTPDirectResponse(status=503)))
+            origins.append((str(root), index))
+            continue
+        room -= count
         outer = _with_full_names(route, root.namespace)
         for delegate_index, delegate_route in enumerate(delegate.resource.http):
             merged = merge_route(outer, _with_full_names(delegate_route, delegate.namespace))
@@ -74,6 +88,11 @@ def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -
                 routes.append(merged)
                 origins.append((str(delegate), delegate_index))
     return attrs.evolve(root, resource=attrs.evolve(root.resource, http=tuple(routes)), http_origins=tuple(origins))
+
+
+def count_merged_matches(root: HTTPRoute, delegate: VirtualService) -> int:
+    """The pairs of matches that a merge compares."""
+    return (len(root.match) or 1) * sum(len(each.match) or 1 for each in delegate.http)
 
 
 def merge_route(root: HTTPRoute, delegate_route: HTTPRoute) -> HTTPRoute | None:

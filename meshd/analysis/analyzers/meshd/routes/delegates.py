@@ -16,7 +16,7 @@ from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import is_visible
-from meshd.config.model.routing.delegates import merge_matches
+from meshd.config.model.routing.delegates import MAX_MERGED_MATCHES, count_merged_matches, merge_matches
 from meshd.config.yaml.document import Document, Key, Path
 
 NOT_FOUND: Final = Code(
@@ -49,6 +49,10 @@ UNUSED: Final = Code(
     "Use it as a delegate, or give it hosts.",
 )
 
+_TOO_MANY_MATCHES: Final = (
+    f"with this delegate, the VirtualService has more than {MAX_MERGED_MATCHES:,} combinations of matches, so this rule "
+    "responds with 503: use fewer matches"
+)
 
 Name = tuple[str, str]
 """The namespace and the name of a VirtualService."""
@@ -74,14 +78,23 @@ def check_delegates(context: AnalyzerContext) -> Iterable[Finding]:
     references: dict[Name, list[tuple[Document, HTTPRoute]]] = {}
     for document in documents:
         problems: list[Problem] = []
+        room = MAX_MERGED_MATCHES
         for index, route in enumerate(document.resource.http):
             if route.delegate is not None:
                 name = (route.delegate.namespace or document.namespace, route.delegate.name)
-                references.setdefault(name, []).append((document, route))
+                roots = references.setdefault(name, [])
+                count = count_merged_matches(route, by_name[name].resource) if name in by_name else 0
+                if count > room:
+                    problems.append(UNUSABLE.problem(("spec", "http", index, "delegate"), _TOO_MANY_MATCHES))
+                    continue
+                room -= count
+                roots.append((document, route))
                 problems += _check_reference(context, by_name, document, name, ("spec", "http", index, "delegate"))
         yield from findings_of(document, problems)
     for document in documents:
         roots = references.get((document.namespace, document.name), [])
+        if not roots and (document.namespace, document.name) in references:
+            continue
         if not document.resource.hosts and (roots or not context.has_unreadable("VirtualService")):
             yield from findings_of(document, _check_delegate(document, roots))
 

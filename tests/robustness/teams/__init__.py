@@ -1,0 +1,1 @@
+"""One team's resources must not affect another team."""

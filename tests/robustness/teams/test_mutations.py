@@ -1,0 +1,96 @@
+"""Whatever team a writes, team b's new endpoint and policy arrive, and Envoy accepts the translation."""
+
+from random import Random
+
+import attrs
+import pytest
+
+from meshd.app.envoy.translation import SnapshotTranslator
+from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
+from meshd.protocol.snapshot.decoder import DecodeMemo, decode
+from meshd.protocol.snapshot.encoder import encode
+from meshd.protocol.snapshot.formats import FORMAT
+from tests.robustness.teams.envoy import EnvoyJudge
+from tests.robustness.teams.mutations import DOCUMENTS, MUTATIONS
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import http_gateway, ingress_policy, route_to, static_service
+from tests.support.mesh.proxies import GATEWAY, HOST, SIDECAR, start_proxy
+from tests.support.servers.envoy import static_bootstrap
+
+PORTS = (9001, 9002)
+TEAM_B = {
+    port: documents(
+        http_gateway("shared", namespace="istio-system")
+        + static_service("b.test", HOST, target=port)
+        + route_to("b", "b.test", "b.test", gateway="istio-system/shared")
+        + ingress_policy(
+            "AuthorizationPolicy", "b", f"action: DENY, rules: [{{to: [{{operation: {{paths: [/{port}]}}}}]}}]"
+        )
+    )
+    for port in PORTS
+}
+
+
+def accepted(count):
+    """A sample of the mutations that validation lets pass."""
+    sample = Random(0).sample(MUTATIONS, min(count, len(MUTATIONS)))
+    return ((each, found) for each in sample if (found := each.documents()))
+
+
+class Team:
+    """Team b's view of one proxy."""
+
+    async def start(self, nursery, attributes):
+        self.proxy, self.flow, self.memo = await start_proxy(nursery, "", attributes), MeshDataflow(), DecodeMemo()
+        self.engine, self.changes = self.proxy.running.engine, 0
+        for port in PORTS:
+            await self.proxy.running.upstream(f"{HOST}:{port}", str(port))
+        return self
+
+    async def change(self, team_a):
+        """Move team b's endpoint, deny another path, and see both. Returns the running snapshot."""
+        self.changes += 1
+        port = PORTS[self.changes % 2]
+        scope = attrs.evolve(self.proxy.attributes, reads=FORMAT if self.changes % 3 else 7)
+        compiled = compile_snapshot(Mesh.of((*team_a, *TEAM_B[port])), scope, self.flow)
+        encoded = encode(compiled, self.flow.encoded, scope.reads)
+        snapshot = decode(encoded.manifest, encoded.parts.__getitem__, self.memo)
+        self.engine.commit(self.engine.prepare(snapshot, isolate=True))
+        running, is_gateway = self.proxy.running, scope.kind == "gateway"
+        address = self.proxy.address(80) if is_gateway else running.address("virtualOutbound")
+        assert (await running.client.get(address, "/", host="b.test")).body == b"%d" % port
+        if is_gateway:
+            assert (await running.client.get(address, f"/{port}", host="b.test")).status == 403
+        return self.engine.running_part(snapshot)
+
+    def envoy_bootstrap(self, snapshot, folder):
+        translator = SnapshotTranslator(EnvoySockets(str(folder)), EnvoyLimits(), "")
+        return static_bootstrap(translator.translate(snapshot, self.engine.addresses, None, isolate=True), str(folder))
+
+
+def sizes(slow, long):
+    marks = [pytest.mark.long, pytest.mark.timeout(3600)]
+    return pytest.mark.parametrize(
+        "count", [pytest.param(slow, marks=pytest.mark.slow), pytest.param(long, marks=marks)]
+    )
+
+
+def test_the_unchanged_resources_are_valid():
+    assert all(each and not each.stands_in for each in DOCUMENTS)
+
+
+@sizes(100, len(MUTATIONS))
+@pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
+async def test_the_changes_of_the_other_team_arrive(nursery, autojump_clock, tmp_path, attributes, count):
+    team = await Team().start(nursery, attributes)
+    judge = EnvoyJudge(team.envoy_bootstrap(await team.change(DOCUMENTS), tmp_path), tmp_path)
+    for mutation, team_a in accepted(count):
+        try:
+            judge.add(team.envoy_bootstrap(await team.change(team_a), tmp_path), str(mutation))
+        except Exception as error:
+            error.add_note(str(mutation))
+            raise
+    assert judge.rejections() == {}
