@@ -35,9 +35,14 @@ def _send(sink: socket.socket, pieces: Pieces) -> None:
 
 def relay(port: int, target: int, seconds: float) -> None:
     """Run until the process is killed."""
-    with socket.create_server(("127.0.0.1", port)) as listener:
+    with socket.create_server(("127.0.0.1", port), backlog=1024) as listener:
         while True:
-            ends = (listener.accept()[0], socket.create_connection(("127.0.0.1", target)))
+            client = listener.accept()[0]
+            try:
+                ends = (client, socket.create_connection(("127.0.0.1", target)))
+            except ConnectionRefusedError:
+                client.close()
+                continue
             for source, sink in (ends, ends[::-1]):
                 sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 pieces: Pieces = SimpleQueue()

@@ -25,9 +25,7 @@ def uploads(lab: Lab) -> list[Figure]:
     lab.start("streams", [*STREAMS, "serve", str(backend)], backend, cpu=LOAD_CPU)
     for name, gateway in gateways(lab, "http", "meshd", "envoy", port=backend).items():
         if gateway.pids:
-            ports[name] = port = free_port()
-            arguments = map(str, (port, gateway.ports["http"], ROUND_TRIP / 2))
-            lab.start(f"delay-{name}", [sys.executable, delay.__file__, *arguments], port, cpu=LOAD_CPU)
+            ports[name] = delayed_port(lab, gateway.ports["http"], ROUND_TRIP)
     figures = []
     for size, goal in OVER_ENVOY.items():
         file = lab.folder / "upload"
@@ -40,6 +38,14 @@ def uploads(lab: Lab) -> list[Figure]:
         if rates.keys() >= {"meshd", "envoy"}:
             figures.append(Figure(what, rates["meshd"] / rates["envoy"], "of envoy's", goal))
     return figures
+
+
+def delayed_port(lab: Lab, target: int, round_trip: float) -> int:
+    """A port that leads to ``target`` with this round trip in seconds."""
+    port = free_port()
+    arguments = map(str, (port, target, round_trip / 2))
+    lab.start(f"delay-{target}", [sys.executable, delay.__file__, *arguments], port, cpu=LOAD_CPU)
+    return port
 
 
 def _upload(file: Path, port: int) -> Sample:

@@ -11,7 +11,7 @@ The ends must take little time beside the proxies. So they prepare a cycle of me
 that they receive.
 
     python -m benchmarks.grpc_calls serve PORT
-    python -m benchmarks.grpc_calls call PORT SECONDS
+    python -m benchmarks.grpc_calls call|pace PORT SECONDS
 """
 
 from __future__ import annotations
@@ -242,6 +242,17 @@ def call(port: int, seconds: float) -> dict[str, float]:
     return {"done": len(times), "seconds": time.monotonic() - start, "p50_ms": p50, "p99_ms": p99, "errors": errors}
 
 
+def pace(port: int, seconds: float, rate: float = 300) -> dict[str, float]:
+    """The same for single calls at random times."""
+    clients, rng = cycle(_clients(port, CONNECTIONS)), random.Random(0)
+    count, start = int(rate * seconds), time.monotonic()
+    for due in sorted(rng.uniform(0, seconds) for _ in range(count)):
+        time.sleep(max(0.0, start + due - time.monotonic()))
+        if not _complete_call(next(clients)):
+            raise SystemExit("a call has failed")
+    return {"done": count, "seconds": time.monotonic() - start}
+
+
 def _read_ready(selector: selectors.BaseSelector) -> list[_End | None]:
     """Wait for data and read it. Returns the ends that had some, and None for a listener with a new connection."""
     ends = [key.data for key, _ in selector.select(300)]
@@ -271,9 +282,14 @@ def check_deadline(port: int) -> None:
 def _call_once(port: int, frames: Frames) -> bool:
     client = _client(port, [frames])
     with client.connection:
-        client.call(1)
-        while not (client.ended or client.failed or client.closed):
-            client.read()
+        return _complete_call(client)
+
+
+def _complete_call(client: _End) -> bool:
+    client.ended.clear()
+    client.call(1)
+    while not (client.ended or client.failed or client.closed):
+        client.read()
     return bool(client.ended)
 
 
@@ -325,4 +341,5 @@ if __name__ == "__main__":
     if sys.argv[1] == "serve":
         serve(int(sys.argv[2]))
     else:
-        print(json.dumps(call(int(sys.argv[2]), float(sys.argv[3]))))
+        load = pace if sys.argv[1] == "pace" else call
+        print(json.dumps(load(int(sys.argv[2]), float(sys.argv[3]))))

@@ -1,4 +1,4 @@
-"""What a request, an event and a message cost when they arrive one by one, and what an idle sidecar costs."""
+"""What a request, an event and a message cost when they arrive one by one or in a burst, and what an idle sidecar costs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from benchmarks import counters
 from benchmarks.figures import Figure, Goal, Sample, ratio, table
 from benchmarks.lab import LOAD_CPU, Lab, cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS, Door
-from benchmarks.pair import pairs
+from benchmarks.pair import grpc_load, grpc_pairs, pairs
 from benchmarks.targets import gateways
 
 TITLES: Final = {
@@ -26,7 +26,14 @@ TITLES: Final = {
     "events": "100 event streams",
     "websockets": "100 WebSockets",
     "browsers": "browsers, 16 files each",
+    "grpc": "300 gRPC calls/s",
+    "unpooled": "a client connection for each request",
+    "queries": "queries on open TCP connections",
+    "sessions": "a new TCP connection for five queries",
+    "burst": "a burst of 300 requests",
+    "polls": "a burst of 300 long polls",
 }
+PAIR_GOALS: Final = {"api": 1.0, "grpc": 1.0, "unpooled": 1.0, "queries": 0.9, "sessions": 0.45, "burst": 1.2}
 GATEWAY_GOALS: Final = {"api": 1.3, "events": 1.1, "websockets": 1.1, "browsers": 0.9}
 BROWSERS_PER_SECOND: Final = 10
 FILES: Final = 16
@@ -34,8 +41,8 @@ IDLE_SECONDS: Final = 30
 """A multiple of the interval of the heartbeats."""
 _LOADS: Final = (sys.executable, "-m", "benchmarks.moderate_loads")
 
-Finish = Callable[[], int]
-"""Waits for the end of a load. Returns the number of its requests, events or messages."""
+Finish = Callable[[], list[float]]
+"""Waits for the end of a load. Returns the number of its requests, events or messages, and any percentiles."""
 
 
 def gateway(lab: Lab) -> list[Figure]:
@@ -45,7 +52,30 @@ def gateway(lab: Lab) -> list[Figure]:
 
 def pair(lab: Lab) -> list[Figure]:
     """The loads without browsers through two sidecars with mutual TLS."""
-    return _compare(lab, "sidecar pair", _pair_doors(lab), {})
+    return _compare(lab, "sidecar pair", _pair_doors(lab), PAIR_GOALS)
+
+
+def grpc(lab: Lab) -> list[Figure]:
+    """Unary calls through two sidecars with mutual TLS."""
+    return _compare(lab, "sidecar pair", {"grpc": grpc_pairs(lab)}, PAIR_GOALS)
+
+
+def database(lab: Lab) -> list[Figure]:
+    """TCP through two sidecars with mutual TLS."""
+    doors = pairs(lab, _backend(lab), "tcp")
+    return _compare(lab, "sidecar pair", {"queries": doors, "sessions": doors}, PAIR_GOALS)
+
+
+def burst(lab: Lab, name: str, round_trip: float = 0) -> list[Figure]:
+    """One burst through new sidecars, whose pools have one connection. Only ``--starts`` can repeat it."""
+    doors = pairs(lab, _backend(lab), round_trip=round_trip)
+    samples = {target: [_run(lab, name, door)] for target, door in doors.items()}
+    what = TITLES[name] + (f", {1000 * round_trip:g} ms away" if round_trip else "")
+    lab.say(table(f"sidecar pair, {what}", samples))
+    figures = [Figure(f"{what}: p99 of {target}", each.p99_ms, "ms") for target, (each,) in samples.items()]
+    if (share := ratio(samples, "meshd", "envoy")) is not None:
+        figures.append(Figure(what, share, "of envoy's", Goal(target=None if round_trip else PAIR_GOALS.get(name))))
+    return figures
 
 
 def wakeups(lab: Lab) -> list[Figure]:
@@ -57,7 +87,7 @@ def wakeups(lab: Lab) -> list[Figure]:
             for target, door in doors.items():
                 _run(lab, name, door)
                 with _load(lab, name, door, lab.terms.seconds) as finish, counters.count(door.pids) as counts:
-                    done = finish()
+                    done = finish()[0]
                 what = f"{where}, {TITLES[name]}, {target}"
                 figures += [Figure(what, number / done, unit) for unit, number in counts.items()]
         lab.close()
@@ -66,7 +96,7 @@ def wakeups(lab: Lab) -> list[Figure]:
 
 def quiet(lab: Lab) -> list[Figure]:
     """One sidecar of a mesh without requests, and with one request per second. Envoy has no control plane here."""
-    doors = pairs(lab, _backend(lab), grpc=False)
+    doors = pairs(lab, _backend(lab))
     figures = []
     for title, is_idle in (("idle sidecar", True), ("sidecar with 1 request/s", False)):
         before = {name: (cpu_seconds(*door.pids), counters.sleeps(door.pids)) for name, door in doors.items()}
@@ -100,7 +130,7 @@ def _gateway_doors(lab: Lab) -> dict[str, dict[str, Door]]:
 
 
 def _pair_doors(lab: Lab) -> dict[str, dict[str, Door]]:
-    return dict.fromkeys(("api", "events", "websockets"), pairs(lab, _backend(lab), grpc=False))
+    return dict.fromkeys(("api", "unpooled", "events", "websockets"), pairs(lab, _backend(lab)))
 
 
 def _compare(lab: Lab, where: str, loads: Mapping[str, Mapping[str, Door]], goals: Mapping[str, float]) -> list[Figure]:
@@ -114,23 +144,25 @@ def _compare(lab: Lab, where: str, loads: Mapping[str, Mapping[str, Door]], goal
 
 
 def _run(lab: Lab, name: str, door: Door) -> Sample:
+    if name == "grpc":
+        return grpc_load(door, seconds=lab.terms.seconds, load="pace")
     with _load(lab, name, door, lab.terms.seconds) as finish:
         began, before = time.monotonic(), cpu_seconds(*door.pids)
-        done = finish()
-        return Sample(done, time.monotonic() - began, cpu_seconds(*door.pids) - before)
+        done, *percentiles = finish()
+        return Sample(done, time.monotonic() - began, cpu_seconds(*door.pids) - before, *percentiles)
 
 
 @contextmanager
 def _load(lab: Lab, name: str, door: Door, seconds: int) -> Iterator[Finish]:
     """Start a load. The block begins when its connections are open."""
     if name == "browsers":
-        yield partial(_browse, door, seconds, Random(lab.terms.mix))
+        yield lambda: [_browse(door, seconds, Random(lab.terms.mix))]
         return
     command = ["taskset", "-c", LOAD_CPU, *_LOADS, name, str(urlsplit(door.url).port), str(seconds), str(lab.terms.mix)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[1]) as process:
         if not process.stdout.readline():
             raise SystemExit(f"the load {name} did not start")
-        yield lambda: int(process.stdout.readline())
+        yield lambda: [float(each) for each in process.stdout.readline().split()]
 
 
 def _browse(door: Door, seconds: int, rng: Random) -> int:

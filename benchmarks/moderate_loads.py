@@ -1,7 +1,8 @@
 """The backend and the clients of the moderate loads, in which events arrive one by one.
 
 ``serve PORT`` is the backend. ``LOAD PORT SECONDS SEED`` runs one of ``LOADS``: it prints a line when its connections are
-open, and then the number of requests, events or messages.
+open, and then the number of requests, events or messages. A burst adds the median and the 99th percentile of its
+response times in milliseconds.
 """
 
 from __future__ import annotations
@@ -21,11 +22,19 @@ from benchmarks import mixed
 STREAMS: Final = 100
 EVENT_INTERVAL: Final = 0.1
 MESSAGE_INTERVAL: Final = 0.2
+BURST_SIZE: Final = 300
+POLL_DURATION: Final = 2.0
+DATABASE_CONNECTIONS: Final = 20
+QUERIES_PER_SECOND: Final = 1000
+SESSIONS_PER_SECOND: Final = 40
+QUERIES_PER_SESSION: Final = 5
 BODY_DELAY: Final = 0.001
 """Seconds between a head and its body."""
 _EVENT: Final = b"data: %b\n\n" % (b"x" * 120)
 _FRAME: Final = b"\x81\xf8\0\0\0\0" + b"x" * 120
 """A WebSocket frame with a mask of zeros."""
+_QUERY: Final = b"GET /api/query HTTP/1.1\r\nHost: backend\r\n\r\n"
+"""For sidecars that relay it as TCP, this is as good as a query to a database."""
 _WEBSOCKET_GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """RFC 6455, section 1.3."""
 
@@ -67,6 +76,12 @@ class Backend:
                         await asyncio.sleep(self._rng.uniform(0.003, 0.04))
                         wire = self._responses[int(kind)].wire(self._rng.getrandbits(64))
                         await _write_in_two_parts(writer, *re.split(rb"(?<=\r\n\r\n)", wire, maxsplit=1))
+                    case [b"poll"]:
+                        await asyncio.sleep(POLL_DURATION)
+                        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+                    case [b"query"]:
+                        await asyncio.sleep(self._rng.uniform(0.0002, 0.002))
+                        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 200\r\n\r\n" + b"x" * 200)
                     case path:
                         size = int(path[1]) if path[:1] == [b"file"] else 1024
                         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (size, b"x" * size))
@@ -105,6 +120,24 @@ def _check(head: bytes, status: bytes) -> None:
         raise SystemExit(f"unexpected response: {head!r}")
 
 
+async def _call(connection: Connection, head: bytes, body: bytes = b"") -> None:
+    reader, writer = connection
+    await _write_in_two_parts(writer, head, body)
+    response = await reader.readuntil(b"\r\n\r\n")
+    _check(response, b"20")
+    await _read_body(reader, response)
+
+
+async def _visit(port: int, due: float, head: bytes, body: bytes = b"", calls: int = 1) -> float:
+    """Connect after ``due`` seconds, call, and disconnect. Returns the time of the end."""
+    await asyncio.sleep(due)
+    connection = await asyncio.open_connection("127.0.0.1", port)
+    with contextlib.closing(connection[1]):
+        for _ in range(calls):
+            await _call(connection, head, body)
+    return asyncio.get_running_loop().time()
+
+
 def _begin() -> float:
     print("ready", flush=True)
     return asyncio.get_running_loop().time()
@@ -120,12 +153,9 @@ async def api(port: int, seconds: float, rng: Random, rate: float = 300) -> int:
 
     async def call(request: mixed.Request, due: float) -> None:
         await asyncio.sleep(due)
-        reader, writer = await free.get()
-        await _write_in_two_parts(writer, request.head, request.body)
-        head = await reader.readuntil(b"\r\n\r\n")
-        _check(head, b"20")
-        await _read_body(reader, head)
-        free.put_nowait((reader, writer))
+        connection = await free.get()
+        await _call(connection, request.head, request.body)
+        free.put_nowait(connection)
 
     count = int(rate * seconds)
     _begin()
@@ -174,7 +204,62 @@ async def websockets(port: int, seconds: float, rng: Random) -> int:
     return count * STREAMS
 
 
-LOADS: Final = {"api": api, "rare": rare, "events": events, "websockets": websockets}
+async def unpooled(port: int, seconds: float, rng: Random, rate: float = 200) -> int:
+    """Mixed requests at random times, each on a new connection, as from PHP."""
+    requests = rng.choices(mixed.requests("backend"), k=int(rate * seconds))
+    _begin()
+    await asyncio.gather(*(_visit(port, rng.uniform(0, seconds), each.head, each.body) for each in requests))
+    return len(requests)
+
+
+async def queries(port: int, seconds: float, rng: Random) -> int:
+    """Small messages with their answers, at random times on open connections."""
+    connections = [await asyncio.open_connection("127.0.0.1", port) for _ in range(DATABASE_CONNECTIONS)]
+    await asyncio.gather(*(_call(each, _QUERY) for each in connections))
+    began, count = _begin(), int(seconds * QUERIES_PER_SECOND / len(connections))
+
+    async def talk(connection: Connection) -> None:
+        for due in sorted(rng.uniform(0, seconds) for _ in range(count)):
+            await asyncio.sleep(began + due - asyncio.get_running_loop().time())
+            await _call(connection, _QUERY)
+
+    await asyncio.gather(*map(talk, connections))
+    return count * len(connections)
+
+
+async def sessions(port: int, seconds: float, rng: Random) -> int:
+    """New connections at random times, each for a few queries."""
+    times = [rng.uniform(0, seconds) for _ in range(int(SESSIONS_PER_SECOND * seconds))]
+    _begin()
+    await asyncio.gather(*(_visit(port, due, _QUERY, calls=QUERIES_PER_SESSION) for due in times))
+    return len(times)
+
+
+async def burst(port: int, seconds: float, rng: Random) -> str:
+    """Mixed requests, all at once."""
+    requests = rng.choices(mixed.requests("backend"), k=BURST_SIZE)
+    return await _at_once(port, seconds, [each.head + each.body for each in requests])
+
+
+async def polls(port: int, seconds: float, _rng: Random) -> str:
+    """Long polls, all at once. None can use the connection of another."""
+    return await _at_once(port, seconds, [b"GET /api/poll HTTP/1.1\r\nHost: backend\r\n\r\n"] * BURST_SIZE)
+
+
+async def _at_once(port: int, seconds: float, requests: list[bytes]) -> str:
+    # The measurement must have begun before the first request.
+    due = 0.05
+    began = _begin() + due
+    ends = sorted(await asyncio.gather(*(_visit(port, due, each) for each in requests)))
+    # Handshakes and log lines may follow the last response.
+    await asyncio.sleep(seconds)
+    p50, p99 = (1000 * (ends[int(share * len(ends))] - began) for share in (0.5, 0.99))
+    return f"{len(ends)} {p50} {p99}"
+
+
+LOADS: Final = {
+    each.__name__: each for each in (api, rare, events, websockets, unpooled, queries, sessions, burst, polls)
+}
 
 
 async def _load(name: str, port: int, seconds: float, seed: int) -> None:

@@ -10,11 +10,13 @@ import json
 import subprocess
 import sys
 import time
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from benchmarks import grpc_calls
+from benchmarks.distance import delayed_port
 from benchmarks.figures import Figure, Goal, Sample, ratio, table
 from benchmarks.lab import LOAD_CPU, PATIENCE, Lab, cpu_seconds, free_port
 from benchmarks.load import Door, traffic
@@ -28,7 +30,7 @@ _GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
 def http1(lab: Lab) -> list[Figure]:
     """HTTP/1.1 all the way, 16 connections, against Envoy's pair that speaks HTTP/1.1 too."""
-    doors = pairs(lab, backend(lab), grpc=False)
+    doors = pairs(lab, backend(lab))
     figures = []
     for heads, load in traffic(lab, "backend", connections=16, seconds=lab.terms.seconds).items():
         samples = lab.interleaved(doors, load)
@@ -55,19 +57,26 @@ def grpc_pairs(lab: Lab) -> dict[str, Door]:
     """Start a gRPC server, and the pairs before it."""
     port = free_port()
     lab.start("grpc", [*_GRPC_CALLS, "serve", str(port)], port, cpu=LOAD_CPU)
-    return pairs(lab, port, grpc=True)
+    return pairs(lab, port, "grpc")
 
 
-def grpc_load(door: Door, *, seconds: int) -> Sample:
+def grpc_load(door: Door, *, seconds: int, load: str = "call") -> Sample:
     """Call through a pair for some seconds."""
-    command = ["taskset", "-c", LOAD_CPU, *_GRPC_CALLS, "call", str(urlsplit(door.url).port), str(seconds)]
+    command = ["taskset", "-c", LOAD_CPU, *_GRPC_CALLS, load, str(urlsplit(door.url).port), str(seconds)]
     before = cpu_seconds(*door.pids)
     done = subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=Path(__file__).parents[1])
     return Sample(**json.loads(done.stdout), cpu=cpu_seconds(*door.pids) - before)
 
 
-def pairs(lab: Lab, port: int, *, grpc: bool) -> dict[str, Door]:
-    """meshd's and Envoy's way to the application on ``port``."""
+def pairs(lab: Lab, port: int, protocol: str = "http", *, round_trip: float = 0) -> dict[str, Door]:
+    """meshd's and Envoy's way to the application on ``port``.
+
+    Args:
+        lab: Runs the programs.
+        port: The application speaks HTTP/1.1 there, unless the protocol is gRPC.
+        protocol: ``http``, ``grpc`` or ``tcp``, for the sidecars.
+        round_trip: Seconds between the two sidecars.
+    """
     ways = {"meshd": _meshd_pair, "envoy": _envoy_pair}
     doors = {}
     for name, start in ways.items():
@@ -76,9 +85,11 @@ def pairs(lab: Lab, port: int, *, grpc: bool) -> dict[str, Door]:
         if name == "envoy" and not program("envoy"):
             lab.say("# envoy: skipped, it is not installed")
             continue
-        outbound, pids = start(lab, port, grpc=grpc)
+        inbound, outbound = free_port(), free_port()
+        endpoint = delayed_port(lab, inbound, round_trip) if round_trip else inbound
+        pids = start(lab, protocol, {"BACKEND": port, "INBOUND": inbound, "ENDPOINT": endpoint, "OUTBOUND": outbound})
         url = f"http://127.0.0.1:{outbound}/api/echo"
-        if grpc:
+        if protocol == "grpc":
             _until_called(outbound)
             grpc_calls.check_deadline(outbound)
             doors[name] = Door(url, pids)
@@ -88,41 +99,38 @@ def pairs(lab: Lab, port: int, *, grpc: bool) -> dict[str, Door]:
     return doors
 
 
-def _meshd_pair(lab: Lab, port: int, *, grpc: bool) -> tuple[int, tuple[int, ...]]:
+def _template(name: str, protocol: str) -> str:
+    return f"{name}-tcp.yaml" if protocol == "tcp" else f"{name}.yaml"
+
+
+def _meshd_pair(lab: Lab, protocol: str, ports: Mapping[str, int]) -> tuple[int, ...]:
     store = lab.folder / "store"
     store.mkdir()
-    fill("mesh.yaml", store, {"PROTOCOL": "grpc" if grpc else "http", "BACKEND": port})
-    control, inbound, outbound = free_port(), free_port(), free_port()
+    fill(_template("mesh", protocol), store, {"PROTOCOL": protocol, **ports})
+    control = free_port()
     command = [sys.executable, "-m", "meshd", "control", "--store", str(store), "--console", "off"]
     lab.start("control", [*command, "--listen", f"127.0.0.1:{control}"], control, cpu=LOAD_CPU)
-    server = meshd(
-        "sidecar",
-        "--service",
-        "backend",
-        "--upstream",
-        f"127.0.0.1:{port}",
-        "--inbound",
-        f"127.0.0.1:{inbound}",
-        "--outbound",
-        "127.0.0.1:0",
-    )
-    client = meshd("sidecar", "--service", "client", "--outbound", f"127.0.0.1:{outbound}", "--inbound", "127.0.0.1:0")
-    return outbound, (lab.start("meshd-server", server, inbound), lab.start("meshd-client", client, outbound))
+    at = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
+    server = meshd("sidecar", "--service", "backend", "--upstream", at["BACKEND"], "--outbound", "127.0.0.1:0")
+    server += ["--inbound", at["INBOUND"], "--advertise", at["ENDPOINT"]]
+    outbound = ["127.0.0.1:0", "--bind", f"backend:80={at['OUTBOUND']}"] if protocol == "tcp" else [at["OUTBOUND"]]
+    client = meshd("sidecar", "--service", "client", "--inbound", "127.0.0.1:0", "--outbound", *outbound)
+    return lab.start("meshd-server", server, ports["INBOUND"]), lab.start("meshd-client", client, ports["OUTBOUND"])
 
 
-def _envoy_pair(lab: Lab, port: int, *, grpc: bool) -> tuple[int, tuple[int, ...]]:
+def _envoy_pair(lab: Lab, protocol: str, ports: Mapping[str, int]) -> tuple[int, ...]:
     pki = Pki(lab.folder)
     pki.issue("client")
     pki.issue("backend")
-    inbound, outbound = free_port(), free_port()
     values = {
-        "BACKEND": port, "INBOUND": inbound, "OUTBOUND": outbound,
-        "HTTP_OPTIONS": "http2_protocol_options" if grpc else "http_protocol_options",
-        "ALPN": "h2" if grpc else "http/1.1",
-    }  # fmt: skip
-    server = lab.start("envoy-server", envoy("envoy-server.yaml", lab.folder, values), inbound)
-    client = lab.start("envoy-client", envoy("envoy-client.yaml", lab.folder, values), outbound)
-    return outbound, (server, client)
+        **ports,
+        "HTTP_OPTIONS": "http2_protocol_options" if protocol == "grpc" else "http_protocol_options",
+        "ALPN": "h2" if protocol == "grpc" else "http/1.1",
+    }
+    return tuple(
+        lab.start(name, envoy(_template(name, protocol), lab.folder, values), ports[port])
+        for name, port in (("envoy-server", "INBOUND"), ("envoy-client", "OUTBOUND"))
+    )
 
 
 def _until_called(port: int) -> None:

@@ -59,7 +59,7 @@ def loads(lab: Lab, row: str) -> Iterator[tuple[str, tuple[int, ...], Load]]:
         yield "sidecar pair, gRPC", door.pids, partial(grpc_load, door, seconds=seconds)
         return
     if row == "pair":
-        name, door = "sidecar pair, HTTP/1.1 with mutual TLS", pairs(lab, backend(lab), grpc=False)["meshd"]
+        name, door = "sidecar pair, HTTP/1.1 with mutual TLS", pairs(lab, backend(lab))["meshd"]
     else:
         listener, host = ("http", "127.0.0.1") if row == "http1" else ("https", "localhost")
         gateway = gateways(lab, listener, "meshd")["meshd"]
