@@ -167,6 +167,8 @@ class Upstream(Members):
         else:
             connections.keep_idle(host, pooled)
         if host.pool.waiters:
+            if host.pool.handshake_limit is not None and client.is_available():
+                host.pool.handshake_limit.reused += 1
             self._serve(host)
 
     def lease_nowait(self, host: Host, size: int = 0) -> StreamHandle | None:

@@ -34,6 +34,7 @@ from meshd.errors import DeadlineExceeded, ResponseFlag, UpstreamError
 from meshd.net.address import Address
 from meshd.net.http.abc import ClientConnection, ClientStream
 from meshd.protocol.snapshot.cluster import Endpoint
+from meshd.proxy.upstream.pacing import HandshakeLimit
 
 if TYPE_CHECKING:
     from meshd.net.http.h2.client import H2ClientConnection
@@ -116,27 +117,24 @@ class StreamHandle:
 class Waiter:
     """A request that waits for a stream. ``size``: the bytes of its body."""
 
-    __slots__ = ("_event", "error", "lease", "size")
+    __slots__ = ("_event", "error", "lease", "settled", "size")
 
     def __init__(self, size: int = 0) -> None:
         self.size = size
         self._event = trio.Event()
         self.lease: StreamHandle | None = None
         self.error: Exception | None = None
-
-    @property
-    def settled(self) -> bool:
-        """Whether it has already received a stream or an error."""
-        return self._event.is_set()
+        self.settled = False
+        """Whether it has received a stream or an error, or was cancelled."""
 
     def give(self, lease: StreamHandle) -> None:
         """Pass a stream to the request."""
-        self.lease = lease
+        self.lease, self.settled = lease, True
         self._event.set()
 
     def abort(self, error: Exception) -> None:
         """Fail the request."""
-        self.error = error
+        self.error, self.settled = error, True
         self._event.set()
 
     async def wait(self) -> StreamHandle:
@@ -150,7 +148,7 @@ class Waiter:
         try:
             await self._event.wait()
         except BaseException:
-            self._event.set()
+            self.settled = True
             if self.lease is not None:
                 self.lease.release()
             raise
@@ -165,7 +163,7 @@ class Waiter:
 class Pool:
     """The connections to one host, and the requests that wait for one. It only decides, and does not wait."""
 
-    __slots__ = ("connecting", "idle", "multiplexed", "open", "waiters")
+    __slots__ = ("connecting", "handshake_limit", "idle", "multiplexed", "open", "waiters")
 
     def __init__(self) -> None:
         self.idle: list[PooledConnection] = []
@@ -175,6 +173,7 @@ class Pool:
         self.open = 0
         """The number of all connections, including busy ones."""
         self.connecting = 0
+        self.handshake_limit: HandshakeLimit | None = None
         self.waiters: deque[Waiter] = deque()
 
     def take(self, size: int = 0) -> PooledConnection | None:

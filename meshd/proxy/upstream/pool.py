@@ -5,7 +5,7 @@ TLS side checks the server's identity before the first byte of a request is sent
 failure.
 
 The connections are opened in the nursery of the engine and not in the task of a request. So a client that disconnects
-does not waste a handshake.
+does not waste a handshake, and a waiting request takes whichever connection becomes free first.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, PooledConnection
 from meshd.proxy.upstream.hosts import Members
+from meshd.proxy.upstream.pacing import INITIAL_HANDSHAKES, HandshakeLimit
 
 _log = logging.getLogger(__name__)
 
@@ -325,13 +326,7 @@ class Connections:
         """Open connections for the waiting requests, as far as the limits of the cluster allow."""
         pool = host.pool
         usage = self._usage
-        http2 = self._members.cluster.http2 or host.http2
-        limits = usage.limits
-        streams = min(
-            limits.max_concurrent_streams or DEFAULT_MAX_STREAMS,
-            limits.max_requests_per_connection or DEFAULT_MAX_STREAMS,
-        )
-        wanted = pool.wanted(streams if http2 else 1)
+        wanted = self._paced(host)
         nursery = self._connector.nursery
         while wanted > 0:
             if usage.remaining_connections() <= 0 and not self._make_room(host):
@@ -342,6 +337,39 @@ class Connections:
             pool.connecting += 1
             wanted -= 1
             nursery.start_soon(self._connect, host)
+
+    def _wanted(self, host: Host) -> int:
+        """The number of further connections that would serve all waiting requests at once."""
+        limits = self._usage.limits
+        streams = min(
+            limits.max_concurrent_streams or DEFAULT_MAX_STREAMS,
+            limits.max_requests_per_connection or DEFAULT_MAX_STREAMS,
+        )
+        return host.pool.wanted(streams if self._members.cluster.http2 or host.http2 else 1)
+
+    def _paced(self, host: Host) -> int:
+        """The number of connections to open now: see ``pacing.py``."""
+        pool, usage = host.pool, self._usage
+        # Requests that are held back must not trip the circuit breaker for pending requests.
+        if usage.remaining_pending() < usage.pending or not endpoint_uses_tls(self._members.cluster, host.endpoint):
+            return self._wanted(host)
+        limit = pool.handshake_limit
+        if limit is not None:
+            return min(limit.size - pool.connecting, self._wanted(host)) if limit.size > pool.connecting else 0
+        wanted, room = self._wanted(host), max(0, INITIAL_HANDSHAKES - pool.connecting)
+        if room < wanted:
+            limit = pool.handshake_limit = HandshakeLimit(trio.current_time(), pool.connecting)
+            self._connector.timers.at(limit.next_check, partial(self._check_pace, host, limit))
+        return min(wanted, room)
+
+    def _check_pace(self, host: Host, limit: HandshakeLimit) -> None:
+        pool = host.pool
+        if self._connector.nursery is None or not pool.connecting or not self._wanted(host):
+            pool.handshake_limit = None
+            return
+        limit.check(trio.current_time(), pool.connecting)
+        self._connector.timers.at(limit.next_check, partial(self._check_pace, host, limit))
+        self.grow(host)
 
     def keep_idle(self, host: Host, pooled: PooledConnection) -> None:
         """Return a free HTTP/1.1 connection so that the next request uses it first."""
@@ -424,6 +452,8 @@ class Connections:
             slow_check.end()
         pool.connecting -= 1
         pool.open += 1
+        if pool.handshake_limit is not None:
+            pool.handshake_limit.finished += 1
         host.outcomes.connections += 1
         self._keep(host, PooledConnection(client, trio.current_time(), mtls=cluster.uses_mesh_mtls(host.endpoint)))
 
