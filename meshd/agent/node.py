@@ -22,6 +22,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from typing import NoReturn
 
 import trio
@@ -47,6 +48,7 @@ from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, To
 from meshd.errors import ConfigError, IdentityError, StartError
 from meshd.net.address import Address
 from meshd.net.owners import Contained, Owner, process_problems, run_job, run_owned
+from meshd.net.writes import STATE_WRITES
 from meshd.protocol.messages.node import (
     MAX_ENTRIES_SIZE,
     REPORT_INTERVAL,
@@ -257,13 +259,13 @@ class NodeAgent:
                 " create one with `meshd token create --node NAME`"
             )
         if self._keystore is not None:
-            self._keystore.save_identity(identity)
+            STATE_WRITES.submit("identity", partial(self._keystore.save_identity, identity))
         self._keys.trust(identity)
 
     async def _save_changes(self, file: NodeFile) -> NoReturn:
         while True:
             snapshot = self.snapshot
-            file.save(snapshot, self._version.decode("ascii", "replace"))
+            STATE_WRITES.submit("keys", partial(file.save, snapshot, self._version.decode("ascii", "replace")))
             await self.wait_change(snapshot)
             # Several changes often arrive together.
             await trio.sleep(SAVE_DELAY)

@@ -12,6 +12,7 @@ file stays complete.
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import hashlib
 import json
@@ -20,16 +21,19 @@ import os
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import attrs
+import trio
 
 from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.roots import split_pem
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.handover import TransferableResources
+from meshd.net.writes import STATE_WRITES
 from meshd.protocol.snapshot.codec import read_json
 from meshd.units import KIB, MIB
 
@@ -54,6 +58,8 @@ _DIGEST_LENGTH = 64
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 T = TypeVar("T")
+DISK_TIMEOUT = 10.0
+"""Seconds after which a write counts as failed, so that the proxy can fetch the next configuration."""
 
 
 class Keystore:
@@ -95,9 +101,25 @@ class Keystore:
     def close(self) -> None:
         """Release the directory. Idempotent."""
         if self._lock is not None:
+            STATE_WRITES.join()
             self._resources.drop_lock(_lock_name(self.directory))
             os.close(self._lock)
             self._lock = None
+
+    async def write(self, function: Callable[[], None]) -> bool:
+        """Run a function with ``save_`` calls outside of the event loop. Return whether all of them succeeded.
+
+        Cancellation: is delayed, or the next start could use older policies than those in force.
+        """
+        failures = self.failures
+        with trio.move_on_after(2 * DISK_TIMEOUT, shield=True):
+            if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
+                STATE_WRITES.submit("configuration", function)
+                if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
+                    return self.failures == failures
+        with self._recording_failure("configuration"):
+            raise OSError(errno.ETIMEDOUT, "the disk does not respond")
+        return False
 
     def load_identity(self) -> Identity | None:
         """Return the last stored identity, even if it has expired."""
@@ -125,7 +147,7 @@ class Keystore:
 
     def save_compared_names(self, names: bytes) -> None:
         """Store these names, so that a restarted proxy records its calls before a control plane responds."""
-        self._save("compared-names.json", names)
+        STATE_WRITES.submit("names", partial(self._save, "compared-names.json", names))
 
     def load_manifest(self) -> bytes | None:
         """Return the manifest of the last applied configuration."""
@@ -163,6 +185,21 @@ class Keystore:
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             with os.fdopen(descriptor, "wb") as file:
                 file.write(data)
+
+    def save_parts(self, parts: Mapping[str, bytes]) -> None:
+        """Store several parts, by their digests."""
+        for digest, data in parts.items():
+            self.save_part(digest, data)
+
+    def save_configuration(
+        self, parts: Mapping[str, bytes], secrets: Mapping[str, SecretMaterial], manifest: bytes
+    ) -> None:
+        """Store the last parts and the secrets, and after their success the manifest."""
+        failures = self.failures
+        self.save_parts(parts)
+        self.save_secrets(secrets)
+        if self.failures == failures:
+            self.save_manifest(manifest)
 
     def prune_parts(self, keep: Iterable[str]) -> None:
         """Delete all other parts."""

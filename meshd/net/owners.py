@@ -26,13 +26,14 @@ from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVar, TypeVar
 
 import trio
 
-from meshd.errors import BUG, FAILING_JOB, ConnectionLost, MeshdError, StartError, first_error
+from meshd.errors import BUG, FAILING_JOB, LOST_OUTPUT, ConnectionLost, MeshdError, StartError, first_error
 from meshd.net.backoff import Backoff
 
 _log = logging.getLogger(__name__)
 
 BUG_TTL: Final = 600.0
 """Seconds for which ``meshd check`` shows a bug. Monitors usually run a check every five minutes."""
+LOST_LINES_TTL: Final = 60.0
 MAX_TRACEBACKS: Final = 10
 """For one line of code, until it has not failed for ``BUG_TTL``. A client might cause a bug with every request."""
 RESTART_BACKOFF: Final = Backoff(first=0.1, maximum=10.0)
@@ -76,6 +77,7 @@ class Problems:
 
     def __init__(self) -> None:
         self.on_bug: list[Callable[[BaseException], object]] = []
+        self.on_lost_lines: list[Callable[[str, int], object]] = []
         self._problems: dict[tuple[str, str], _Problem] = {}
         self._bug_counts: dict[str, int] = {}
         self._published: dict[tuple[str, str], str] = {}
@@ -150,6 +152,14 @@ def report_bug(error: BaseException, owner: Owner = Owner.REQUEST, name: str = "
     if path := os.environ.get(BUG_FILE_VARIABLE):
         with suppress(OSError), os.fdopen(os.open(path, os.O_WRONLY | os.O_APPEND), "w", errors="replace") as file:
             file.write(f"process {os.getpid()}, {subject}: {''.join(traceback.format_exception(error))}")
+
+
+def report_lost_lines(log: str, count: int) -> None:
+    """Count the lines that a log has dropped, and show this in ``meshd check``."""
+    problems = process_problems()
+    problems.set(LOST_OUTPUT, log, f"{log}: its reader or disk does not accept them", ttl=LOST_LINES_TTL)
+    for callback in problems.on_lost_lines:
+        callback(log, count)
 
 
 class Contained:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 import os
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from meshd.certs import files
 from meshd.errors import MeshdError
+from meshd.net.writes import STATE_WRITES
 from meshd.units import DAYS
 
 DIGEST_SIZE: Final = sha256().digest_size
@@ -39,6 +41,9 @@ class SavedCopy:
 
     def write(self, data: bytes, now: float) -> None:
         """Replace the data. ``now``: seconds since the epoch."""
+        STATE_WRITES.submit(self._path, partial(self._write, data, now))
+
+    def _write(self, data: bytes, now: float) -> None:
         if self._path is None:
             return
         try:
@@ -60,5 +65,9 @@ class SavedCopy:
         """Note that the source is still in use."""
         if self._path is not None and abs(now - self._touched) > DAYS:
             self._touched = now
-            with suppress(OSError):
-                os.utime(self._path, (now, now))
+            STATE_WRITES.submit((self._path, "time"), partial(_set_time, self._path, now))
+
+
+def _set_time(path: Path, now: float) -> None:
+    with suppress(OSError):
+        os.utime(path, (now, now))

@@ -23,6 +23,7 @@ import attrs
 import trio
 
 from meshd.app.process import logs
+from meshd.app.process.output import unblock_output
 from meshd.app.process.reload import ReloadCheck, serve_reloads, variable_digests
 from meshd.app.process.signals import (
     Effect,
@@ -130,6 +131,7 @@ def run(program: Program, logging_settings: Logging) -> None:
         StartError: it cannot start as configured, or cannot continue.
         ConfigError: its configuration is not valid.
     """
+    unblock_output()
     logs.set_up(logging_settings)
     handle_faults_and_timers()
     open_files.raise_limit()

@@ -17,9 +17,12 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import attrs
+import outcome
 import trio
 
 from meshd.errors import StartError
+from meshd.net.owners import Contained, Owner, report_lost_lines, run_job, run_owned
+from meshd.net.writes import WriteThread
 from meshd.units import KIB
 
 _LINE_FEED = 10
@@ -61,6 +64,10 @@ def open_sink(target: str) -> Sink:
     try:
         sink.open()
     except OSError as error:
+        if error.errno == errno.ENXIO and Path(target).is_fifo():
+            # Its reader may start later.
+            sink.reopen()
+            return sink
         raise StartError(
             f"cannot write the access log {target}: {error.strerror}; use another path, - (standard output) or off"
         ) from error
@@ -70,8 +77,8 @@ def open_sink(target: str) -> Sink:
 class _Descriptor:
     """A file descriptor that other programs may share.
 
-    Data that the kernel can accept immediately is written directly. Only the rest (for a full pipe or a stopped
-    terminal) is written by a thread. Files and ``/dev/null`` are always ready, and a thread would cost more time.
+    Data that a pipe can accept immediately is written directly, and the rest by a thread. A file cannot tell whether
+    it would block, so it has a ``WriteThread``.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -79,47 +86,44 @@ class _Descriptor:
         # The number of written bytes of the current batch, and whether the last batch ended inside a line.
         self._sent_bytes = 0
         self._partial_line = False
+        self._thread = WriteThread()
+        # A stalled reader must not hold one of the threads that the resolver needs.
+        self._limiter = trio.CapacityLimiter(1)
+
+    async def _use_disk(self, function: Callable[..., None], *arguments: object) -> None:
+        results: list[outcome.Outcome[None]] = []
+        await self._thread.wait_idle()
+        self._thread.submit("", lambda: results.append(outcome.capture(function, *arguments)))
+        await self._thread.wait_idle()
+        results.pop().unwrap()
 
     async def write(self, data: bytes) -> None:
+        # A cancelled write may still run.
+        await self._thread.wait_idle()
         if self._partial_line:
             data = b"\n" + data
         self._sent_bytes = 0
         try:
-            self._write_at_once(data)
+            if stat.S_ISREG(os.fstat(self._descriptor).st_mode):
+                await self._use_disk(self._write_blocking, data)
+            else:
+                self._write_without_waiting(memoryview(data))
             if self._sent_bytes < len(data):
-                await trio.to_thread.run_sync(self._write_blocking, data, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(self._write_blocking, data, abandon_on_cancel=True, limiter=self._limiter)
         finally:
             if self._sent_bytes:
                 self._partial_line = self._sent_bytes < len(data) and data[self._sent_bytes - 1] != _LINE_FEED
 
-    def _write_at_once(self, data: bytes) -> None:
-        """Write until the descriptor would block."""
-        unsent, is_file = memoryview(data), stat.S_ISREG(os.fstat(self._descriptor).st_mode)
-        if not is_file and self._write_without_waiting(unsent):
-            return
-        piece = len(data) if is_file else select.PIPE_BUF
-        readiness = select.poll()
-        readiness.register(self._descriptor, select.POLLOUT)
-        while self._sent_bytes < len(data) and readiness.poll(0):
-            try:
-                self._sent_bytes += os.write(self._descriptor, unsent[self._sent_bytes : self._sent_bytes + piece])
-            except BlockingIOError:
-                return
-
-    def _write_without_waiting(self, data: memoryview) -> bool:
-        """Write as much as possible without waiting. Returns False when the kernel does not support this."""
-        if not _RWF_NOWAIT:
-            return False
+    def _write_without_waiting(self, data: memoryview) -> None:
+        """Write as much as possible without waiting, if the kernel supports this."""
         try:
-            while self._sent_bytes < len(data):
+            while _RWF_NOWAIT and self._sent_bytes < len(data):
                 self._sent_bytes += os.pwritev(self._descriptor, (data[self._sent_bytes :],), -1, _RWF_NOWAIT)
         except BlockingIOError:
             pass
         except OSError as error:
-            if error.errno in _UNSUPPORTED:
-                return False
-            raise
-        return True
+            if error.errno not in _UNSUPPORTED:
+                raise
 
     def _write_blocking(self, data: bytes) -> None:
         """Write all data in a thread, and wait as long as necessary."""
@@ -136,13 +140,14 @@ class _Descriptor:
         pass
 
     def close(self) -> None:
-        pass
+        self._thread.close()
 
 
 class _File(_Descriptor):
     """A log file that is opened for appending, and opened again after a rotation."""
 
-    _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
+    # Opening a pipe without a reader would block, so it is an error.
+    _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
 
     def __init__(self, path: str) -> None:
         super().__init__(-1)
@@ -152,12 +157,12 @@ class _File(_Descriptor):
     def open(self) -> None:
         # The new file is opened before the old one is closed. If that fails, the old file stays in use.
         fresh = os.open(self._path, self._FLAGS, 0o640)
-        self.close()
+        self._close_descriptor()
         self._descriptor, self._rotated, self._partial_line = fresh, False, False
 
     async def write(self, data: bytes) -> None:
         if not self._is_current_file():
-            self.open()
+            await self._use_disk(self.open)
         await super().write(data)
 
     def _is_current_file(self) -> bool:
@@ -167,6 +172,10 @@ class _File(_Descriptor):
         self._rotated = True
 
     def close(self) -> None:
+        self._thread.submit("close", self._close_descriptor)
+        super().close()
+
+    def _close_descriptor(self) -> None:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -174,9 +183,6 @@ class _File(_Descriptor):
 
 class _NamedFile(_File):
     """A file for a path in a resource. It is opened for its first line, and again when the path has another file."""
-
-    # Opening a pipe without a reader would block, so it is an error.
-    _FLAGS = _File._FLAGS | os.O_NONBLOCK
 
     def _is_current_file(self) -> bool:
         try:
@@ -234,8 +240,6 @@ class LogWriter:
         self._written = 0
         self._dropped = 0
         self._failing = False
-        self._render_failed = False
-        """Whether a line could not be rendered. This is logged only once."""
         self._writing = trio.Lock()
         # The writers of other files by path, and the nursery of their tasks.
         self._files: dict[str, LogWriter] = {}
@@ -270,7 +274,7 @@ class LogWriter:
         if self._nursery is None:
             file.close()
         else:
-            self._nursery.start_soon(file.end)
+            self._nursery.start_soon(run_owned, Contained(Owner.RESOURCE, "an access log"), file.end)
 
     async def end(self) -> None:
         """Write the buffer and stop.
@@ -311,14 +315,10 @@ class LogWriter:
 
     def _render_line(self, render: Callable[..., bytes], arguments: tuple[object, ...]) -> bytes:
         """Render a line; b"" when this fails."""
-        try:
+        with Contained(Owner.JOB, "a line of the access log"):
             return render(*arguments)
-        except Exception:  # noqa: BLE001 - as above
-            self._dropped += 1
-            if not self._render_failed:
-                _log.exception("a bug in meshd: an access log line cannot be rendered")
-            self._render_failed = True
-            return b""
+        self._dropped += 1
+        return b""
 
     def extend(self, lines: Sequence[bytes]) -> None:
         """Add as many of these lines as fit into the buffer."""
@@ -332,9 +332,13 @@ class LogWriter:
     def append(self, line: bytes) -> None:
         """Add a line (with its line feed), or drop it when the buffer is full."""
         if self._size >= BUFFER_LIMIT:
-            self._dropped += 1
+            self._drop(1)
             return
         self._buffer((line,), len(line))
+
+    def _drop(self, count: int) -> None:
+        self._dropped += count
+        report_lost_lines("access", count)
 
     def _buffer(self, lines: Sequence[bytes], size: int) -> None:
         if not self._lines:
@@ -347,14 +351,13 @@ class LogWriter:
     async def run(self) -> None:
         """Write lines until cancelled or ended. Sleeps while there are none."""
         with self._ended:
-            # A failure in this nursery is a bug and ends the process, as in this task.
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 for each in self._files.values():
                     nursery.start_soon(each.run)
-                nursery.start_soon(self._keep_rendering)
+                nursery.start_soon(run_job, self._keep_rendering)
                 try:
-                    await self._keep_flushing()
+                    await run_job(self._keep_flushing)
                 finally:
                     self._nursery = None
 
@@ -368,7 +371,7 @@ class LogWriter:
             await self._not_empty.wait()
             with trio.move_on_after(self._flush_interval):
                 await self._flush_due.wait()
-            await self.flush()
+            await self._flush_own()
 
     async def flush(self) -> None:
         """Write the buffer.
@@ -376,8 +379,13 @@ class LogWriter:
         Cancellation: it is unknown whether lines that were passed to the sink have been written.
         """
         self.catch_up()
-        for each in tuple(self._files.values()):
-            await each.flush()
+        # A stalled file must not delay the others.
+        async with trio.open_nursery() as flush_nursery:
+            for each in self._files.values():
+                flush_nursery.start_soon(each.flush)
+            await self._flush_own()
+
+    async def _flush_own(self) -> None:
         async with self._writing:
             self.catch_up()
             self._render()
@@ -389,7 +397,7 @@ class LogWriter:
             try:
                 await self._sink.write(b"".join(lines))
             except OSError as error:
-                self._dropped += len(lines)
+                self._drop(len(lines))
                 if not self._failing:
                     _log.warning("the access log cannot be written", extra={"reason": error.strerror or str(error)})
                 self._failing = True

@@ -46,6 +46,8 @@ class ProcessMetrics:
 
 
 def count_bugs(registry: Registry) -> None:
-    """Add the counter for the bugs of this process."""
+    """Add the counters for the bugs and the lost log lines of this process."""
     bugs = registry.counter("meshd_bugs_total", "Unexpected exceptions. Each one is a bug in meshd.").labels()
     process_problems().on_bug.append(lambda _error: bugs.inc())
+    lost = registry.counter("meshd_log_lines_dropped_total", "Log lines that could not be written.", ("log",))
+    process_problems().on_lost_lines.append(lambda log, count: lost.labels(log).inc(count))

@@ -119,16 +119,15 @@ def test_a_path_that_cannot_be_written_is_refused(tmp_path: Path, target: str) -
     assert refused.value.exit_code == 78
 
 
-async def test_a_file_is_written_without_a_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def no_thread(*_given: object, **_settings: object) -> None:
-        raise AssertionError("a file is always ready")
-
-    monkeypatch.setattr(trio.to_thread, "run_sync", no_thread)
-    for target in (str(tmp_path / "access.log"), "/dev/null"):
-        sink = open_sink(target)
-        await sink.write(b"x" * 300_000)
+async def test_a_pipe_may_get_its_reader_later(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    sink = open_sink(str(tmp_path / "pipe"))
+    with pytest.raises(OSError, match=os.strerror(errno.ENXIO)):
+        await sink.write(b"lost")
+    with os.fdopen(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        await sink.write(b"line")
         sink.close()
-    assert (tmp_path / "access.log").stat().st_size == 300_000
+        assert reader.read() == b"line"
 
 
 async def test_a_line_cut_off_by_an_error_does_not_swallow_the_next(
@@ -214,6 +213,7 @@ async def test_lines_to_be_rendered_later_are_rendered_in_batches_and_in_order(a
     assert writer.statistics().written == RENDER_BATCH + 1
 
 
+@pytest.mark.usefixtures("expected_bugs")
 async def test_a_line_that_cannot_be_rendered_costs_only_itself(writer, autojump_clock, caplog, sink) -> None:
     await trio.testing.wait_all_tasks_blocked()
     for number in range(2 * RENDER_BATCH):
@@ -225,7 +225,7 @@ async def test_a_line_that_cannot_be_rendered_costs_only_itself(writer, autojump
     assert writer.statistics() == LogStatistics(
         buffered=0, written=2 * RENDER_BATCH * 7 // 8, dropped=2 * RENDER_BATCH // 8
     )
-    assert len(caplog.records) == 1
+    assert "ZeroDivisionError" in caplog.text
 
 
 def test_lines_do_not_pile_up_when_nobody_finds_the_time() -> None:

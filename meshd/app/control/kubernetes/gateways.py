@@ -39,6 +39,7 @@ from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.status import Status, StatusWriter
 from meshd.control.registry.proxies import Nodes
 from meshd.net.abc import Work
+from meshd.net.owners import run_job
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE
 from meshd.units import SECONDS
 
@@ -176,13 +177,13 @@ async def serve_gateway_api(
         sidecar = partial(proxy_settings, settings, components)
         if sidecar() is not None:
             # The Helm chart has installed this control plane, together with the definitions.
-            gateway_api_nursery.start_soon(renew_definitions, server)
+            gateway_api_nursery.start_soon(run_job, renew_definitions, server)
         if settings.deploy_gateways and sidecar() is not None:
             plan_input = DeploymentPlanInput(documents, sidecar, deps.work)
             deployer = GatewayDeployer(server, election, plan_input.plan, plan_input.changed, deps.rng)
             faults = partial(attrgetter("faults"), deployer)
-            gateway_api_nursery.start_soon(deployer.run)
-            gateway_api_nursery.start_soon(GatewayClassCreator(server, plan_input.has_class).run)
+            gateway_api_nursery.start_soon(run_job, deployer.run)
+            gateway_api_nursery.start_soon(run_job, GatewayClassCreator(server, plan_input.has_class).run)
         status_input = StatusWriterInput(
             documents,
             lambda: components.publisher.mesh,
@@ -193,5 +194,5 @@ async def serve_gateway_api(
             settings.revision,
         )
         gateway_api_nursery.start_soon(
-            StatusWriter(server, election, status_input.evaluate, status_input.changed, deps.wall_clock).run
+            run_job, StatusWriter(server, election, status_input.evaluate, status_input.changed, deps.wall_clock).run
         )

@@ -1,0 +1,86 @@
+"""Standard output and standard error that never block, for logs, tracebacks and ``print`` in a user's filter.
+
+The descriptors stay in blocking mode, because other programs share them.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import select
+import sys
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from meshd.net.owners import report_lost_lines
+from meshd.net.writes import WriteThread
+from meshd.units import MIB
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+MAX_OUTPUT_BUFFER: Final = 1 * MIB
+"""Bytes that wait for the reader of one stream, as in Docker's non-blocking log mode. Further lines are dropped."""
+
+
+class Output(io.RawIOBase):
+    """The bounded buffer of a descriptor."""
+
+    def __init__(self, descriptor: int, name: str) -> None:
+        self.name = name
+        self._descriptor = descriptor
+        self._thread = WriteThread()
+        self._buffer = bytearray()
+        self._lock = threading.RLock()
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def isatty(self) -> bool:
+        return os.isatty(self._descriptor)
+
+    def write(self, buffer: ReadableBuffer, /) -> int:
+        data = bytes(buffer)
+        with self._lock:
+            if len(self._buffer) + len(data) > MAX_OUTPUT_BUFFER:
+                report_lost_lines(self.name, max(1, data.count(b"\n")))
+                return len(data)
+            self._buffer += data
+        self._thread.submit("", self._drain)
+        return len(data)
+
+    def _drain(self) -> None:
+        while piece := self._take():
+            # A closed pipe or a full disk leaves no place for a message.
+            with suppress(OSError):
+                while piece:
+                    try:
+                        piece = piece[os.write(self._descriptor, piece) :]
+                    except BlockingIOError:
+                        select.select((), (self._descriptor,), ())
+
+    def _take(self) -> bytearray:
+        """Whole lines. Up to ``PIPE_BUF``, the kernel does not mix them with those of other processes."""
+        with self._lock:
+            buffer = self._buffer
+            size = buffer.rfind(b"\n", 0, select.PIPE_BUF) + 1 or buffer.find(b"\n") + 1 or len(buffer)
+            piece = buffer[:size]
+            del buffer[:size]
+        return piece
+
+
+def unblock_output() -> None:
+    """Replace both streams for the rest of this process, and move other writes to threads. No fork may follow."""
+    if sys.stderr is not sys.__stderr__:
+        # This has already been done, or the process belongs to a test.
+        return
+    WriteThread.enabled = True
+    for name in ("stdout", "stderr"):
+        if (stream := getattr(sys, name)) is not None:
+            stream.flush()
+            output = Output(stream.fileno(), name)
+            setattr(sys, name, io.TextIOWrapper(output, stream.encoding, "backslashreplace", line_buffering=True))
