@@ -356,13 +356,7 @@ def validate_stream_route(document: Document) -> Iterator[Problem]:
     """A TLSRoute or a TCPRoute."""
     route: TLSRoute | TCPRoute = document.resource
     yield from _check_parents(route.parentRefs)
-    if isinstance(route, TLSRoute) and not route.hostnames and not document.api_version.endswith("/v1alpha2"):
-        # Only the oldest version may omit them, which then means every name.
-        yield error(
-            ("spec", "hostnames"),
-            "there is no host: list the server names (SNI) of the clients, such as '*.example.com'",
-            at_value=False,
-        )
+    # A TLSRoute without hostnames has every name. Only v1alpha2 allows it, but a cluster returns it in any version.
     for name_path, name in with_paths(route.hostnames if isinstance(route, TLSRoute) else (), "spec", "hostnames"):
         if is_ip(name):
             yield error(

@@ -136,10 +136,9 @@ def test_a_udp_route_says_what_to_do_instead() -> None:
     )
 
 
-def test_a_tls_route_names_its_hosts_but_for_its_oldest_form() -> None:
+def test_a_tls_route_needs_no_hosts() -> None:
     spec = "{parentRefs: [{name: g}], rules: [{backendRefs: [{name: a, port: 1}]}]}"
-    [problem] = gateway_api_problems("TLSRoute", spec)
-    assert problem.startswith("Error spec.hostnames: there is no host")
+    assert gateway_api_problems("TLSRoute", spec) == []
     assert gateway_api_problems("TLSRoute", spec, "v1alpha2") == []
 
 

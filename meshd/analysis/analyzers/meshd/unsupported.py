@@ -89,7 +89,7 @@ def unenforced(context: AnalyzerContext) -> Iterable[Finding]:
         document = context.by_key[Key(INGRESS, "Ingress", *key)]
         yield from findings_of(document, (unsupported_problem(document, each) for each in converted[key]))
     config = context.mesh.config
-    for document in context.by(_may_be_unsupported).get(INGRESS):
+    for document in context.by(may_be_unsupported).get(INGRESS):
         if (document.namespace, document.name) in converted or nginx_controller(document, classes, config):
             continue
         parts = unsupported_ingress_parts(document) if serves_ingress(document, classes, config) else ()
@@ -103,7 +103,7 @@ def _parts_of_config_maps(context: AnalyzerContext) -> Mapping[tuple[str, str], 
 def _findings_of_other_kinds(context: AnalyzerContext) -> list[Finding]:
     """These are derived separately, so that a new Ingress does not check them again."""
     targets, findings = Targets(context.kind, context.mesh.config), list[Finding]()
-    for document in context.by(_may_be_unsupported).get():
+    for document in context.by(may_be_unsupported).get():
         unsupported = unsupported_parts(document, targets)
         if isinstance(document.resource, ConfigMap):
             unsupported = context.derived(_parts_of_config_maps).get((document.namespace, document.name), ())
@@ -119,7 +119,7 @@ def _findings_of_other_kinds(context: AnalyzerContext) -> list[Finding]:
     return findings
 
 
-def _may_be_unsupported(document: Document) -> Iterable[Hashable]:
+def may_be_unsupported(document: Document) -> Iterable[Hashable]:
     """Leaves out the frequent documents that have nothing to report. Ingresses have a key of their own."""
     resource = document.resource
     if (document.key.group, document.kind) == (INGRESS, "Ingress"):

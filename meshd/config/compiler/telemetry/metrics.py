@@ -9,7 +9,7 @@ Source: Istio's ``pilot/pkg/model/telemetry.go`` (``mergeMetrics``).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -27,9 +27,12 @@ from meshd.config.kinds.telemetry import (
     WorkloadMode,
 )
 from meshd.config.model.resource import NamedResource
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag
 
 PREFIX: Final = "istio_"
+
+Attributes = Sequence[tuple[Direction, str, str]]
 
 
 @attrs.define
@@ -38,7 +41,7 @@ class _Change:
     tags: dict[str, TagOverride] = attrs.field(factory=dict)
 
 
-def _measures(overrides: Iterable[MetricsOverrides], side: WorkloadMode) -> Measures:
+def _measures(overrides: Iterable[MetricsOverrides], side: WorkloadMode, attributes: Attributes) -> Measures:
     """The metrics of one side, from the overrides of one provider."""
     disabled = False
     merged: dict[str, _Change] = defaultdict(_Change)
@@ -57,11 +60,17 @@ def _measures(overrides: Iterable[MetricsOverrides], side: WorkloadMode) -> Meas
             merged[name].tags.update(override.tagOverrides)
     if disabled:
         return Measures(disabled=True)
+    expressions = {
+        f"filter_state[{quote}wasm.{name}{quote}]": expression
+        for direction, name, expression in attributes
+        if (direction is Direction.INBOUND) == (side is WorkloadMode.SERVER)
+        for quote in "'\""
+    }
     changes = (
         MetricChange(
             name,
             change.disabled,
-            () if change.disabled else tuple(_tag(tag, change.tags[tag]) for tag in sorted(change.tags)),
+            () if change.disabled else tuple(_tag(tag, change.tags[tag], expressions) for tag in sorted(change.tags)),
         )
         for name, change in sorted(merged.items())
     )
@@ -76,16 +85,20 @@ def name_of(match: MetricSelector) -> str:
     return METRIC_NAMES[match.metric]
 
 
-def _tag(name: str, override: TagOverride) -> Tag:
-    return Tag(name, "" if override.operation is TagOperation.REMOVE else override.value)
+def _tag(name: str, override: TagOverride, expressions: Mapping[str, str]) -> Tag:
+    value = expressions.get(override.value.strip(), override.value)
+    return Tag(name, "" if override.operation is TagOperation.REMOVE else value)
 
 
-def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig) -> BothMeasures | None:
+def compile_measures(
+    telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig, attributes: Attributes = ()
+) -> BothMeasures | None:
     """The metrics of a workload; None for the default ones.
 
     Args:
         telemetries: The Telemetries for the workload, the most general first.
         config: The mesh's settings.
+        attributes: See ``RawResource.attributes``.
     """
     providers = config.defaultProviders.metrics
     overrides: list[tuple[tuple[str, ...], MetricsOverrides]] = []
@@ -96,7 +109,10 @@ def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: Me
         provider = provider_named(name, config)
         if provider is not None and provider.prometheus is not None:
             matching = [override for named, override in overrides if name in named]
-            measures = BothMeasures(_measures(matching, WorkloadMode.CLIENT), _measures(matching, WorkloadMode.SERVER))
+            measures = BothMeasures(
+                _measures(matching, WorkloadMode.CLIENT, attributes),
+                _measures(matching, WorkloadMode.SERVER, attributes),
+            )
             return None if measures == BothMeasures() else measures
     disabled = Measures(disabled=True)
     return BothMeasures(disabled, disabled)

@@ -13,6 +13,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import look_up, look_up_list, look_up_map, look_up_port, look_up_text
+from meshd.config.model.classification import classification, is_classifier
 from meshd.config.model.patches.neighbours import could_refuse
 from meshd.config.model.patches.patch import Patch, patches_of, rank
 from meshd.config.model.patches.translation import only_statistics
@@ -24,6 +25,7 @@ from meshd.config.model.unsupported.targets import Targets
 from meshd.config.yaml.document import Document
 from meshd.durations import parse_duration
 from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch, ListenerCondition, RouteCondition
+from meshd.protocol.snapshot.matches import Direction
 
 _TYPES: Final = "type.googleapis.com/"
 _DURATION_FIELD: Final = re.compile(r"(?:timeout|interval|duration|delay|ttl|time|rate|window)$", re.IGNORECASE)
@@ -51,6 +53,8 @@ class RawResource:
     """The name of its refusals, which a proxy with Envoy does not get."""
     workloads: tuple[Workloads, ...]
     patches: tuple[EnvoyPatch, ...]
+    attributes: tuple[tuple[Direction, str, str], ...] = ()
+    """The names and expressions with which other proxies replace a plugin that classifies requests."""
 
 
 def raw_resources(documents: Iterable[Document], targets: Targets) -> tuple[RawResource, ...]:
@@ -78,7 +82,19 @@ def raw_resource(document: Document, targets: Targets) -> RawResource | None:
         return None
     if accepts_unenforced(document):
         patches = [attrs.evolve(each, protects=False) for each in patches]
-    return RawResource(refusal_name(document), tuple(each.workloads for each in selections), tuple(patches))
+    return RawResource(
+        refusal_name(document), tuple(each.workloads for each in selections), tuple(patches), _attributes(document)
+    )
+
+
+def _attributes(document: Document) -> tuple[tuple[Direction, str, str], ...]:
+    spec = document.resource.get("spec")
+    try:
+        expressions = classification(spec) if is_classifier(spec) else {}
+    except ValueError:
+        return ()
+    directions = sorted({each for directions, _ in envoy_filters.plugin_traffic(spec) for each in directions})
+    return tuple((direction, *each) for direction in directions for each in expressions.items())
 
 
 def _json(value: Any) -> str:
@@ -192,7 +208,7 @@ def _plugin_patches(document: Document) -> Iterator[EnvoyPatch]:
                 (direction,),
                 ListenerCondition(port),
                 phase=phase if phase in _PHASES else "LAST",
-                protects=look_up(wasm, "failStrategy") != "FAIL_OPEN",
+                protects=look_up(wasm, "failStrategy") != "FAIL_OPEN" and not is_classifier(spec),
             )
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import look_up, look_up_list, look_up_map, look_up_port, look_up_text
+from meshd.config.model.classification import classification, is_classifier
 from meshd.config.model.unsupported.envoy_values import (
     disabled_filters,
     field,
@@ -184,8 +185,16 @@ def plugin_traffic(spec: Any) -> Iterator[tuple[frozenset[Direction], int]]:
 
 
 def unsupported_plugin(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
-    """A WasmPlugin or a TrafficExtension. It protects, unless it is a harmless script."""
+    """A WasmPlugin or a TrafficExtension. It protects, unless it is a harmless script or serves telemetry."""
     spec = document.resource.get("spec")
+    if is_classifier(spec):
+        try:
+            classification(spec)
+        except ValueError as error:
+            yield UnsupportedPart(("spec",), str(error), protects=False)
+        if any(each.traffic != Chains() for each in targets.select(document, ALL_DIRECTIONS, Chains())):
+            yield UnsupportedPart(("spec",), "a classification at a waypoint", protects=False)
+        return
     script = look_up(spec, "lua")
     if not script_protects(look_up_text(script, "inlineCode")):
         yield UnsupportedPart(("spec",), "the Lua script", protects=False)

@@ -39,6 +39,7 @@ _EXTENSION: Final = re.compile(r"(\w+?)(?:\.v\d\w*|\.config)?\.[A-Z][\w.]*$")
 _ISTIO_WASM: Final = re.compile(
     r"envoy\.wasm\.(?:stats|metadata_exchange|attributegen|access_log_policy|null\.stackdriver)"
     r"|/etc/istio/extensions/(?:stats|metadata-exchange)-filter(?:\.compiled)?\.wasm"
+    r"|.*/attributegen(?:-[0-9a-f]{7,64})?(?:\.compiled)?(?:\.wasm)?(?::[\w.-]+)?(?:@sha256:[0-9a-f]{64})?"
 )
 """The modules of Istio's own telemetry."""
 _FILTER_LISTS: Final = ("httpfilters", "filters", "listenerfilters")
@@ -56,6 +57,11 @@ def field(value: Any, *path: str) -> Any:
 
 def _normalize_name(name: object) -> str:
     return str(name).replace("_", "").lower()
+
+
+def is_telemetry_module(source: str) -> bool:
+    """Whether the name, path or URL of a Wasm module is that of Istio's telemetry, which refuses no request."""
+    return _ISTIO_WASM.fullmatch(source) is not None
 
 
 def filter_protection(value: Any, name: str = "") -> str:
@@ -130,8 +136,9 @@ def _extension_protects(name: str, settings: Any) -> bool:
         scripts = tuple(_scripts(settings))
         return not scripts or any(map(script_protects, scripts))
     if extension == "wasm":
-        code = look_up_map(field(settings, "config", "vmconfig", "code", "local"))
-        return not any(_ISTIO_WASM.fullmatch(look_up_text(each)) for each in code.values())
+        code = field(settings, "config", "vmconfig", "code")
+        sources = (*look_up_map(field(code, "local")).values(), field(code, "remote", "httpuri", "uri"))
+        return not any(is_telemetry_module(look_up_text(each)) for each in sources)
     if extension == "fault":
         return field(settings, "abort") is not None
     if extension == "rbac" and field(settings, "shadowrules") is not None:

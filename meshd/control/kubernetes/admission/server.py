@@ -16,7 +16,7 @@ from meshd.control.api.requests import JSON, Refusal, Response
 from meshd.control.api.server import path_of, read_body, serve_request
 from meshd.control.kubernetes.admission.ownership import Controllers
 from meshd.control.kubernetes.admission.reviews import AdmissionRequest, admit_pod, read
-from meshd.control.kubernetes.admission.validation import validate
+from meshd.control.kubernetes.admission.validation import Analysis, validate
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.injection.users import ProxyUser
 from meshd.net.abc import Work
@@ -42,6 +42,7 @@ class Webhooks:
     """Returns the sidecar for new pods; None: no image is configured."""
     _work: Work
     _controllers: Callable[[], Controllers] = Controllers
+    _analysis: Analysis | None = None
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request."""
@@ -63,7 +64,7 @@ class Webhooks:
         return Response(200, await self._work(partial(decide, request)), (JSON,))
 
     def _validate(self, request: AdmissionRequest) -> bytes:
-        return validate(request, self._controllers())
+        return validate(request, self._controllers(), self._analysis)
 
     def _inject(self, request: AdmissionRequest, place: Mapping[str, str]) -> bytes:
         sidecar = self._sidecar()

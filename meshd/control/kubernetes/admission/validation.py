@@ -7,7 +7,7 @@ object that belongs to this control plane alone. If another controller may accep
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, get_args
 
 import attrs
@@ -16,9 +16,9 @@ from meshd.config.documents.source import read_entries
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.conversion import is_newer_field
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import FOREIGN_KINDS, MESHD, Kind
+from meshd.config.kinds.registry import CORE, FOREIGN_KINDS, INGRESS, MESHD, Kind
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import Key
+from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import ObjectLoader
 from meshd.control.kubernetes.admission.ownership import Controllers, Owner
 from meshd.control.kubernetes.admission.reviews import AdmissionRequest
@@ -30,7 +30,13 @@ UNUSABLE: Final = "meshd cannot use this resource: "
 _KINDS: Final = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
 
 
-def validate(request: AdmissionRequest, controllers: Controllers = Controllers()) -> bytes:
+Analysis = Callable[[Document], list[Finding]]
+"""Finds the parts of a valid resource that meshd cannot carry out."""
+
+
+def validate(
+    request: AdmissionRequest, controllers: Controllers = Controllers(), analysis: Analysis | None = None
+) -> bytes:
     """Reject a resource that the mesh cannot use, with all errors. Other findings are warnings."""
     value = request.object
     metadata = _metadata(value)
@@ -43,11 +49,12 @@ def validate(request: AdmissionRequest, controllers: Controllers = Controllers()
     owner = controllers.owner(key, value)
     if owner is Owner.OTHER:
         return request.answer()
-    findings = _findings(value)
+    findings = _findings(value, analysis)
     errors = [each for each in findings if each.level is Level.ERROR]
     warnings = [each for each in findings if each.level is Level.WARNING]
     kind = _KINDS.get((group, key.kind))
-    is_ours = owner is Owner.MESHD and kind is not None and version in kind.versions
+    # Kinds of Kubernetes itself have other readers.
+    is_ours = owner is Owner.MESHD and group not in {CORE, INGRESS} and kind is not None and version in kind.versions
     if kind and is_ours and _has_error(kind, errors) and not _is_unchanged(request, errors):
         return request.refuse("; ".join(_format_findings(errors)), _truncate_warnings(_format_findings(warnings)))
     messages = _truncate_warnings(
@@ -61,9 +68,15 @@ def _metadata(value: Mapping[str, Any]) -> dict[str, Any]:
     return {name: each for name, each in found.items() if name != "managedFields"} if isinstance(found, dict) else {}
 
 
-def _findings(value: Mapping[str, Any]) -> list[Finding]:
+def _findings(value: Mapping[str, Any], analysis: Analysis | None = None) -> list[Finding]:
     text = json.dumps({**value, "metadata": _metadata(value)}, ensure_ascii=False)
-    return [each for entry in read_entries(ObjectLoader(), text, "") for each in entry.findings]
+    findings: list[Finding] = []
+    for entry in read_entries(ObjectLoader(), text, ""):
+        if analysis is not None and entry.document is not None and not entry.document.stands_in:
+            # A refusal would leave the traffic without the protection that its author wants.
+            findings += (attrs.evolve(each, level=Level.WARNING) for each in analysis(entry.document))
+        findings += entry.findings
+    return findings
 
 
 def _has_error(kind: Kind, errors: list[Finding]) -> bool:
@@ -102,4 +115,8 @@ def _format_findings(findings: list[Finding]) -> list[str]:
 
 
 def _truncate_warnings(warnings: list[str]) -> list[str]:
-    return [each[:MAX_WARNING_LENGTH] for each in warnings[:MAX_WARNINGS]]
+    """The end of a warning has its code."""
+    return [
+        each if len(each) <= MAX_WARNING_LENGTH else f"{each[: MAX_WARNING_LENGTH - 12]}...{each[-9:]}"
+        for each in warnings[:MAX_WARNINGS]
+    ]
