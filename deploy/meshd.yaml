@@ -771,11 +771,31 @@ webhooks:
     - networking.istio.io
     - security.istio.io
     - telemetry.istio.io
+    - extensions.istio.io
     - config.istio.io
     - gateway.networking.k8s.io
     - meshd.dev
     apiVersions: ["*"]
     resources: ["*"]
   failurePolicy: Ignore
+  sideEffects: None
+  admissionReviewVersions: [v1]
+# Kinds of Kubernetes itself only get warnings, and never depend on a control plane.
+- name: warnings.meshd.dev
+  clientConfig:
+    service:
+      name: meshd-control
+      namespace: meshd-system
+      path: /validate
+  rules:
+  - {operations: [CREATE, UPDATE], apiGroups: [networking.k8s.io], apiVersions: [v1], resources: [ingresses]}
+  - {operations: [CREATE, UPDATE], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}
+  matchConditions:
+  - name: configures-proxies
+    expression: >-
+      request.kind.kind == 'Ingress' ? has(object.metadata.annotations) :
+      has(object.metadata.name) && (object.metadata.name == 'istio' || object.metadata.name.endsWith('nginx-controller'))
+  failurePolicy: Ignore
+  timeoutSeconds: 2
   sideEffects: None
   admissionReviewVersions: [v1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import socket
+import ssl
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -14,6 +15,7 @@ import yaml
 
 from tests.support.builders.resources import HTTP_GATEWAY, direct_response, manifest
 from tests.support.servers.kubernetes import (
+    ADMIN,
     GATEWAY_API_DEFAULT,
     PODS,
     Cluster,
@@ -22,7 +24,8 @@ from tests.support.servers.kubernetes import (
     needs_kubernetes,
     status,
 )
-from tests.support.system.http import text_or_status
+from tests.support.system.http import fetch, text_or_status
+from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, running, running_control, until
 
@@ -36,12 +39,13 @@ POLICIES = "/apis/security.istio.io/v1/namespaces/default/authorizationpolicies"
 
 @pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_a_control_plane_follows_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.define_kinds("networking.istio.io", "security.istio.io", "gateway.networking.k8s.io")
+    cluster.define_kinds("networking.istio.io", "security.istio.io", "extensions.istio.io", "gateway.networking.k8s.io")
     store, port = f"kubernetes://{control_account(cluster)}", free_port()
     with running_control(tmp_path, "--store", store, "--webhooks", f"127.0.0.1:{port}"):
         _follows_labels(cluster, tmp_path)
         _writes_addresses(cluster)
         _admits_foreign_routes(cluster, port, tmp_path / "state")
+        _warns_about_closed_traffic(cluster)
 
 
 def _follows_labels(cluster: Cluster, home: Path) -> None:
@@ -86,16 +90,12 @@ def _admits_foreign_routes(cluster: Cluster, port: int, state: Path) -> None:
     for name, controller in (("other", "example.com/other"), ("meshd", "meshd.dev/gateway-controller")):
         cluster.apply(gateway_api_object("GatewayClass", name, controllerName=controller))
         cluster.apply(gateway_api_object("Gateway", name, gatewayClassName=name, listeners=listeners))
-    rule = {"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["httproutes"]}
     roots = base64.b64encode((state / "ca" / "root.pem").read_bytes()).decode()
-    webhook = {
-        "name": "validation.meshd.dev",
-        "clientConfig": {"url": f"https://localhost:{port}/validate", "caBundle": roots},
-        "rules": [rule],
-        "sideEffects": "None",
-        "admissionReviewVersions": ["v1"],
-    }
-    cluster.create("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", "test", webhooks=[webhook])
+    texts = (ROOT / "deploy/meshd.yaml").read_text().split("\n---\n")
+    [text] = [each for each in texts if "\nkind: ValidatingWebhookConfiguration" in each]
+    client = {"clientConfig": {"url": f"https://localhost:{port}/validate", "caBundle": roots}, "timeoutSeconds": 30}
+    webhooks = [each | client for each in yaml.safe_load(text)["webhooks"]]
+    cluster.create("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", "test", webhooks=webhooks)
 
     def refusal(parent: str) -> Any:
         rules = [{"matches": [{"path": {"type": "RegularExpression", "value": "/(?!admin).*"}}]}]
@@ -108,3 +108,22 @@ def _admits_foreign_routes(cluster: Cluster, port: int, state: Path) -> None:
 
     until(lambda: "denied the request: spec.rules[0].matches[0].path" in refusal("meshd"))
     assert refusal("other") == ""
+
+
+def _warns_about_closed_traffic(cluster: Cluster) -> None:
+    def warnings(path: str, value: dict[str, Any]) -> str:
+        tls = ssl.create_default_context(cafile=str(cluster.authority))
+        headers = {"authorization": f"Bearer {ADMIN}", "content-type": "application/json"}
+        response = fetch(f"{cluster.server}{path}?dryRun=All", "POST", value, tls=tls, **headers)
+        assert response.status == 201, response.text
+        return " ".join(response.headers.get_all("warning", ()))
+
+    plugin = manifest("WasmPlugin", "login", {"url": "oci://a.test/login"}, api="extensions.istio.io/v1alpha1")
+    assert "MD0160" in warnings("/apis/extensions.istio.io/v1alpha1/namespaces/default/wasmplugins", plugin)
+    metadata = {"name": "login", "annotations": {"nginx.ingress.kubernetes.io/auth-url": "http://a.test"}}
+    for name in ("istio", "a-other"):
+        spec = {"ingressClassName": name, "defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}}
+        assert ("MD0160" in warnings(INGRESSES, {"metadata": metadata, "spec": spec})) == (name == "istio")
+    cluster.create("/api/v1/namespaces", "istio-system")
+    settings = {"metadata": {"name": "istio"}, "data": {"mesh": "connectTimeout: soon"}}
+    assert "cannot use" in warnings("/api/v1/namespaces/istio-system/configmaps", settings)

@@ -78,7 +78,8 @@ def test_the_warning_depends_on_the_cluster():
         assert ("MD0160" in warnings(resource("Ingress", backend, annotations=annotations))) == (name == "istio")
         filters = [{"type": "ExtensionRef", "extensionRef": {"group": "a.test", "kind": "Login", "name": "a"}}]
         route = resource("HTTPRoute", {"parentRefs": [{"name": "g"}], "rules": [{"filters": filters}]})
-        assert ("MD0160" in warnings(route, kubernetes_gateway("g", class_name=name))) == (name == "istio")
+        other = json.dumps(manifest("GatewayClass", "other", {"controllerName": "a.test/other"}))
+        assert ("MD0160" in warnings(route, kubernetes_gateway("g", class_name=name) + other)) == (name == "istio")
     pod = resource("Pod", {}, annotations={"meshd.dev/envoy": "true"})
     assert warnings(with_module("WasmPlugin", LOGIN), json.dumps(pod)) == ""
     [settings] = filter(None, yaml.safe_load_all(mesh_config("connectTimeout: soon")))

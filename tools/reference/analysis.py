@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from meshd.analysis.analyzers.context import Analyzer
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES
 from meshd.config.model.codes import Code
 
@@ -13,7 +14,7 @@ HEAD = """# Finding codes
 
 `meshd analyze PATH...` reads files and directories, checks every resource, and checks all of them together.
 It needs no mesh and no cluster.
-A running control plane does the same check for its configuration. It skips analyses marked *files only*, because they depend on the workloads that exist at the moment.
+A running control plane does the same check for its configuration. Analyses marked *delayed* depend on workloads that may still start: it reports their findings after they have lasted for a minute, at most as warnings. It skips those marked *files only*.
 
 `IST` codes are Istio's, with Istio's names, levels and meaning. `MD` codes are meshd's own.
 The meaning of a code never changes, and the code of a removed finding is never used again.
@@ -98,4 +99,10 @@ def _found_by(code: Code) -> list[str]:
     """The analyzers that report a code: Istio's by name, then meshd's own."""
     reporting = [analyzer for analyzer in ALL_ANALYZERS if code in analyzer.codes]
     reporting.sort(key=lambda each: (True, "") if each.name.startswith("meshd.") else (False, each.name))
-    return [f"`{analyzer.name}`{' (files only)' if analyzer.offline else ''}" for analyzer in reporting]
+    return [f"`{analyzer.name}`{_mark(analyzer)}" for analyzer in reporting]
+
+
+def _mark(analyzer: Analyzer) -> str:
+    if analyzer.files_only:
+        return f" (files only: {analyzer.files_only})"
+    return " (delayed)" if analyzer.delayed else ""

@@ -60,6 +60,8 @@ class AnalyzerContext:
     """Resources that another program will create, such as the Secret of a Certificate of cert-manager."""
     first_mesh: Mesh | None = None
     """For a context that follows changes: the mesh with which it starts."""
+    is_delayed: bool = False
+    """Whether findings count only after a grace period, and the documents describe all running proxies."""
 
     @classmethod
     def of(
@@ -253,25 +255,31 @@ class Analyzer:
     """One check of all resources.
 
     ``name`` is Istio's name for it if Istio has it, otherwise ``meshd.`` and a word. ``about`` completes the sentence
-    "checks that". An analyzer with ``offline`` compares resources with the existing pods, namespaces and Secrets.
-    This is useful if all resources are available. In a control plane, where workloads come and go, it would only
-    report noise.
+    "checks that".
     """
 
     name: str
     about: str
     codes: tuple[Code, ...]
     run: AnalyzerFunction
-    offline: bool = False
+    delayed: bool = False
+    """Whether it depends on workloads or resources that may come a little later: see ``delayed.py``."""
+    files_only: str = ""
+    """Why it cannot apply to a running mesh."""
     on_request: bool = False
     """Whether it runs only if the user names it: it reports something in nearly every mesh, or Istio's analysis does
     not include it."""
+
+    @property
+    def is_immediate(self) -> bool:
+        """Whether a running mesh reports its findings at once."""
+        return not self.delayed and not self.files_only
 
     def __call__(self, context: AnalyzerContext) -> Iterable[Finding]:
         """Its findings."""
         return self.run(context)
 
 
-def analyzer(name: str, about: str, *codes: Code, **options: bool) -> Callable[[AnalyzerFunction], Analyzer]:
+def analyzer(name: str, about: str, *codes: Code, **options: Any) -> Callable[[AnalyzerFunction], Analyzer]:
     """Makes an ``Analyzer`` from its function. ``registry.py`` finds it in its module."""
     return lambda run: Analyzer(name, about, codes, run, **options)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 
-from meshd.analysis.analyzers.context import AnalyzerContext, DocumentCheck, findings_of, read_no_file
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, DocumentCheck, findings_of, read_no_file
 from meshd.analysis.analyzers.registry import ANALYZERS, combine_findings
 from meshd.analysis.analyzers.suppression import is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.config.model.findings import Finding
@@ -17,9 +17,7 @@ from meshd.config.yaml.document import Document
 from meshd.incremental.dataflow import Index, MemberStep, Step
 from meshd.incremental.persistent import ChunkCache
 
-_RUNS = tuple(each.run for each in ANALYZERS if not each.offline)
-_DOCUMENT_CHECKS = tuple(each for each in _RUNS if isinstance(each, DocumentCheck))
-_WHOLE_CHECKS = tuple(each for each in _RUNS if not isinstance(each, DocumentCheck))
+_IMMEDIATE = tuple(each for each in ANALYZERS if each.is_immediate)
 
 
 class IncrementalAnalysis:
@@ -33,7 +31,7 @@ class IncrementalAnalysis:
         self._read_file = read_file
         self._without_substitutes: ChunkCache[Document, Document] = ChunkCache(_without_substitutes)
         self._mesh_builder: MeshBuilder | None = None
-        self._checks: _Checks | None = None
+        self._checks: Checks | None = None
 
     def update(
         self, documents: Sequence[Document], now: datetime | None = None, published: Mesh | None = None
@@ -53,7 +51,7 @@ class IncrementalAnalysis:
             self._mesh_builder = self._mesh_builder or MeshBuilder()
             mesh = self._mesh_builder.build(originals)
         if self._checks is None or self._checks.config != mesh.config:
-            self._checks = _Checks(mesh, self._read_file)
+            self._checks = Checks(mesh, _IMMEDIATE, self._read_file)
         return self._checks.update(originals, mesh, now)
 
 
@@ -61,13 +59,24 @@ def _without_substitutes(documents: Iterable[Document]) -> Iterable[Document]:
     return (each for each in documents if not each.stands_in)
 
 
-class _Checks:
+class Checks:
     """The checks for one value of the mesh's settings."""
 
-    def __init__(self, mesh: Mesh, read_file: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        mesh: Mesh,
+        analyzers: Sequence[Analyzer],
+        read_file: Callable[[str], str] = read_no_file,
+        *,
+        is_delayed: bool = False,
+    ) -> None:
+        self._document_checks = [each.run for each in analyzers if isinstance(each.run, DocumentCheck)]
+        self._whole_checks = [each.run for each in analyzers if not isinstance(each.run, DocumentCheck)]
         self.config = mesh.config
         self._read_file = read_file
-        self._context = AnalyzerContext((), complete=False, read_file=self._read_recorded_file, first_mesh=mesh)
+        self._context = AnalyzerContext(
+            (), complete=False, read_file=self._read_recorded_file, first_mesh=mesh, is_delayed=is_delayed
+        )
         self._dataflow = dataflow = self._context.resources.dataflow
         self._whole_step = Step(dataflow, self._check_whole)
         self._document_step = MemberStep(dataflow, self._check_document)
@@ -77,7 +86,7 @@ class _Checks:
         self._files: Index[None, None] = Index(dataflow)
         self._by_kind: dict[tuple[type, str, str], tuple[DocumentCheck, ...]] = {}
         self._findings: tuple[Finding, ...] = ()
-        self._whole_step.stale = dict.fromkeys(range(len(_WHOLE_CHECKS)))
+        self._whole_step.stale = dict.fromkeys(range(len(self._whole_checks)))
 
     def update(self, documents: Sequence[Document], mesh: Mesh, now: datetime | None) -> tuple[Finding, ...]:
         """The findings for these documents."""
@@ -93,13 +102,13 @@ class _Checks:
         return self._read_file(path)
 
     def _check_whole(self, number: int) -> None:
-        for finding in _WHOLE_CHECKS[number](self._context):
+        for finding in self._whole_checks[number](self._context):
             self._raw_findings.put(None, finding)
 
     def _check_document(self, document: Document) -> None:
         kind = (type(document.resource), document.key.group, document.kind)
         if kind not in self._by_kind:
-            self._by_kind[kind] = tuple(each for each in _DOCUMENT_CHECKS if each.applies_to(document))
+            self._by_kind[kind] = tuple(each for each in self._document_checks if each.applies_to(document))
         for each in self._by_kind[kind]:
             for finding in findings_of(document, each.check(self._context, document)):
                 self._raw_findings.put(None, finding)

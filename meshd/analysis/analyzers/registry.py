@@ -127,7 +127,7 @@ PER_LINE_CODES: Final = frozenset(
 
 def run(context: AnalyzerContext, analyzers: Iterable[Analyzer] = ANALYZERS) -> tuple[Finding, ...]:
     """All findings of these analyzers, errors first, then by place."""
-    running = (analyzer for analyzer in analyzers if context.complete or not analyzer.offline)
+    running = (analyzer for analyzer in analyzers if context.complete or analyzer.is_immediate)
     return combine_findings(finding for analyzer in running for finding in analyzer.run(context))
 
 

@@ -25,6 +25,7 @@ from meshd.app.control.changes import (
     without_suppressed_findings,
 )
 from meshd.app.control.components import Components
+from meshd.app.control.delayed import DelayedFindings
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.settings import ControlSettings
@@ -90,6 +91,7 @@ class ConfigPipeline:
     _ordered_certificates: OrderedCertificates | None = attrs.field(default=None, init=False)
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
+    delayed: DelayedFindings = attrs.field(init=False)
     _components: Components = attrs.field(init=False)
     _merger: SourceMerger = attrs.field(init=False)
     _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
@@ -100,6 +102,7 @@ class ConfigPipeline:
         self._components = components
         self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
         self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
+        self.delayed = DelayedFindings(components, self._analysis, deps.work)
         self.store.changes.history.pause = self._delivery_time
         store, others = self.store.source, (*self.registries, ProxySource(components.nodes))
         # The store has the security policies, so nothing is published without it.
@@ -116,6 +119,7 @@ class ConfigPipeline:
             self._merger.run,
             self.store.changes.history.run,
             partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock),
+            self.delayed.run,
             self._watch_proxies,
             self._watch_keys,
         )
@@ -230,7 +234,7 @@ class ConfigPipeline:
     def findings(self) -> tuple[Finding, ...]:
         """The findings about resources, proxies, other trust domains, machines and failed sources."""
         components = self._components
-        others = (*components.domains.findings, *components.node_agents.workloads.findings)
+        others = (*self.delayed.findings, *components.domains.findings, *components.node_agents.workloads.findings)
         return (*self._analysis.findings, *self._proxy_findings(), *others, *self.supervisor.findings)
 
     def analyzed_findings(self) -> tuple[Finding, ...]:
@@ -250,6 +254,7 @@ class ConfigPipeline:
         with trio.move_on_after(ANALYSIS_TIMEOUT):
             if self._analysis.cross_findings is not None:
                 await self._analysis.catch_up()
+                await self.delayed.catch_up()
                 return self.findings
             return self.analyzed_findings()
         return (*self.findings, *self._analysis.notes(is_urgent=True))

@@ -33,7 +33,7 @@ from meshd.config.compiler.ports import bindable_listeners
 from meshd.config.compiler.process import process_settings
 from meshd.config.compiler.refusals import refusals_for, refuse_traffic, refused_clusters, selects_proxy
 from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, resolve_collectors
-from meshd.config.compiler.telemetry.metrics import compile_measures
+from meshd.config.compiler.telemetry.metrics import Attributes, compile_measures
 from meshd.config.compiler.telemetry.tracing import add_tracing_to_snapshot, tracing_by_side
 from meshd.config.compiler.tls import secret_names_of_listeners, secret_refs
 from meshd.config.compiler.view import ProxyView, SharedView
@@ -391,7 +391,7 @@ def _assemble(
             node=node,
             access_log=access_log(view.own_config, scope.reads),
             mixer=compile_reports(view),
-            measures=compile_measures(telemetries, view.config),
+            measures=compile_measures(telemetries, view.config, _attributes(view) if telemetries else ()),
             access_logs=logs,
             served=compile_served_ports(view),
         ),
@@ -404,3 +404,13 @@ def _assemble(
         process=process_settings(view.own_config.defaultConfig),
         concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),
     )
+
+
+def _attributes(view: ProxyView) -> Attributes:
+    """The attributes of the plugins that classify the requests of a proxy."""
+    return [
+        attribute
+        for each in view.mesh.raw_resources
+        if each.attributes and any(selects_proxy(workloads, view) for workloads in each.workloads)
+        for attribute in each.attributes
+    ]

@@ -106,6 +106,6 @@ def test_what_depends_on_who_is_there_is_left_out_of_a_running_mesh() -> None:
     def always(_: AnalyzerContext) -> tuple[Finding, ...]:
         return (Finding("IST0127", CODES["IST0127"].level, "m"),)
 
-    analysis = Analyzer("x", "y", (CODES["IST0127"],), always, offline=True)
+    analysis = Analyzer("x", "y", (CODES["IST0127"],), always, delayed=True)
     assert run(AnalyzerContext.of([], complete=False), [analysis]) == ()
     assert len(run(AnalyzerContext.of([]), [analysis])) == 1

@@ -169,7 +169,9 @@ class DisturbedMesh:
     async def _read_report(self) -> object:
         """What `meshd analyze` and `meshd proxy-status` show."""
         pipeline = self.control.program.pipeline
-        findings = sorted((each.code, each.resource) for each in await pipeline.current_findings())
+        current = await pipeline.current_findings()
+        # A restart begins the grace period of delayed findings again.
+        findings = sorted((each.code, each.resource) for each in current if each not in pipeline.delayed.findings)
         rows = [(each.name, each.address, each.status, each.healthy) for each in self.control.nodes]
         return findings, rows, sorted(each.node.name for each in self.control.components.nodes.silent.rows)
 

@@ -404,7 +404,13 @@ def _telemetry_words(context: AnalyzerContext) -> frozenset[str]:
     return frozenset(re.findall(r"\w+", repr(settings)))
 
 
-@analyzer("maturity.AlphaAnalyzer", "no annotation belongs to an alpha feature", ALPHA, offline=True, on_request=True)
+@analyzer(
+    "maturity.AlphaAnalyzer",
+    "no annotation belongs to an alpha feature",
+    ALPHA,
+    files_only="it runs only on request",
+    on_request=True,
+)
 @for_each("Namespace", "Service", "Pod", "Deployment", unreadable=True)
 def alpha_annotations(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds annotations of alpha features."""

@@ -13,7 +13,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_
 from meshd.analysis.analyzers.istio.services import selecting_services
 from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
 from meshd.config.compiler.servers import PLAIN_HTTP
-from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import Map, look_up, look_up_list
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSSettings
 from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
@@ -103,15 +103,18 @@ Istio's analysis knows only four of them, and reports port 8080 of its own Booki
     "a Service of the gateway's workload has the ports of each Gateway",
     NOT_FOUND,
     PORT_NOT_ON_SERVICE,
-    offline=True,
+    delayed=True,
 )
 @for_each(Gateway)
 def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds Gateways without a workload, and ports that no Service of the workload has."""
     gateway: Gateway = document.resource
     workloads = context.pods.select(gateway.selector)
+    if not context.complete:
+        # Clients reach other gateways directly, and `meshd check` reports a Gateway without a proxy.
+        workloads = tuple(each for each in workloads if _needs_service(context, each))
     if not workloads:
-        yield _no_workload_problem(gateway)
+        yield from [_no_workload_problem(gateway)] if context.complete else []
         return
     # The Service of Istio's gateway does not lead to the one that replaces it.
     own = tuple(each for each in workloads if GATEWAY_PROXY in each.labels.items())
@@ -138,12 +141,18 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
             )
 
 
+def _needs_service(context: AnalyzerContext, workload: KnownWorkload) -> bool:
+    ports = (port for container in workload.containers for port in look_up_list(container, "ports"))
+    uses_node = workload.spec.get("hostNetwork") or any(look_up(each, "hostPort") for each in ports)
+    return bool(workload.containers) and not uses_node and any(selecting_services(context, workload))
+
+
 def _has_default_service(context: AnalyzerContext, gateway: Gateway, workloads: Iterable[KnownWorkload]) -> bool:
     """Whether the Service of Istio's own ingress gateway selects one of them, although no resource describes it.
 
     Its default workload counts even if other workloads have the same label.
     """
-    if context.has("Service", "", GATEWAY_NAMESPACE, "istio-ingressgateway"):
+    if not context.complete or context.has("Service", "", GATEWAY_NAMESPACE, "istio-ingressgateway"):
         return False
     return selects(gateway.selector.items(), GATEWAY_LABELS) or any(
         workload.namespace == GATEWAY_NAMESPACE and workload.labels.get("istio") == "ingressgateway"
@@ -170,7 +179,7 @@ def _no_workload_problem(gateway: Gateway) -> Problem:
     "the certificates of Gateways exist and are usable",
     NOT_FOUND,
     BAD_CREDENTIAL,
-    offline=True,
+    files_only="`meshd check` examines the certificates that the running gateways have, also automatic ones",
 )
 @for_each(Gateway)
 def check_credentials(context: AnalyzerContext, document: Document) -> Iterator[Problem]:

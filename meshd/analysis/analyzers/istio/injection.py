@@ -124,10 +124,12 @@ INJECTOR: Final = "istio-sidecar-injector"
     MISSING_PROXY,
     SEVERAL_LABELS,
     INJECTED_BY_DEFAULT,
-    offline=True,
+    delayed=True,
 )
 def check_injection(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds contradictory or missing labels of namespaces, and pods without their sidecar."""
+    if not context.complete and not context.pods.has_pods():
+        return  # Only Kubernetes has injection.
     by_default = {
         name: look_up_json(values, "sidecarInjectorWebhook", "enableNamespacesByDefault") is True
         for name, values in _injector_configs(context)
@@ -141,6 +143,8 @@ def check_injection(context: AnalyzerContext) -> Iterable[Finding]:
     for workload in context.pods.pods:
         if workload.namespace in injected and _lacks_proxy(workload):
             assert workload.document is not None
+            if workload.document.cluster and not context.complete:
+                continue  # The namespace of another cluster may have other labels.
             message = "the pod has no sidecar, although its namespace uses injection: restart the pod"
             yield finding_of(workload.document, MISSING_PROXY.problem(("metadata", "name"), message))
 
@@ -188,7 +192,12 @@ def _injector_name(revision: str) -> str:
     return INJECTOR if revision in {"", "default"} else f"{INJECTOR}-{revision}"
 
 
-@analyzer("injection.ImageAnalyzer", "pods run the current proxy image", IMAGE_MISMATCH, offline=True)
+@analyzer(
+    "injection.ImageAnalyzer",
+    "pods run the current proxy image",
+    IMAGE_MISMATCH,
+    files_only="it compares pods with Istio's injector; `meshd proxy-status` shows the releases of proxies",
+)
 def check_proxy_images(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds namespaces whose pods run another proxy image than the current one."""
     images = {name: _proxy_image(values) for name, values in _injector_configs(context)}

@@ -34,7 +34,10 @@ MAX_LISTED_POLICIES: Final = 5
 
 
 @analyzer(
-    "authn.BlockedCIDRsAnalyzer", "istiod does not fetch keys from internal addresses", UNRESTRICTED_FETCH, offline=True
+    "authn.BlockedCIDRsAnalyzer",
+    "istiod does not fetch keys from internal addresses",
+    UNRESTRICTED_FETCH,
+    files_only="it checks the Deployment of istiod",
 )
 def unrestricted_jwks_fetches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds an istiod that fetches keys from every URL in a RequestAuthentication."""

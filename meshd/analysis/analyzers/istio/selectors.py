@@ -72,7 +72,7 @@ INEFFECTIVE: Final = Code(
     "workloads and namespaces of AuthorizationPolicies exist",
     NOT_FOUND,
     NO_WORKLOADS,
-    offline=True,
+    delayed=True,
 )
 @for_each(AuthorizationPolicy)
 def check_authorization_policies(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -105,10 +105,12 @@ def _check_workloads(context: AnalyzerContext, document: Document) -> Iterator[P
 
 
 def _check_namespaces(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    if not context.namespaces:
+    if not context.namespaces or not (context.complete or context.pods.has_pods()):
         return  # The namespaces are unknown.
     for source_path, source in policy_sources(document.resource):
         for path, name in field_values(source, source_path, "namespaces", "notNamespaces"):
+            if not context.complete and context.workloads.has_any(name):
+                continue  # Machines need no Namespace.
             if name not in context.namespaces and not any(
                 _matches_namespace(name, each) for each in context.namespaces
             ):
@@ -155,7 +157,7 @@ def check_sidecars(context: AnalyzerContext) -> Iterable[Finding]:
         else:
             defaults.append(document)
     yield from _duplicate_defaults(defaults, SIDECARS_WITHOUT_SELECTOR)
-    if context.complete:
+    if context.complete or context.is_delayed:
         yield from _check_sidecar_selectors(context, selections)
 
 
@@ -178,7 +180,7 @@ def _check_sidecar_selectors(context: AnalyzerContext, selections: Sequence[Sele
     "each Telemetry selects a workload, and no workload has two Telemetries",
     NOT_FOUND,
     TELEMETRIES_FOR_ONE_WORKLOAD,
-    offline=True,
+    delayed=True,
 )
 def check_telemetries(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Telemetries that select no workload or the same workload."""

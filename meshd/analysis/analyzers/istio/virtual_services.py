@@ -366,7 +366,7 @@ def gateway_key(name: str, namespace: str) -> tuple[str, str]:
     "virtualservice.JWTClaimRouteAnalyzer",
     "claims that routes use come from a verified token",
     NOT_AUTHENTICATED,
-    offline=True,
+    delayed=True,
 )
 @for_each(VirtualService)
 def check_claim_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:

@@ -157,7 +157,7 @@ def webhooks_of(document: Document) -> Iterator[tuple[Path, Any]]:
     "webhook.Analyzer",
     "no pod is injected by two webhooks, and the service of each webhook exists",
     INVALID_WEBHOOK,
-    offline=True,
+    files_only="it checks Istio's webhooks, which a control plane does not read",
 )
 def check_injectors(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds pods that two webhooks would inject, and webhooks whose service does not exist."""
@@ -258,7 +258,7 @@ def _check_address(hook: Any, path: Path) -> Iterator[Problem]:
     'injection replaces the image "auto"',
     AUTO_WITHOUT_INJECTION,
     AUTO_IN_POD,
-    offline=True,
+    delayed=True,
 )
 def check_auto_images(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds pods with ``image: auto`` that no injection replaces."""

@@ -430,7 +430,7 @@ def _check_client_tls(
 CERTIFICATE_KEYS: Final = frozenset({"tls.crt", "cert"})
 
 
-@analyzer("meshd.Credentials", "gateways use the certificates in their namespace", CREDENTIAL_UNUSED, offline=True)
+@analyzer("meshd.Credentials", "gateways use the certificates in their namespace", CREDENTIAL_UNUSED, delayed=True)
 def unused_credentials(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Secrets with a certificate in the namespaces of gateways to which no resource refers."""
     gateway_secrets = {name for document in context.all(Gateway) for name in _gateway_secret_names(document)}

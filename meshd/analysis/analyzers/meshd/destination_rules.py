@@ -70,7 +70,7 @@ NOT_INHERITED: Final = Code(
 )
 
 
-@analyzer("meshd.Ejections", "outlier detection can eject at least one endpoint", NEVER_EJECTS, offline=True)
+@analyzer("meshd.Ejections", "outlier detection can eject at least one endpoint", NEVER_EJECTS, delayed=True)
 @for_each(DestinationRule)
 def ineffective_outlier_detection(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts with so few endpoints that the percentage is less than one of them."""
@@ -191,7 +191,7 @@ def _ignored_setting(document: Document, path: Path, setting: str, host: str, fi
     return finding_of(document, MERGED.problem(path, message))
 
 
-@analyzer("meshd.UnusedSubsets", "every subset has a route", SUBSET_UNUSED, offline=True)
+@analyzer("meshd.UnusedSubsets", "every subset has a route", SUBSET_UNUSED, delayed=True)
 def unused_subsets(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds subsets without a route, if other subsets of the host have routes."""
     passthrough = any(

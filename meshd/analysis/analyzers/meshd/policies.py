@@ -80,7 +80,7 @@ MESH_WIDE_KINDS: Final = (RequestAuthentication, ProxyConfig, *(kind.resource fo
 """Kinds whose selector in the root namespace applies to workloads of all namespaces."""
 
 
-@analyzer("meshd.Selectors", "selectors match workloads", SELECTS_NOTHING, ROOT_SELECTOR, offline=True)
+@analyzer("meshd.Selectors", "selectors match workloads", SELECTS_NOTHING, ROOT_SELECTOR, delayed=True)
 @for_each(*SELECTOR_FIELDS, *FOREIGN_SELECTOR_FIELDS)
 def check_selectors(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds selectors that match no known workload, and selectors in the root namespace that limit a policy to it."""

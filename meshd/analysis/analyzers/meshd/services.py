@@ -385,7 +385,7 @@ def _mesh_routes(context: AnalyzerContext) -> dict[str, NamedResource[VirtualSer
     }
 
 
-@analyzer("meshd.Endpoints", "services with routes have workloads", SERVICE_WITHOUT_ENDPOINTS, offline=True)
+@analyzer("meshd.Endpoints", "services with routes have workloads", SERVICE_WITHOUT_ENDPOINTS, delayed=True)
 def services_without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds services with routes that select no known workload."""
     if context.has_unreadable(*WORKLOAD_KINDS):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from meshd.analysis.analyzers.admission import unsupported_findings
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.remotes import RemoteClusters
 from meshd.app.control.kubernetes.store import own_cluster, server_for_access, server_for_url
@@ -64,7 +65,10 @@ async def serve_webhooks(
 
     secure = make_tls_handshaker(TlsContexts(identity, wall_clock=deps.wall_clock), settings.trust_domain)
     webhooks = Webhooks(
-        partial(proxy_settings, settings, components), deps.work, lambda: Controllers.of(documents(), settings.revision)
+        partial(proxy_settings, settings, components),
+        deps.work,
+        lambda: Controllers.of(documents(), settings.revision),
+        lambda document: unsupported_findings(document, documents()),
     )
 
     def loaded_settings() -> Sidecar | None:
