@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.abc import Connection
 from meshd.net.address import Address
+from meshd.net.owners import run_job
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.names import TCP_OFFER
@@ -90,7 +91,7 @@ class Upstream(Members):
         nursery = self.connector.nursery
         if nursery is not None:
             self.expect_tables()
-            nursery.start_soon(build_tables, self, None if at_once else self.connector.turns)
+            nursery.start_soon(run_job, build_tables, self, None if at_once else self.connector.turns)
 
     def requested_host(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
         """The host that the client selected, or None when the proxy selects one.

@@ -36,6 +36,7 @@ from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ClientConnection
 from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
@@ -336,7 +337,12 @@ class Connections:
             usage.connections += 1
             pool.connecting += 1
             wanted -= 1
-            nursery.start_soon(self._connect, host)
+            nursery.start_soon(
+                run_owned,
+                Contained(Owner.CONNECTION, "upstream", partial(self._fail_waiters, host)),
+                self._connect,
+                host,
+            )
 
     def _wanted(self, host: Host) -> int:
         """The number of further connections that would serve all waiting requests at once."""
@@ -439,10 +445,7 @@ class Connections:
                 extra={"host": host.name, "reason": str(error)},
             )
             self._share(host)
-            # All waiting requests fail together, as in Envoy. Each may be retried with another host.
-            while (waiter := pool.next_waiter()) is not None:
-                waiter.abort(error)
-            self._members.settle(host)
+            self._fail_waiters(host, error)
             return
         except BaseException:
             self._usage.connections -= 1
@@ -466,6 +469,12 @@ class Connections:
         connected = [each.base or each for each in self._members.hosts.values() if each.pool.open]
         if any(other.healthy and other is not (host.base or host) for other in connected):
             self._divert(host, "does not accept the connection in time")
+
+    def _fail_waiters(self, host: Host, error: Exception) -> None:
+        # All waiting requests fail together, as in Envoy. Each may be retried with another host.
+        while (waiter := host.pool.next_waiter()) is not None:
+            waiter.abort(error)
+        self._members.settle(host)
 
     def _keep(self, host: Host, pooled: PooledConnection) -> None:
         """A connection is open: give it to waiting requests."""
