@@ -27,6 +27,7 @@ from meshd.protocol.messages.proxy import (
     GENERATION_HEADER,
     MAX_BATCH_PARTS,
     MAX_REASON_LENGTH,
+    PAGE_HEADER,
     RECALL_HEADER,
     STATUS_HEADER,
     TAP_HEADER,
@@ -75,6 +76,8 @@ class PollResult:
     """A search for one recorded request (``protocol/messages/recorder.py``), b"" for none."""
     tap_queries: tuple[bytes, ...] = ()
     """Queries for the last requests, one for each client."""
+    page_queries: tuple[bytes, ...] = ()
+    """Queries for admin pages (``protocol/messages/admin.py``)."""
 
 
 class Poller:
@@ -224,7 +227,8 @@ class Poller:
         bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         quick = waits and not changed and trio.current_time() - started < limits.poll_interval
         recall_query = reply.headers.get(RECALL_HEADER) or b""
-        return PollResult(bundle, changed, quick, recall_query, tuple(reply.headers.get_all(TAP_HEADER)))
+        taps, pages = tuple(reply.headers.get_all(TAP_HEADER)), tuple(reply.headers.get_all(PAGE_HEADER))
+        return PollResult(bundle, changed, quick, recall_query, taps, pages)
 
     def status_headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Return headers with the present version and the supported snapshot format."""

@@ -49,7 +49,7 @@ from meshd.text import mask_unprintable
 
 if TYPE_CHECKING:
     from meshd.agent.leases import ControlPool
-    from meshd.agent.uploader import FindRecordedRequests
+    from meshd.agent.uploader import FetchPage, FindRecordedRequests
 
 log = logging.getLogger(__name__)
 
@@ -102,6 +102,7 @@ class Agent:
         self._pool: ControlPool | None = None
         self.recall: FindRecordedRequests | None = None
         """Finds recorded requests for operators; None: this proxy records none."""
+        self.fetch_page: FetchPage | None = None
         self.on_joined: Callable[[], None] = lambda: None
         """Called once, when the proxy has its identity, and before it is registered."""
         self.on_registered: Callable[[], None] = lambda: None
@@ -387,8 +388,8 @@ class Agent:
                     self._report_version()
                 if result.bundle_version:
                     await self._enrolment.refresh_bundle(channel, result.bundle_version)
-                if self.recall is not None and (result.recall_query or result.tap_queries):
-                    await self._upload_records(channel, result, self.recall)
+                if result.recall_query or result.tap_queries or result.page_queries:
+                    await self._answer_queries(channel, result)
                 self._contact.worked("poll", REJOIN_ACTIVITY)
                 failures = 0
             except EXPECTED_ERRORS as error:
@@ -444,10 +445,15 @@ class Agent:
         self._contact.worked("registration")
         return True
 
-    async def _upload_records(self, channel: Channel, result: PollResult, recall: FindRecordedRequests) -> None:
+    async def _answer_queries(self, channel: Channel, result: PollResult) -> None:
         # This is rarely necessary.
         from meshd.agent import uploader
 
+        if self.fetch_page is not None:
+            for query in result.page_queries:
+                await uploader.upload_page(channel, query, self.fetch_page)
+        if (recall := self.recall) is None:
+            return
         if result.recall_query:
             await uploader.upload_recorded_request(channel, result.recall_query, recall)
         for query in result.tap_queries:

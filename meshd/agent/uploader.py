@@ -1,15 +1,18 @@
-"""Sends recorded requests of this proxy to the control plane when an operator asks for them."""
+"""Sends recorded requests and admin pages of this proxy to the control plane when an operator asks for them."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+import base64
+import zlib
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 import trio
 
 from meshd.agent.client import Channel, ControlPlaneRequest, fill_message
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import read
+from meshd.protocol.messages.admin import MAX_PACKED_PAGE_SIZE, PageQuery, PageResult
+from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.recorder import (
     MAX_RECALL_RECORDS,
     FoundRequest,
@@ -22,6 +25,8 @@ from meshd.protocol.snapshot.codec import cached_codec
 
 FindRecordedRequests = Callable[[Mapping[str, str]], Awaitable[Sequence[Mapping[str, Any]]]]
 """Returns the recorded requests, the newest first. The filters and fields are those of ``telemetry/recorder/json.py``."""
+FetchPage = Callable[[str, str], Awaitable[Iterable[bytes]]]
+"""Returns the admin page for a path and a query, or raises ``ConfigError``."""
 
 TIMEOUT = 2.0
 """Seconds for searching, and for sending. The operator waits no longer, and the next poll waits in the meantime."""
@@ -67,3 +72,27 @@ async def upload_latest_requests(channel: Channel, header: bytes, recall: FindRe
 def _decode_records(kind: type[T], records: Sequence[Mapping[str, Any]]) -> tuple[T, ...]:
     codec = cached_codec(cast("Hashable", kind), lenient=True)
     return tuple(codec.read(dict(record), "requests") for record in records)
+
+
+async def upload_page(channel: Channel, header: bytes, fetch_page: FetchPage) -> None:
+    """Respond to a query for an admin page. ``header`` is the value of ``PAGE_HEADER``."""
+    try:
+        query = read(PageQuery, header)
+    except ConfigError:
+        return
+    hint = f"read it at the proxy, as with `pilot-agent request GET {query.page}`"
+    result = PageResult(query.number, problem=f"the page is too large: {hint}")
+    with trio.move_on_after(TIMEOUT):
+        try:
+            compressor, packed = zlib.compressobj(), b""
+            for piece in await fetch_page(query.page, query.query):
+                packed += compressor.compress(piece)
+                if len(packed) > MAX_PACKED_PAGE_SIZE:
+                    break
+                await trio.lowlevel.checkpoint()
+            packed += compressor.flush()
+            if len(packed) <= MAX_PACKED_PAGE_SIZE:
+                result = PageResult(query.number, base64.b64encode(packed).decode())
+        except ConfigError as error:
+            result = PageResult(query.number, problem=str(error))
+    await channel.request(ControlPlaneRequest(b"POST", "/v1/page-results", write(result), timeout=TIMEOUT))

@@ -275,6 +275,8 @@ class GatewaySettings(ProxySettings):
     """Used in addition to ``config``."""
     acme: AcmeSettings | None = None
     """Orders the certificates of servers that name none; None: they need one."""
+    istio_metrics: ListenAddress = attrs.field(default=ListenAddress(None), kw_only=True)
+    """A second address for the metrics and the readiness, as Istio's agent has it."""
     published: str = ""
     """The resources of ``--publish`` as YAML. They apply in addition to ``config``."""
     topology: GatewayTopology | None = None

@@ -13,6 +13,7 @@ from meshd.app.settings import (
     LETS_ENCRYPT,
     AcmeSettings,
     GatewaySettings,
+    ListenAddress,
     MeshFiles,
     PortMap,
     Workload,
@@ -34,6 +35,14 @@ PortsOption = Annotated[
         parser=parsers.port_map,
         metavar="N=ADDR",
         help="The address to listen at for a port of a Gateway, as in 80=:8080 (repeatable).",
+    ),
+]
+IstioMetricsOption = Annotated[
+    ListenAddress | None,
+    parsers.address_option(
+        "--istio-metrics",
+        help="Serve the metrics and /healthz/ready here too, as Istio's agent does. Pods get :15020.",
+        show_default="off",
     ),
 ]
 NameOption = Annotated[str, parsers.name_option("--name", help="The name of the gateway's workload.")]
@@ -113,6 +122,7 @@ def gateway(
     service_account: shared.ServiceAccountOption = "",
     label: shared.LabelsOption = None,
     proxy_config: ProxyConfigOption = "",
+    istio_metrics: IstioMetricsOption = None,
     acme_flags: AcmeFlags,
     proxy_flags: shared.ProxyFlags,
 ) -> None:
@@ -151,6 +161,7 @@ def gateway(
         mesh=MeshFiles(mesh_config, mesh_networks),
         acme=acme,
         published=published,
+        istio_metrics=istio_metrics or ListenAddress(None),
     )
     from meshd.app.proxy.gateway import run
 

@@ -112,8 +112,15 @@ def normalize_arguments(words: list[str]) -> list[str]:
     if first == "help":
         words = [*words[1:], "--help"]
     if first.startswith("-") and first not in GLOBAL_FLAGS and "--" not in words:
-        index = next((index for index, word in enumerate(words) if word in COMMANDS or word in ALIASES), 0)
+        names = {*COMMANDS, *ALIASES, "kube-inject", "experimental", "x"}
+        # A namespace may have the name of a command.
+        indexes = (i for i, word in enumerate(words) if word in names and words[i - 1] not in {"-n", "--namespace"})
+        index = next(indexes, 0)
         words = words[index:] + words[:index]
+    if words and words[0] not in {*COMMANDS, *ALIASES, *GLOBAL_FLAGS}:
+        from meshd.cli.istioctl import translate
+
+        words = translate(words, COMMANDS)
     return [ALIASES.get(word, word) for word in words[:1]] + words[1:]
 
 

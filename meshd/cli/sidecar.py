@@ -169,8 +169,8 @@ class IntegrationFlags(NamedTuple):
         ListenAddress | None,
         parsers.address_option(
             "--istio-agent",
-            help="Serve /healthz/ready and /quitquitquit at this address too, for scripts that expect Istio's agent. "
-            "Injection sets 127.0.0.1:15020.",
+            help="Serve metrics, /healthz/ready and /quitquitquit here too, for scripts that expect Istio's agent. "
+            "Injection sets 127.0.0.1:15020. The first two are also served at this port of $POD_IP.",
             show_default="off",
         ),
     ] = None

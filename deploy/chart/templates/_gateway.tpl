@@ -172,7 +172,7 @@ spec:
         # The container waits until this key exists.
         - name: MESHD_GATEWAY_CA_HASH
           valueFrom: {configMapKeyRef: {name: {{ $name }}, key: MESHD_GATEWAY_CA_HASH}}
-        {{- $paths := dict "HOME" "/var/lib/meshd" "MESHD_RUNTIME_DIR" "/var/lib/meshd/run" }}
+        {{- $paths := dict "HOME" "/var/lib/meshd" "MESHD_RUNTIME_DIR" "/var/lib/meshd/run" "MESHD_GATEWAY_ISTIO_METRICS" (quote ":15020") }}
         {{- $fields := dict "POD_NAMESPACE" "metadata.namespace" "SERVICE_ACCOUNT" "spec.serviceAccountName" "POD_IP" "status.podIP" "NODE_NAME" "spec.nodeName" }}
         {{- $_ := set $fields "MESHD_GATEWAY_PROXY_CONFIG" (quote "metadata.annotations['proxy.istio.io/config']") }}
         {{- include "meshd.env" (list $paths $fields $values.env) }}

@@ -32,7 +32,13 @@ from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import APP_PORT, selects
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import matches_workload_name, service_aliases, without_spiffe
+from meshd.config.model.hosts import (
+    POD_SUFFIXES,
+    matches_pod_name,
+    matches_workload_name,
+    service_aliases,
+    without_spiffe,
+)
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import NodeStatus
@@ -68,6 +74,13 @@ def find_workload(config: MeshConfiguration, name: str, namespace: str) -> Known
     described = [each for each in config.pods.everything if each.document is not None]
     if (identity := without_spiffe(name)) != name:
         return next((each for each in described if f"{each.namespace}/{account_of(each)}" == identity), None)
+    if POD_SUFFIXES.get(name.partition("/")[0]):
+        for each in described:
+            if (each.namespace == namespace or name.endswith(f".{each.namespace}")) and (
+                matches_pod_name(name, each.name, each.namespace)
+                or matches_workload_name(name, each.name, each.namespace, each.name.rpartition(".")[0])
+            ):
+                return each
     namespace, bare_name = name.split("/", 1) if "/" in name else (namespace, name)
     for each in described:
         if each.namespace == namespace and each.name == bare_name:

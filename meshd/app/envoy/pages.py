@@ -198,6 +198,8 @@ class EnvoyAdminPages:
         """Admin pages that Envoy serves, not the supervisor."""
         return {
             STATS: Action(self.metrics),
+            "/stats": Action(lambda query: self._page("/stats", query)),
+            "/drain_listeners": Action(self._drain_listeners, changes=True),
             "/clusters": Action(lambda query: self._page("/clusters", query)),
             "/listeners": Action(lambda query: self._page("/listeners", query)),
             "/config_dump": Action(self.config_dump),
@@ -225,6 +227,13 @@ class EnvoyAdminPages:
         plain = cached_codec(Snapshot).write(live.snapshot)
         dump = {"version": live.snapshot.version, "snapshot": plain, **json.loads(page.body)}
         return json_page(dump)
+
+    async def _drain_listeners(self, query: Query) -> Page:
+        # As in meshd's own proxy, a graceful drain closes no port.
+        is_done = await self._admin.post(
+            "/drain_listeners", {**query, "skip_exit": ""} if "graceful" in query else query
+        )
+        return Page(b"OK\n") if is_done else Page(b"Envoy has not begun to drain\n", 503)
 
     async def _page(self, path: str, query: Query) -> Page:
         try:

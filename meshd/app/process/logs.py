@@ -98,8 +98,10 @@ def set_up(settings: Logging, stream: TextIO | None = None, *, always: Mapping[s
 
 
 def set_level(level: str) -> None:
-    """Set the log level of meshd."""
-    logging.getLogger("meshd").setLevel(level.upper())
+    """Set the log level of meshd. Those of single modules may follow, as in ``info,meshd.agent:debug``."""
+    for each in level.split(","):
+        name, _, value = each.rpartition(":")
+        logging.getLogger(name or "meshd").setLevel(value.upper())
 
 
 def set_config_version(version: str) -> None:

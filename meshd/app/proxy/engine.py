@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from meshd.app.limits import Limits
 from meshd.app.process.resources import release_memory, resident_bytes
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.proxy.rbac_log import RBAC_LOG
 from meshd.certs.spiffe.svid import IdentitySource
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
@@ -56,6 +57,7 @@ def make_engine(
             memory=Memory(used=resident_bytes, shrink=release_memory),
             secret=lambda name: "" if (secret := secrets.get(name)) is None else secret.key_pem,
             in_thread=deps.work,
+            observers=(*fields.pop("observers", ()), RBAC_LOG),
             **fields,
         )
     )

@@ -186,5 +186,6 @@ def run(settings: GatewaySettings) -> None:
     settings = discovery.with_joined_settings(settings, os.environ)
     role = GatewayRole(settings, empty)
     identity = ProcessIdentity("gateway", settings.workload.namespace, settings.workload.service)
-    program = RestartableProgram(Proxy(settings, role), identity, takeover=settings.takeover, node=role.node)
+    proxy = Proxy(settings, role, istio_metrics=settings.istio_metrics)
+    program = RestartableProgram(proxy, identity, takeover=settings.takeover, node=role.node)
     run_proxy(program, settings)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -31,6 +31,7 @@ from meshd.net.linux import require_linux
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
+    STATS,
     Action,
     Admin,
     Page,
@@ -38,6 +39,7 @@ from meshd.proxy.admin.server import (
     allowed_hosts,
     health_server,
     json_page,
+    metrics_page,
     metrics_server,
     ready_page,
 )
@@ -123,6 +125,8 @@ class Proxy:
     """The role's pages of the health port."""
     istio_agent: ListenAddress = ListenAddress(None)
     """The address for the pages that scripts request from Istio's agent."""
+    istio_metrics: ListenAddress = ListenAddress(None)
+    """The address for those of them that change nothing. Other machines can reach it."""
     application_unready_reason: Callable[[], str] = lambda: ""
     """Why the application beside the proxy cannot handle requests."""
     on_ejection: Callable[[str, str, Ejection | None], None] = attrs.field(default=ignore_ejection, init=False)
@@ -146,6 +150,7 @@ class Proxy:
     _log_writer: LogWriter | None = attrs.field(default=None, init=False)
     _server_addresses: dict[str, str] = attrs.field(factory=dict, init=False)
     """The addresses of the small servers, by flag."""
+    _admin_server: PageServer | None = attrs.field(default=None, init=False)
     _counter: OnDemandCallCounter | None = attrs.field(default=None, init=False)
     _metrics: ProcessMetrics | None = attrs.field(default=None, init=False)
     _certificate_metrics: ServedCertificateMetrics | None = attrs.field(default=None, init=False)
@@ -396,6 +401,14 @@ class Proxy:
         assert self.engine is not None
         return await recorded_requests(self._data_plane, self.engine, query)
 
+    async def fetch_page(self, path: str, query: str) -> Iterable[bytes]:
+        """An admin page for the control plane; see ``Agent.fetch_page``."""
+        assert self._admin_server is not None
+        page = await self._admin_server.page(path, query)
+        if page.status != 200:
+            raise ConfigError(b"".join(page.pieces).decode(errors="replace").strip())
+        return page.pieces
+
     def _adapt(self, snapshot: Snapshot) -> Snapshot:
         """Add the settings of this process to a snapshot: the role's ports, and JSON for the access log."""
         snapshot = self.role.adapt(snapshot)
@@ -534,14 +547,15 @@ class Proxy:
             return feed.waiting_for() or (data_plane or engine).ready.reason or self.listener_problem
 
         def set_level(level: str) -> None:
+            if self.settings.envoy and "," in level:
+                raise ConfigError("with --envoy, only one level for all loggers can be set")
             logs.set_level(level)
             if data_plane is not None:
                 data_plane.set_level(level)
 
-        admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, unready_reason)
-        overrides = {}
-        if data_plane is not None:
-            overrides = {**data_plane.pages(), "/drain": Action(partial(_drain_page, data_plane), changes=True)}
+        level = self.settings.logging.level
+        admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, unready_reason, level)
+        overrides = self._admin_pages(admin, feed, started)
         with_application = Action(lambda _query: ready_page(unready_reason() or self.application_unready_reason()))
         health_pages = {**self.health_pages(deps), "/healthz/application": with_application}
         timers = deps.timers
@@ -558,12 +572,8 @@ class Proxy:
             ("health", self.settings.health, health_server(unready_reason, timers, more=health_pages)),
             ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, overrides=overrides)),
         ]
-        if self.istio_agent.address is not None:
-            pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}
-            names = allowed_hosts(self.istio_agent.address, deps.hostname)
-            servers.append(
-                ("istio-agent", self.istio_agent, health_server(unready_reason, timers, more=pages, names=names))
-            )
+        self._admin_server = servers[0][2]
+        servers += self._agent_servers(deps, admin, health_pages.get(STATS) or overrides.get(STATS))
         scraping = self.settings.scraping
         for _, _, server in servers if scraping.localhost_only else ():
             server.restrict_metrics()
@@ -583,6 +593,47 @@ class Proxy:
                 bound.append((server, listener))
                 self._server_addresses[flag] = str(listener.address)
         return bound
+
+    def _admin_pages(self, admin: Admin, feed: Feed, started: float) -> dict[str, Action]:
+        """The pages that the engine alone cannot serve."""
+        data_plane = self._data_plane
+        own = {} if data_plane is None else data_plane.pages()
+
+        async def envoy_page(path: str, query: Mapping[str, str]) -> Page:
+            from meshd.app.proxy.envoy_pages import EnvoyPages
+
+            uptime, workers = int(trio.current_time() - started), 1 if data_plane is None else data_plane.count
+            return await EnvoyPages(admin.engine, feed, own, uptime, workers, not admin.ready()).page(path, query)
+
+        pages = {path: Action(partial(envoy_page, path)) for path in ("/stats", "/server_info", "/secrets")}
+        if data_plane is None:
+            return pages
+
+        async def drain_listeners(query: Mapping[str, str]) -> Page:
+            if query.keys().isdisjoint({"graceful", "inboundonly"}):
+                return await _drain_page(data_plane, query)
+            if "graceful" not in query:
+                data_plane.stop_inbound()
+            return await own["/drain_listeners"].page(query)
+
+        return {
+            **(pages | own if self.settings.envoy else own | pages),
+            "/drain": Action(partial(_drain_page, data_plane), changes=True),
+            "/drain_listeners": Action(drain_listeners, changes=True),
+        }
+
+    def _agent_servers(
+        self, deps: ProcessDependencies, admin: Admin, metrics: Action | None
+    ) -> Iterator[tuple[str, ListenAddress, PageServer]]:
+        """The servers at the port of Istio's agent. The one for other machines has no page that changes something."""
+        metrics = metrics or Action(lambda _query: metrics_page(self.registry()))
+        pages = {} if self.settings.stats.address is None else {STATS: metrics, "/metrics": metrics}
+        if self.istio_agent.address is not None:
+            more = {**pages, "/quitquitquit": Action(admin.quitquitquit, changes=True)}
+            names = allowed_hosts(self.istio_agent.address, deps.hostname)
+            yield "istio-agent", self.istio_agent, health_server(admin.ready, deps.timers, more=more, names=names)
+        if self.istio_metrics.address is not None:
+            yield "istio-metrics", self.istio_metrics, health_server(admin.ready, deps.timers, more=pages)
 
     async def _status(self, started: float) -> Page:
         """The admin interface's page for `meshd check`."""

@@ -467,6 +467,7 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
         pages=role.pages(),
         health_pages=health_pages,
         istio_agent=settings.istio_agent,
+        istio_metrics=_agent_port_of_pod(settings, os.environ.get("POD_IP", "")),
     )
     if settings.captured:
         role.apply = proxy.apply
@@ -481,6 +482,14 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
         node=role.node,
     )
     return Sidecar(role, proxy, program)
+
+
+def _agent_port_of_pod(settings: SidecarSettings, pod_address: str) -> ListenAddress:
+    """Monitoring agents read the metrics at the address of the pod, with the port of Istio's agent."""
+    agent = settings.istio_agent.address
+    if agent is None or not is_loopback(agent.host) or not is_ip_literal(pod_address) or pod_address == agent.host:
+        return ListenAddress(None)
+    return ListenAddress(Address(pod_address, agent.port), explicit=True)
 
 
 def run(settings: SidecarSettings) -> None:

@@ -105,6 +105,8 @@ class WorkerAdminPages:
         """Admin pages that the workers serve, not the supervisor."""
         return {
             "/stats/prometheus": Action(self.metrics),
+            "/stats": Action(self._statistics),
+            "/drain_listeners": Action(self._drain_listeners, changes=True),
             "/clusters": Action(partial(self._merged, "/clusters")),
             "/listeners": Action(partial(self._merged, "/listeners")),
             messages.REQUESTS_PATH: Action(self.requests),
@@ -114,6 +116,14 @@ class WorkerAdminPages:
         """The metrics of all workers on one page, up to now."""
         await self._fetch_pages("/stats")
         return metrics_page(self._engine.deps.registry)
+
+    async def _statistics(self, _query: Query) -> Page:
+        """One piece of JSON from each worker, which ``app/proxy/envoy_pages.py`` merges."""
+        return Page([each for each in await self._fetch_pages("/statistics") if each])
+
+    async def _drain_listeners(self, query: Query) -> Page:
+        await self._fetch_pages(f"/drain_listeners?{urlencode(query)}")
+        return Page(b"OK\n")
 
     async def requests(self, query: Query) -> Page:
         """The last requests of all workers; see ``Admin.requests``."""

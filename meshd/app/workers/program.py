@@ -324,6 +324,13 @@ class Worker:
             body = self._admin.clusters(query).body
         elif path == "/listeners":
             body = self._admin.listeners(query).body
+        elif path == "/statistics":
+            from meshd.proxy.admin.stats import engine_statistics
+
+            body = json.dumps(dict(engine_statistics(self._engine))).encode()
+        elif path.startswith("/drain_listeners?"):
+            switches = dict(parse_qsl(path.partition("?")[2], keep_blank_values=True))
+            body = (await self._admin.drain_listeners(switches)).body
         elif path == messages.CALLS_PATH:
             from meshd.telemetry.calls.file import write_calls
 

@@ -28,7 +28,7 @@ class SidecarFlags(NamedTuple):
 
     proxy_image: Annotated[
         str, typer.Option("--proxy-image", metavar="IMAGE", help="The container image of the sidecar.")
-    ]
+    ] = ""
     ca_hash: Annotated[
         str,
         typer.Option(
@@ -36,7 +36,15 @@ class SidecarFlags(NamedTuple):
             metavar="SHA256",
             help="The hash of the control plane's root certificate. `meshd control` logs it.",
         ),
-    ]
+    ] = ""
+    webhook: Annotated[
+        bool,
+        typer.Option(
+            "--webhook",
+            help="Only mark the pods, so that the cluster's webhook adds their sidecars. It replaces --proxy-image and "
+            "--ca-hash. `meshd kube-inject` sets it.",
+        ),
+    ] = False
     control: Annotated[
         str,
         typer.Option(
@@ -70,6 +78,9 @@ def inject(*, file: FilesOption, flags: SidecarFlags) -> None:
 
     Example: meshd inject -f shop.yaml --proxy-image example.com/meshd:1 --ca-hash sha256:... | kubectl apply -f -
     """
+    for flag, value in (("--proxy-image", flags.proxy_image), ("--ca-hash", flags.ca_hash)):
+        if bool(value) == flags.webhook:
+            raise typer.BadParameter("give either --proxy-image and --ca-hash, or --webhook", param_hint=flag)
     from meshd.cli.inject.manifests import inject_files
     from meshd.control.kubernetes.injection.pod import Sidecar
 

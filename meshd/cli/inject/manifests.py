@@ -13,7 +13,7 @@ import yaml
 
 from meshd.config.model.discovery.kubernetes import TEMPLATES
 from meshd.control.kubernetes.injection.pod import Sidecar, inject, injection_warnings
-from meshd.control.kubernetes.injection.selection import INJECT, injection_skip_reason, object_at
+from meshd.control.kubernetes.injection.selection import INJECT, PROXY, find_container, injection_skip_reason, object_at
 from meshd.errors import UNUSABLE, ConfigError, StartError
 
 PodChange = Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]
@@ -26,6 +26,7 @@ def inject_files(files: Iterable[Path], sidecar: Sidecar, *, warn: Callable[[str
     Args:
         files: ``-`` is standard input.
         sidecar: With ``ambient``, the labels of ambient mode count, those of pods and of the Namespaces before them.
+            Without an image, the pods are marked for the webhook.
         warn: Gets a text for each resource without a sidecar.
 
     Raises:
@@ -96,4 +97,13 @@ def _inject_pod(
     name = object_at(document, "metadata", "name") or ""
     for warning in injection_warnings(pod, is_tproxy=sidecar.defaults_to_tproxy(pod)):
         warn(f"{document['kind']} {name}: {warning}")
-    return inject(pod, sidecar, str(name))
+    return inject(pod, sidecar, str(name)) if sidecar.image else _marked_for_webhook(pod)
+
+
+def _marked_for_webhook(pod: Mapping[str, Any]) -> dict[str, Any]:
+    """The image ``auto`` does not exist, so a pod that the webhook skips never starts without its sidecar."""
+    metadata, spec = object_at(pod, "metadata"), pod["spec"]
+    if not find_container(spec, PROXY):
+        placeholder = {"name": PROXY, "image": "auto"}
+        spec = {**spec, "initContainers": [placeholder, *(spec.get("initContainers") or ())]}
+    return {**pod, "metadata": {**metadata, "labels": {**object_at(metadata, "labels"), INJECT: "true"}}, "spec": spec}

@@ -210,6 +210,7 @@ ControlOrConsoleOption = Annotated[
     ),
 ]
 NamespaceOption = Annotated[str, parsers.namespace_option(help="Namespace of the workload.")]
+ProxyNamespaceOption = Annotated[str | None, parsers.namespace_option(help="Only proxies of this namespace.")]
 FilesOption = Annotated[
     list[Path] | None,
     typer.Option(
@@ -405,3 +406,8 @@ def _group_values(declared: Iterable[Parameter], values: dict[str, Any]) -> dict
         else values[each.name]
         for each in declared
     }
+
+
+def in_namespace(proxy: str, namespace: str | None) -> str:
+    """The name of a proxy with the value of ``--namespace``."""
+    return f"{proxy.removesuffix(f'.{namespace}')}.{namespace}" if namespace else proxy

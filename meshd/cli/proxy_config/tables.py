@@ -117,3 +117,29 @@ KINDS: Final[Mapping[str, tuple[Callable[[Snapshot], Iterator[Row]], tuple[str, 
     "secrets": (secret_rows, ("name", "version")),
 }
 """The parts of the configuration: their rows, and the columns of the table."""
+
+
+def _equals(column: str) -> Callable[[Row, str], bool]:
+    return lambda row, value: str(row[column]).lower() == value.lower()
+
+
+FILTERS: Final[Mapping[str, Mapping[str, Callable[[Row, str], bool]]]] = {
+    "listeners": {
+        "port": _equals("port"),
+        "direction": _equals("direction"),
+        "address": lambda row, value: row["address"] == value or row["name"].startswith(f"{value}_"),
+    },
+    "routes": {"name": _equals("table")},
+    "clusters": {
+        "port": lambda row, value: f"|{value}|" in row["name"],
+        "subset": _equals("subset"),
+        "fqdn": lambda row, value: value in row["name"],
+        "direction": lambda row, value: row["name"].startswith(f"{value}|"),
+    },
+    "endpoints": {
+        "cluster": _equals("cluster"),
+        "port": lambda row, value: row["address"].endswith(f":{value}"),
+        "address": lambda row, value: row["address"].rpartition(":")[0].strip("[]") == value,
+    },
+}
+"""For each part, the flags that select rows, as in istioctl."""

@@ -18,9 +18,12 @@ def proxy_status(
     proxies: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[PROXY]...", help="Show only these services or workloads: reviews, reviews-v1.", show_default="all"
+            metavar="[PROXY]...",
+            help="Show only these services, workloads or pods: reviews, deploy/reviews-v1.",
+            show_default="all",
         ),
     ] = None,
+    namespace: shared.ProxyNamespaceOption = None,
     console: shared.ConsoleOption = "",
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
@@ -40,7 +43,8 @@ def proxy_status(
     control = shared.control_of(console, control)
     from meshd.cli.proxy_status.rows import proxy_rows
 
-    rows, hosts_without_proxy = proxy_rows(control, proxies or ())
+    rows, hosts_without_proxy = proxy_rows(control, [shared.in_namespace(each, namespace) for each in proxies or ()])
+    rows = [row for row in rows if not namespace or row["name"].endswith(f".{namespace}")]
     if output == "table":
         now = wall_clock()
         rows = [_table_row(row, now) for row in rows]

@@ -242,13 +242,44 @@ def without_spiffe(name: str) -> str:
     return name if match is None else f"{match['namespace']}/{match['account']}"
 
 
+_GENERATED = "[bcdfghjklmnpqrstvwxz2456789]"
+"""The characters with which Kubernetes completes names."""
+MAX_POD_PREFIX_LENGTH = 58
+"""Kubernetes shortens a name to this length, and adds five characters."""
+POD_SUFFIXES = {
+    **dict.fromkeys(("", "po", "pod", "pods"), ""),
+    **dict.fromkeys(("deploy", "deployment", "deployments"), f"-{_GENERATED}{{4,10}}-{_GENERATED}{{5}}"),
+    **dict.fromkeys(("ds", "daemonset", "rs", "replicaset", "job"), f"-{_GENERATED}{{5}}"),
+    **dict.fromkeys(("sts", "statefulset"), "-[0-9]+"),
+}
+"""By kubectl's word for a kind: what the names of its pods have after its own name."""
+
+
+def matches_pod_name(typed: str, pod: str, namespace: str) -> bool:
+    """Whether ``POD`` or ``KIND/NAME``, each with an optional ``.NAMESPACE``, means this pod."""
+    kind, _, name = typed.removeprefix(f"{namespace}/").rpartition("/")
+    name, suffix = name.removesuffix(f".{namespace}"), POD_SUFFIXES.get(kind.removesuffix(".apps"))
+    if suffix is None or not name:
+        return False
+    if _GENERATED in suffix and len(pod) == MAX_POD_PREFIX_LENGTH + 5 and "." not in name[MAX_POD_PREFIX_LENGTH:]:
+        name, suffix = f"{name}-"[:MAX_POD_PREFIX_LENGTH], f"({_GENERATED}{{4,10}}-)?{_GENERATED}+"
+    return pod.startswith(name) and re.fullmatch(suffix, pod[len(name) :]) is not None
+
+
+def matches_pod_of_proxy(typed: str, node: str, namespace: str) -> bool:
+    """The same for the pod in a proxy's name ``VERSION.POD.PORT``. Both a version and a pod may have dots."""
+    *parts, port = node.split(".")
+    pods = (".".join(parts[start:]) for start in range(1, len(parts)))
+    return port.isdigit() and any(matches_pod_name(typed, pod, namespace) for pod in pods)
+
+
 def matches_workload_name(typed: str, name: str, namespace: str, *others: str, service_account: str = "") -> bool:
     """Whether a name means this workload.
 
     Args:
         typed: A name, or its beginning up to a hyphen or dot: ``reviews``, ``reviews-v1``. The namespace may be before it
             (``default/reviews-v1``) or after it (``reviews.default``, or the full host). Or the SPIFFE ID of its
-            service account.
+            service account, or its pod (``matches_pod_name``).
         name: The name of the workload.
         namespace: Its namespace.
         others: Its other names, such as the name in ``meshd proxy-status``.
@@ -256,8 +287,13 @@ def matches_workload_name(typed: str, name: str, namespace: str, *others: str, s
     """
     if (identity := without_spiffe(typed)) != typed:
         return identity == f"{namespace}/{service_account}"
+    if any(matches_pod_of_proxy(typed, each, namespace) for each in (name, *others)):
+        return True
     prefix, slash, bare = typed.rpartition("/")
     bare = bare.partition(".svc.")[0].removesuffix(f".{namespace}")
+    if prefix != namespace and POD_SUFFIXES.get(prefix):
+        # A workload has the name of its Deployment, also if its pods have other host names.
+        return bare == name
     if not bare or (slash and prefix != namespace):
         return False
     if service_account:

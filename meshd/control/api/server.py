@@ -23,6 +23,7 @@ from cryptography import x509
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.api.context import ApiContext, ApiLimits
 from meshd.control.api.operator.handlers import OperatorApiHandlers
+from meshd.control.api.operator.pages import ProxyPages
 from meshd.control.api.operator.recorder import RecordedRequestSearch, RecordedRequestWatch
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.proxy.handlers import ProxyApi
@@ -121,6 +122,7 @@ class ControlApi:
             **self.operator_handlers.handlers,
             **RecordedRequestSearch(context, polling).routes,
             **self.request_watch.routes,
+            **ProxyPages(context, polling).routes,
             **self.graph.routes,
             **self._routes_of_calls(),
             **context.routes,

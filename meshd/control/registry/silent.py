@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.config.model.hosts import service_aliases, service_host
+from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
 from meshd.control.autosave import load_json, save_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
@@ -175,6 +175,9 @@ class SilentNodes:
 
 def _matches_name(node: NodeStatus, name: str, namespace: str) -> bool:
     if bool(node.service) and name.lower() in service_aliases(service_host(node.service, node.namespace), namespace):
+        return True
+    is_in_namespace = namespace == node.namespace or name.endswith(f".{node.namespace}")
+    if is_in_namespace and matches_pod_of_proxy(name, node.name, node.namespace):
         return True
     space, slash, bare = name.rpartition("/")
     if not slash:

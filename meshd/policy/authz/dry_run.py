@@ -16,7 +16,7 @@ from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules
 from meshd.protocol.snapshot.filters import WatchedPolicy
-from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.telemetry.metrics.prometheus import Counter, Family, Registry
 
 HTTP_FILTER: Final = "envoy.filters.http.rbac"
@@ -24,6 +24,8 @@ NETWORK_FILTER: Final = "envoy.filters.network.rbac"
 COMMON: Final = "envoy.common"
 HINT: Final = "access_log_hint"
 """The name of the mark for requests that match an AUDIT rule."""
+MAX_COUNTED_PORTS: Final = 16
+"""Ports with a metric of their own, as in Istio. Clients choose the port, so there must be a limit."""
 
 
 class _DryRunRules:
@@ -35,14 +37,14 @@ class _DryRunRules:
         self._find = find_first([rule.entry for rule in rules])
         self._allowed, self._denied = counters
         prefix = f"istio_dry_run_{action.lower()}_shadow_"
-        self._result_key, self._policy_key = f"{prefix}engine_result", f"{prefix}effective_policy_id"
+        self.result_key, self._policy_key = f"{prefix}engine_result", f"{prefix}effective_policy_id"
 
     def evaluate(self, subject: Subject, *, already_counted: bool) -> dict[str, str | bool]:
         """The decision that these policies would make."""
         rule = self._find(subject)
         denied = (rule is not None) == (self.action == "DENY")
         (self._denied if denied else self._allowed).value += not already_counted
-        metadata: dict[str, str | bool] = {self._result_key: "denied" if denied else "allowed"}
+        metadata: dict[str, str | bool] = {self.result_key: "denied" if denied else "allowed"}
         if rule is not None:
             metadata[self._policy_key] = rule.name
         return metadata
@@ -60,6 +62,8 @@ class DryRunAuthorization:
     ) -> None:
         """``decisions``: the counter for decisions of normal policies."""
         self._name = HTTP_FILTER if http else NETWORK_FILTER
+        self._registry = registry
+        self._by_port: dict[int, Family[Counter]] = {}
         rules: dict[str, tuple[Rule, ...]] = {}
         for each in watched:
             compiled = compile_rules((each.policy,), http=http, denies=each.action != "ALLOW")
@@ -107,7 +111,19 @@ class DryRunAuthorization:
         for action, dry_run in self._dry_runs.items():
             if not (denied and action == "ALLOW"):
                 results.update(dry_run.evaluate(subject, already_counted=already_counted))
+                if self._name == HTTP_FILTER and subject.connection.direction is Direction.INBOUND:
+                    self._count_at_port(subject.connection.destination_port, action, str(results[dry_run.result_key]))
         return metadata
+
+    def _count_at_port(self, port: int, action: str, result: str) -> None:
+        if port not in self._by_port and len(self._by_port) < MAX_COUNTED_PORTS:
+            self._by_port[port] = self._registry.counter(
+                f"envoy_http_inbound_0_0_0_0_{port}_rbac",
+                "Decisions of AuthorizationPolicies in dry run at one port.",
+                ("authz_dry_run_action", "authz_dry_run_result"),
+            )
+        if port in self._by_port:
+            self._by_port[port].labels(action.lower(), result).inc()
 
     def explain(self, subject: Subject, record: Recorder) -> None:
         """Report every rule and its effect to a recorder."""

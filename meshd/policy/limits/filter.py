@@ -13,7 +13,12 @@ from typing import Final
 from meshd.errors import ResponseFlag
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext
-from meshd.policy.limits.metrics import dry_run_requests_counter, policy_name, rate_limited_requests_counter
+from meshd.policy.limits.metrics import (
+    dry_run_requests_counter,
+    local_limit_counters,
+    policy_name,
+    rate_limited_requests_counter,
+)
 from meshd.policy.limits.rules import CompiledLimit, Limits, compile_limits, dry_run_log_metadata, seconds_to_wait
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.protocol.snapshot.matches import Recorder
@@ -31,7 +36,7 @@ ENVOY_NAME: Final = "envoy.filters.http.local_ratelimit"
 class RateLimiter:
     """The head filter with all rate limits of a proxy."""
 
-    __slots__ = ("_adds_headers", "_compiled_limits", "_dry_run", "_limits", "_refused", "decides_only")
+    __slots__ = ("_adds_headers", "_compiled_limits", "_counters", "_dry_run", "_limits", "_refused", "decides_only")
 
     def __init__(self, specification: RateLimits, context: FilterContext) -> None:
         """Find the existing counters, or start with empty ones.
@@ -47,21 +52,22 @@ class RateLimiter:
         if any(each.limit.dry_run for each in compiled_limits):
             self._dry_run = DryRunLimits((each for each in compiled_limits if each.limit.dry_run), context.registry)
         self._refused = rate_limited_requests_counter(context.registry)
+        self._counters = local_limit_counters(context.registry)
 
     def request(self, exchange: Exchange) -> Reply | None:
         """Refuse the request with 429 if a limit is reached."""
         reached = self._limits.admit(exchange)
         if self._adds_headers:
             _record_lowest_remaining(exchange, self._limits.matching(exchange))
-        if reached is not None:
-            return self._refuse(*reached)
-        if self._dry_run is not None:
-            self._dry_run.evaluate(exchange)
-        return None
+        is_limited = reached is not None or (self._dry_run is not None and self._dry_run.evaluate(exchange))
+        self._counters["enabled"].labels().value += 1
+        self._counters["rate_limited" if is_limited else "ok"].labels().value += 1
+        return None if reached is None else self._refuse(*reached)
 
     def _refuse(self, compiled: CompiledLimit, left: float) -> Reply:
         resource = compiled.limit.resource
         self._refused.labels(policy_name(resource)).inc()
+        self._counters["enforced"].labels().inc()
         retry_after = max(1, seconds_to_wait(compiled.counter, left))
         return Reply(
             429,
@@ -113,8 +119,8 @@ class DryRunLimits:
         self._by_policy = tuple((name, Limits(limits)) for name, limits in by_policy.items())
         self._counted = dry_run_requests_counter(registry)
 
-    def evaluate(self, exchange: Exchange) -> None:
-        """Count a request that no active limit refuses, and add the result to the access log."""
+    def evaluate(self, exchange: Exchange) -> bool:
+        """Count and log a request that no active limit refuses. Returns whether one in dry run would refuse it."""
         refusing = []
         for name, limits in self._by_policy:
             reached = limits.admit(exchange) is not None
@@ -122,3 +128,4 @@ class DryRunLimits:
             if reached:
                 refusing.append(name)
         exchange.note({ENVOY_NAME: dry_run_log_metadata(refusing)})
+        return bool(refusing)

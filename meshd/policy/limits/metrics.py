@@ -36,3 +36,17 @@ def dry_run_requests_counter(registry: Registry) -> Family[Counter]:
         "Requests that a RateLimit in dry run would have allowed or denied.",
         ("policy", "result"),
     )
+
+
+def local_limit_counters(registry: Registry) -> dict[str, Family[Counter]]:
+    """The counters of Envoy's local rate limit filter, with the prefix from Istio's documentation."""
+    texts = {
+        "enabled": "Requests that the filter for local rate limits has checked.",
+        "ok": "Requests within all local rate limits.",
+        "rate_limited": "Requests above a local rate limit, also in dry run.",
+        "enforced": "Requests that a local rate limit has refused.",
+    }
+    return {
+        name: registry.counter(f"envoy_http_local_rate_limiter_http_local_rate_limit_{name}", text)
+        for name, text in texts.items()
+    }

@@ -63,6 +63,8 @@ lists. On every poll: the version that the agent has. So the control plane uses 
 proxies trust it."""
 RECALL_HEADER = b"meshd-asked"
 """On some responses to polls: a number, a space, and the beginning of a request ID (``recorder.py``)."""
+PAGE_HEADER = b"meshd-page"
+"""In the response to a poll: an operator's ``PageQuery``."""
 TAP_HEADER = b"meshd-wanted"
 """On some responses to polls, once for each waiting operator: a ``TapQuery`` (``recorder.py``) as JSON."""
 TAP_SUPPORT_HEADER = b"meshd-tells"

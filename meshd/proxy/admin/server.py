@@ -44,6 +44,8 @@ LOOPBACK_NAMES = frozenset(("localhost", "127.0.0.1", "::1"))
 ADMIN_LIMITS = HttpLimits(idle_timeout=60 * SECONDS, header_timeout=10 * SECONDS, stream_idle_timeout=30 * SECONDS)
 GZIP = 31
 """zlib's number for the gzip format with the largest window."""
+SWITCHES = frozenset({"graceful", "inboundonly", "reset", "skip_exit", "usedonly"})
+"""Parameters of queries that need no value."""
 MAX_CONNECTIONS = 100
 """Maximum number of connections of one server."""
 
@@ -58,6 +60,11 @@ class Page:
     allow: str = ""
     """The allowed methods, for a 405 (RFC 9110 section 15.5.6)."""
 
+    @property
+    def pieces(self) -> Iterable[bytes]:
+        """The body in either form."""
+        return (self.body,) if isinstance(self.body, bytes) else self.body
+
 
 Query = Mapping[str, str]
 Handler = Callable[[Query], Page | Awaitable[Page]]
@@ -69,6 +76,11 @@ class Action:
 
     handler: Handler
     changes: bool = False
+
+    async def page(self, query: Query) -> Page:
+        """Run the handler."""
+        page = self.handler(query)
+        return page if isinstance(page, Page) else await page
 
 
 @attrs.frozen
@@ -192,9 +204,13 @@ class PageServer:
         allowed = ("POST",) if action.changes else ("GET", "HEAD")
         if head.method.decode("ascii", "replace") not in allowed:
             return Page(f"{path} needs the method {allowed[0]}\n".encode(), 405, allow=", ".join(allowed))
-        query = {name: values[0] for name, values in parse_qs(head.query.decode("ascii", "replace")).items()}
-        page = action.handler(query)
-        return page if isinstance(page, Page) else await page
+        return await self.page(path, head.query.decode("ascii", "replace"))
+
+    async def page(self, path: str, query: str) -> Page:
+        """The page at a known path, for a client that is allowed to use it."""
+        values = {name: each[0] for name, each in parse_qs(query).items()}
+        switches = {name: "" for name in parse_qs(query, keep_blank_values=True) if name in SWITCHES}
+        return await self._routes[path].page(switches | values)
 
     def _refusal(self, head: RequestHead) -> str:
         names = self._names
@@ -231,7 +247,6 @@ def _host_of(authority: bytes) -> str:
 
 # The pages of the admin, health and metrics ports.
 
-LEVELS = ("debug", "info", "warning", "error", "critical")
 STATS = "/stats/prometheus"
 METRICS_PATHS = (STATS, "/stats", "/metrics")
 READY_TIMEOUT = 2 * SECONDS
@@ -259,9 +274,10 @@ class Admin:
     quit: Callable[[], None]
     """Asks the process to drain and stop."""
     set_level: Callable[[str], None]
-    """Sets the log level."""
+    """Sets the log levels, see ``changed_levels``. It may raise ``ConfigError``."""
     ready: Callable[[], str]
     """Returns why the process is not ready, or "" when it is ready (reasons of the engine, of the agent and others)."""
+    initial_level: str = "info"
 
     def server(
         self, timers: Timers, *, names: AllowedHosts = AllowedHosts(), overrides: Mapping[str, Action] | None = None
@@ -278,6 +294,7 @@ class Admin:
                 "/certs": Action(self.certs),
                 "/requests": Action(self.requests),
                 "/drain": Action(self.drain, changes=True),
+                "/drain_listeners": Action(self.drain_listeners, changes=True),
                 "/quitquitquit": Action(self.quitquitquit, changes=True),
                 "/logging": Action(self.logging, changes=True),
                 **(overrides or {}),
@@ -387,18 +404,38 @@ class Admin:
         await self.engine.drain()
         return Page(b"OK\n")
 
+    async def drain_listeners(self, query: Query) -> Page:
+        """As ``drain``. With ``inboundonly``, outgoing calls continue. ``graceful`` only asks clients to reconnect."""
+        if "graceful" in query:
+            for acceptor in self.engine.acceptors:
+                if not (acceptor.is_outbound and "inboundonly" in query):
+                    acceptor.drain_signal.announce()
+        elif "inboundonly" in query:
+            self.engine.stop_inbound()
+        else:
+            await self.engine.drain()
+        return Page(b"OK\n")
+
     def quitquitquit(self, _query: Query) -> Page:
         """Ask the process to stop."""
         self.quit()
         return Page(b"OK\n")
 
     def logging(self, query: Query) -> Page:
-        """Set the log level."""
-        level = query.get("level", "").lower()
-        if level not in LEVELS:
-            return Page(f"?level= must be one of {', '.join(LEVELS)}\n".encode(), 400)
-        self.set_level(level)
-        return Page(f"level {level}\n".encode())
+        """Set log levels, and list them."""
+        from meshd.proxy.admin.levels import active_levels, changed_levels
+
+        try:
+            if changes := {name: value for name, value in query.items() if name != "format"}:
+                self.set_level(changed_levels(changes, self.initial_level))
+        except ConfigError as error:
+            return Page(f"{error}\n".encode(), 400)
+        if query.keys() == {"level"}:
+            return Page(f"level {query['level'].lower()}\n".encode())
+        if query.get("format") == "json":
+            return json_page(active_levels())
+        lines = "".join(f"  {name}: {level}\n" for name, level in active_levels().items())
+        return Page(f"active loggers:\n{lines}".encode())
 
 
 def health_server(

@@ -61,7 +61,18 @@ class RecentRequests:
 class Usage:
     """The numbers of one upstream. The code that starts and ends a request or connection updates them."""
 
-    __slots__ = ("_others", "active", "cluster", "connections", "limits", "pending", "recent", "refused", "retries")
+    __slots__ = (
+        "_others",
+        "active",
+        "cluster",
+        "connections",
+        "limits",
+        "pending",
+        "pending_total",
+        "recent",
+        "refused",
+        "retries",
+    )
 
     def __init__(self, cluster: Cluster, others: OtherWorkers) -> None:
         self._others = others
@@ -71,6 +82,7 @@ class Usage:
         """Streams in use."""
         self.pending = 0
         """Requests that wait for a stream."""
+        self.pending_total = 0
         self.retries = 0
         """Retries that are running, or wait for their back-off time."""
         self.refused: dict[str, int] = {}

@@ -84,6 +84,7 @@ class ControlFeed:
         proxy.on_end = self.agent.finish
         proxy.agent_status = lambda: self.agent.status
         self.agent.recall = proxy.recall
+        self.agent.fetch_page = proxy.fetch_page
         self.agent.on_registered = proxy.expect_configuration
         self.agent.identity.on_trust_changed = proxy.close_revoked
         self.agent.call_reports.collect = partial(self._calls, ServiceGraphReporter(proxy.registry))

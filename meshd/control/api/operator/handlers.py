@@ -10,6 +10,7 @@ import trio
 
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.localities import CLUSTER
+from meshd.config.model.hosts import POD_SUFFIXES, matches_pod_of_proxy
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.bans import BanApi
 from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
@@ -68,9 +69,7 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
         Refusal: the proxy does not exist, or has no configuration.
     """
     wanted = read(ConfigurationRequest, request.body).proxy
-    node = find_proxy(context, wanted)
-    if context.nodes.get(node.key) is None:
-        raise Refusal(503, "elsewhere", f"{node.key.name} is connected to another control plane", retry_after=1.0)
+    node = find_connected_proxy(context, wanted)
     try:
         published = context.publisher.current(node.scope)
         if published is None:
@@ -84,6 +83,27 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
     return uncached_response(write(ConfigurationResponse(json.dumps(dump))))
 
 
+def find_connected_proxy(context: ApiContext, wanted: str) -> Node:
+    """As ``find_proxy``, but a proxy of another control plane raises the Refusal ``elsewhere``."""
+    node = find_proxy(context, wanted)
+    if context.nodes.get(node.key) is None:
+        raise Refusal(503, "elsewhere", f"{node.key.name} is connected to another control plane", retry_after=1.0)
+    return node
+
+
+def _preferred_pods(wanted: str, nodes: list[Node]) -> list[Node]:
+    """As in kubectl, the namespace is ``default`` if several have the name, and a Deployment means one of its pods."""
+    is_owner = bool(POD_SUFFIXES.get(wanted.partition("/")[0]))
+    pods = [each for each in nodes if matches_pod_of_proxy(wanted, each.key.name, each.workload.namespace)]
+    if not (pods or is_owner):
+        return nodes
+    pods = pods or nodes
+    pods = [each for each in pods if each.workload.namespace == "default"] or pods
+    if is_owner and len({each.workload.namespace for each in pods}) == 1:
+        return [min(pods, key=lambda each: (bool(each.lost_at), each.full_name))]
+    return pods
+
+
 def find_proxy(context: ApiContext, wanted: str) -> Node:
     """Return the proxy of the mesh that an operator means. Raises Refusal if there is none, or several."""
     nodes = {node.full_name: node for node in context.nodes.local_and_remote}
@@ -93,6 +113,7 @@ def find_proxy(context: ApiContext, wanted: str) -> Node:
     matches = (
         [wanted] if wanted in nodes else matches or [name for name, node in nodes.items() if node.is_named(wanted)]
     )
+    matches = [node.full_name for node in _preferred_pods(wanted, [nodes[name] for name in matches])]
     if len(matches) == 1:
         return nodes[matches[0]]
     if matches:

@@ -23,6 +23,7 @@ from meshd.control.api.operator.roles import Role
 from meshd.control.api.proxy.handlers import Header, ProxyApi
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
 from meshd.control.registry.status import Node, NodeKey
+from meshd.protocol.messages.admin import PageResult
 from meshd.protocol.messages.proxy import RECALL_HEADER, TAP_HEADER, read, write
 from meshd.protocol.messages.recorder import (
     MAX_RECALL_RECORDS,
@@ -45,7 +46,7 @@ MAX_RESPONSE_PROXIES = 200
 """The highest number of proxies in one response. A request usually passes only a few."""
 
 
-R = TypeVar("R", SearchResult, TapResult)
+R = TypeVar("R", SearchResult, TapResult, PageResult)
 
 WATCH_TIMEOUT = 2 * SECONDS
 """How long to wait for the proxies. After a poll, a proxy sends the next one within 1.5 s."""
@@ -59,7 +60,7 @@ MAX_LISTED_WORKLOADS = 20
 
 
 @attrs.define(eq=False)
-class _OpenQueries(Generic[R]):
+class OpenQueries(Generic[R]):
     """Sends numbered queries to proxies in the responses to their polls, and collects the results."""
 
     _context: ApiContext
@@ -108,7 +109,7 @@ class RecordedRequestSearch:
 
     def __init__(self, context: ApiContext, polling: ProxyApi) -> None:
         self._context = context
-        self._queries = _OpenQueries(context, polling, SearchResult, SEARCH_TIMEOUT)
+        self._queries = OpenQueries(context, polling, SearchResult, SEARCH_TIMEOUT)
 
     @property
     def routes(self) -> Routes:
@@ -175,7 +176,7 @@ class RecordedRequestWatch:
 
     def __init__(self, context: ApiContext, polling: ProxyApi) -> None:
         self._context = context
-        self._queries = _OpenQueries(context, polling, TapResult, WATCH_TIMEOUT)
+        self._queries = OpenQueries(context, polling, TapResult, WATCH_TIMEOUT)
         # The times of the audit records are those of trio's clock.
         self._audited: dict[tuple[str, str], float] = {}
 

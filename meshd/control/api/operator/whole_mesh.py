@@ -27,7 +27,7 @@ from meshd.control.store.api import MAX_WAIT
 from meshd.errors import MeshdError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.health import CONTROL, WARNING, Check, HealthResponse, label, report
-from meshd.protocol.messages.operator import ConfigurationRequest, WaitingProxy, WaitRequest, WaitResponse
+from meshd.protocol.messages.operator import WaitingProxy, WaitRequest, WaitResponse
 from meshd.protocol.messages.proxy import (
     AbsentNode,
     ErrorBody,
@@ -195,14 +195,16 @@ class WholeMesh:
 
         return uncached_response(json.dumps(sorted(findings.values(), key=rank)).encode())
 
-    async def _configuration(self, request: Request, local_handler: Handler) -> Response:
+    async def _one_proxy(self, request: Request, local_handler: Handler) -> Response:
         try:
             return await local_handler(request)
         except Refusal as refusal:
             if refusal.code != "elsewhere":
                 raise
-        node = find_proxy(self.context, read(ConfigurationRequest, request.body).proxy)
-        body = write(ConfigurationRequest(node.full_name))
+        # The local handler has validated the message.
+        message = json.loads(request.body)
+        node = find_proxy(self.context, message["proxy"])
+        body = json.dumps({**message, "proxy": node.full_name}).encode()
         links = [link for link in self.exchange.links if any(each is node for each in self._nodes_of(link))]
         others = await self._forward(attrs.evolve(request, body=body), links)
         return _first_response(others, f"the control plane of {node.key.name} has stopped")
@@ -278,7 +280,8 @@ EXTENSIONS: Final[Mapping[str, Callable[[WholeMesh, Request, Handler], Awaitable
     "/v1/nodes": WholeMesh._nodes,
     "/v1/health": WholeMesh._health,
     "/v1/findings": WholeMesh._findings,
-    "/v1/configuration": WholeMesh._configuration,
+    "/v1/configuration": WholeMesh._one_proxy,
+    "/v1/page": WholeMesh._one_proxy,
     "/v1/wait": WholeMesh._wait,
     "/v1/recall": WholeMesh._recall,
     "/v1/requests": WholeMesh._tap,

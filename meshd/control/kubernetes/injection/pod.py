@@ -354,6 +354,8 @@ def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
         # An older image would refuse a flag that it does not know.
         variables["MESHD_SIDECAR_ISTIO_AGENT"] = f"127.0.0.1:{AGENT_PORT}"
         variables |= {"MESHD_SIDECAR_APP_METRICS": application} if application else {}
+    else:
+        variables["MESHD_GATEWAY_ISTIO_METRICS"] = f":{AGENT_PORT}"
     if is_gateway(annotations) and settings.topology is not None:
         variables["MESHD_GATEWAY_PROXY_CONFIG"] = topology_config(annotations)
     context: dict[str, Any] = {"runAsUser": sidecar.user.user, "runAsGroup": sidecar.user.group}

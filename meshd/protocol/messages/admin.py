@@ -1,0 +1,59 @@
+"""The messages with which operators use some admin pages of a proxy through the control plane. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from meshd.protocol.messages.validators import require
+
+LOGGING: Final = "/logging"
+PAGES: Final = (LOGGING, "/stats", "/stats/prometheus", "/clusters", "/server_info", "/secrets")
+"""None of them changes the traffic or shows a secret. The control plane and the proxy both check this list."""
+MAX_QUERY_LENGTH: Final = 200
+"""The query is sent in a header."""
+MAX_PACKED_PAGE_SIZE: Final = 45_000
+"""Bytes after compression. With Base64, they fit into one message."""
+
+_is_page = require(PAGES.__contains__, lambda _: f"expected one of {', '.join(PAGES)}")
+_is_query = require(
+    lambda text: len(text) <= MAX_QUERY_LENGTH and text.isascii() and text.isprintable(),
+    lambda _: f"expected at most {MAX_QUERY_LENGTH} printable ASCII characters",
+)
+
+
+@attrs.frozen
+class PageRequest:
+    """An operator's request."""
+
+    proxy: str
+    page: str = attrs.field(validator=_is_page)
+    query: str = attrs.field(default="", validator=_is_query)
+
+
+@attrs.frozen
+class PageQuery:
+    """The request in the form for the proxy."""
+
+    number: int
+    page: str = attrs.field(validator=_is_page)
+    query: str = ""
+
+
+@attrs.frozen
+class PageResult:
+    """The response of the proxy to the query with this number."""
+
+    number: int
+    packed: str = ""
+    """The page, with zlib and Base64."""
+    problem: str = ""
+
+
+@attrs.frozen
+class PageResponse:
+    """The response to the operator, with the full name of the proxy."""
+
+    proxy: str
+    packed: str
