@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -21,6 +22,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.certs.storage import Keystore
 from meshd.errors import ConfigError
+from meshd.net.owners import Owner, report_bug
 from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     FORMAT_HEADER,
@@ -45,6 +47,8 @@ if TYPE_CHECKING:
     from meshd.agent.packs import PackStore
 
 log = logging.getLogger(__name__)
+
+PARTS_PER_WRITE = 8
 
 
 UNUSED_PARTS_DIVISOR = 8
@@ -291,13 +295,11 @@ class Poller:
             self.secrets = before
             self._refuse(version, str(error))
             return
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001
             # A bug in the preparation. The proxy continues with its present configuration, and the log contains the
             # traceback.
             self.secrets = before
-            log.exception(
-                "a configuration cannot be applied because of a bug in meshd", extra={"version": version[:12]}
-            )
+            report_bug(error, Owner.RESOURCE, "a new configuration", version=version[:12])
             self._refuse(version, f"internal error: {type(error).__name__}")
             return
         self.applied, self.refused, self.refused_reason = version, "", ""
@@ -320,7 +322,7 @@ class Poller:
             raise
         except Exception as error:
             # A bug in the parser must not end a running proxy.
-            log.exception("a configuration cannot be read because of a bug in meshd")
+            report_bug(error, Owner.RESOURCE, "a new configuration")
             raise ConfigError(f"internal error while reading: {type(error).__name__}") from error
         self._check_mesh(snapshot)
         if self._memo.ignored != self._ignored_parts:
@@ -391,32 +393,29 @@ class Poller:
         if keystore is None or manifest is None:
             return
         parts = self._parts
-        failures_before = keystore.failures
         before = self._on_disk or set()
         names = parts.keys() | (() if self._packs is None else self._packs.applied)
-        for count, digest in enumerate(names - before):
+        batch: dict[str, bytes] = {}
+        # After a failure, some parts may be on disk. They are checked after the next successful attempt.
+        on_disk, self._on_disk = self._on_disk, None
+        for digest in names - before:
             data = parts.get(digest) or self._pack_store().compressed(digest)
             if data is None:
                 # A newer configuration or the repair of this pack follows.
                 return
-            keystore.save_part(digest, data)
-            if count % 8 == 7:
+            batch[digest] = data
+            if len(batch) == PARTS_PER_WRITE:
+                if not await keystore.write(partial(keystore.save_parts, batch)):
+                    return
+                batch = {}
                 # The first configuration of a large mesh has many files. The first calls run in between.
-                # A stop must not cancel this, or the next start could use older policies than those in force.
                 await trio.lowlevel.cancel_shielded_checkpoint()
-        keystore.save_secrets(self.secrets)
-        if keystore.failures == failures_before:
-            keystore.save_manifest(manifest)
-        if keystore.failures != failures_before:
-            # Some parts may be on disk. They are checked after the next successful attempt.
-            self._on_disk = None
-            return
-        self._unsaved = None
-        if self._on_disk is None:
-            keystore.prune_parts(names)
-        else:
-            keystore.remove_parts(before - names)
-        self._on_disk = names
+        if await keystore.write(partial(keystore.save_configuration, batch, dict(self.secrets), manifest)):
+            self._unsaved, self._on_disk = None, names
+            if on_disk is None:
+                await keystore.write(partial(keystore.prune_parts, names))
+            else:
+                await keystore.write(partial(keystore.remove_parts, before - names))
 
 
 def _used_parts(manifest: bytes, find_part: Callable[[str], bytes | None]) -> dict[str, bytes]:

@@ -43,7 +43,9 @@ from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.storage import Keystore
 from meshd.net.address import Address
+from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
+from meshd.net.writes import STATE_WRITES
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, ContainerPort, Registration, write
 from meshd.text import mask_unprintable
 
@@ -199,16 +201,16 @@ class Agent:
                 await self._join(renewals)
             self.on_joined()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(renew)
-                nursery.start_soon(self._use_saved_later)
+                nursery.start_soon(run_job, renew)
+                nursery.start_soon(run_job, self._use_saved_later)
                 if len(registrations) > 1:
-                    nursery.start_soon(self.call_reports.run, report_channels)
+                    nursery.start_soon(run_job, self.call_reports.run, report_channels)
                 while True:
                     # Connections from an old address would only end with a timeout.
                     async with trio.open_nursery() as address_nursery:
                         for registrar, channel in registrations:
-                            address_nursery.start_soon(registrar.run, channel)
-                        address_nursery.start_soon(self._poll, polls)
+                            address_nursery.start_soon(run_job, registrar.run, channel)
+                        address_nursery.start_soon(run_job, self._poll, polls)
                         await self._wait_new_address()
                         address_nursery.cancel_scope.cancel()
                     for _, channel in registrations:
@@ -272,7 +274,12 @@ class Agent:
         """
         async with trio.open_nursery() as nursery:
             for address, registrar in self._registrars.items():
-                nursery.start_soon(registrar.leave, self._control.channel_to(address))
+                nursery.start_soon(
+                    run_owned,
+                    Contained(Owner.REQUEST, "unregister"),
+                    registrar.leave,
+                    self._control.channel_to(address),
+                )
 
     async def finish(self) -> None:
         """Send the last reports about calls to each control plane, after ``run`` has ended.
@@ -476,6 +483,9 @@ class Agent:
         return ""
 
     def _save_identity(self, identity: Identity) -> None:
+        STATE_WRITES.submit("identity", partial(self._write_identity, identity))
+
+    def _write_identity(self, identity: Identity) -> None:
         # An identity from the node agent must not be stored here.
         if self._keystore is not None and not identity.lent_by:
             failures = self._keystore.failures

@@ -40,6 +40,10 @@ class Output(io.RawIOBase):
     def fileno(self) -> int:
         return self._descriptor
 
+    def close(self) -> None:
+        self._thread.close()
+        super().close()
+
     def isatty(self) -> bool:
         return os.isatty(self._descriptor)
 

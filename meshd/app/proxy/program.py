@@ -28,6 +28,7 @@ from meshd.net import open_files
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
 from meshd.net.linux import require_linux
+from meshd.net.owners import process_problems, run_job
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
@@ -224,7 +225,6 @@ class Proxy:
         servers: list[tuple[PageServer, Listener]],
         extra_tasks: tuple[Callable[[], Awaitable[None]], ...],
     ) -> None:
-        # If one of traffic, configuration and log fails, all of them end. The same is true for the small servers.
         async with trio.open_nursery() as proxy_nursery:
             if self._log_writer is not None:
                 proxy_nursery.start_soon(self._log_writer.run)
@@ -232,17 +232,18 @@ class Proxy:
             for server, listener in servers:
                 await proxy_nursery.start(server.serve, listener)
             for task in extra_tasks:
-                proxy_nursery.start_soon(task)
+                proxy_nursery.start_soon(run_job, task)
             proxy_nursery.start_soon(self._run_feed, feed)
             assert self._idle_ports is not None
-            proxy_nursery.start_soon(self._idle_ports.run)
-            proxy_nursery.start_soon(self._report_ready, engine, feed)
-            proxy_nursery.start_soon(self._expire_series)
-            proxy_nursery.start_soon(self._report_certificates)
+            proxy_nursery.start_soon(run_job, self._idle_ports.run)
+            proxy_nursery.start_soon(run_job, self._report_ready, engine, feed)
+            proxy_nursery.start_soon(run_job, self._expire_series)
+            proxy_nursery.start_soon(run_job, process_problems().publish, engine.deps.on_problem)
+            proxy_nursery.start_soon(run_job, self._report_certificates)
             if self.settings.scraping.certificate_directory:
                 from meshd.app.proxy.scraping import output_certificates
 
-                proxy_nursery.start_soon(output_certificates, self.settings.scraping, feed.identity)
+                proxy_nursery.start_soon(run_job, output_certificates, self.settings.scraping, feed.identity)
             await self._quit.wait()
             await self.drain()
             proxy_nursery.cancel_scope.cancel()

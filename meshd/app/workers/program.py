@@ -29,6 +29,7 @@ import trio
 
 from meshd.app.limits import Limits
 from meshd.app.process import logs
+from meshd.app.process.output import unblock_output
 from meshd.app.process.runtime import ProcessDependencies, freeze_loaded_objects, open_dependencies
 from meshd.app.process.signals import leave_signals_to_parent
 from meshd.app.proxy.calls import OnDemandCallCounter
@@ -166,13 +167,13 @@ class Worker:
 
     async def run(self) -> None:
         """Serve until the supervisor has ended."""
-        # If one of traffic, log and counts fails, the process ends.
+        # A bug in an order ends this worker, which may have missed a policy. The supervisor starts another one.
         async with trio.open_nursery() as worker_nursery:
             self._engine.checks_certificates = False
             await worker_nursery.start(self._engine.run)
             if self._log is not None:
                 worker_nursery.start_soon(self._log.run)
-            worker_nursery.start_soon(self._report_regularly)
+            worker_nursery.start_soon(run_job, self._report_regularly)
             worker_nursery.start_soon(run_job, self._send_events)
             worker_nursery.start_soon(run_job, process_problems().publish, self._on_problem)
             await self._receive_loop(worker_nursery)
@@ -408,6 +409,7 @@ async def _main(sock: socket.socket) -> None:
 
 def main() -> None:
     """Run a worker. The only argument is the descriptor of the socket to the supervisor."""
+    unblock_output()
     leave_signals_to_parent()
     trio.run(_main, socket.socket(fileno=int(sys.argv[1])), clock=make_clock())
 

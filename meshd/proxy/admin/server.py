@@ -27,6 +27,7 @@ from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
+from meshd.net.owners import Contained, Owner, accept_next, report_bug, run_owned
 from meshd.net.timers import Timers
 from meshd.policy.compression.rules import choose_coding
 from meshd.protocol.snapshot.codec import Codecs
@@ -130,17 +131,22 @@ class PageServer:
     ) -> None:
         """Serve the connections of a listener until cancelled, then close it."""
         drain = Drain()
-        # The task of a connection logs its failures, so they end only this connection.
         async with trio.open_nursery() as connections:
             task_status.started()
             try:
                 while True:
-                    connection = await listener.accept()
+                    connection = await accept_next(listener.accept)
                     if self._open_connections >= MAX_CONNECTIONS:
                         connection.close()
                         continue
                     self._open_connections += 1
-                    connections.start_soon(self._serve_connection, connection, drain)
+                    connections.start_soon(
+                        run_owned,
+                        Contained(Owner.CONNECTION, "admin", connection.abort),
+                        self._serve_connection,
+                        connection,
+                        drain,
+                    )
             except trio.ClosedResourceError:
                 return
             finally:
@@ -152,7 +158,9 @@ class PageServer:
             handler = self.handle if is_loopback(connection.peer.host) else self._remote_handler
             if self._handshake is not None:
                 connection = await self._handshake(connection)
-            await serve_connection(connection, handler, timers=self._timers, limits=ADMIN_LIMITS, drain=drain)
+            await serve_connection(
+                connection, handler, timers=self._timers, limits=ADMIN_LIMITS, drain=drain, on_bug=report_bug
+            )
         except (MeshdError, OSError) as error:
             _log.debug("connection ended", extra={"reason": str(error)})
         finally:
