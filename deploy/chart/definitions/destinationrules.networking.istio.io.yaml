@@ -44,7 +44,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                       consistentHash:
                         description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize` is
-                          the old form of the field in RingHash.
+                          the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144 points.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
@@ -353,7 +353,7 @@ spec:
                               x-kubernetes-preserve-unknown-fields: true
                             consistentHash:
                               description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize`
-                                is the old form of the field in RingHash.
+                                is the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144 points.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
@@ -704,7 +704,7 @@ spec:
                               x-kubernetes-preserve-unknown-fields: true
                             consistentHash:
                               description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize`
-                                is the old form of the field in RingHash.
+                                is the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144 points.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
@@ -1015,7 +1015,8 @@ spec:
                                     x-kubernetes-preserve-unknown-fields: true
                                   consistentHash:
                                     description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize`
-                                      is the old form of the field in RingHash.
+                                      is the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144
+                                      points.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:

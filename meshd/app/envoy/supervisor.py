@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
+from meshd.app.envoy.rejections import RejectionSearch
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
@@ -134,6 +135,7 @@ class EnvoyDataPlane:
         self._is_standalone = settings.is_standalone
         self._isolation = Isolation()
         self._failed_parts = FailedParts(engine.deps.on_problem)
+        self._needs_search = trio.Event()
         self._was_ready = False
         self._level = settings.logging.level
         self._rejections: dict[str, str] = {}
@@ -182,6 +184,26 @@ class EnvoyDataPlane:
         kind = next((each for each in KINDS if each in self._rejections), "")
         if kind and self._patcher.reject(kind, self._rejections[kind]):
             self._send()
+        elif kind:
+            self._needs_search.set()
+
+    async def _replace_rejected(self) -> None:
+        """Replace the parts that Envoy rejects even without patches, so that it accepts the others."""
+        while True:
+            await self._needs_search.wait()
+            self._needs_search = trio.Event()
+            assert self._snapshot is not None
+            assert self._unpatched is not None
+            sent = self._isolation.apply(self._snapshot)
+            search = RejectionSearch(
+                self._program.path, self._translator.context(sent), self._unpatched, sent.endpoints
+            )
+            try:
+                if self._translator.reject(await search.find()):
+                    self._patcher.start_again()
+                    self._set_resources(self._snapshot, self._translate(self._snapshot, self._engine.addresses))
+            except (OSError, ConfigError) as error:
+                logger.warning("cannot find the part that Envoy rejects: %s", error)
 
     def _record_rejection(self, kind: str, reason: str) -> None:
         before = self._rejections.pop(kind, "")
@@ -221,6 +243,7 @@ class EnvoyDataPlane:
                 )
                 envoy_nursery.start_soon(run_job, self._watch_identity)
                 envoy_nursery.start_soon(run_job, self._patcher.run, self._send)
+                envoy_nursery.start_soon(run_job, self._replace_rejected)
                 envoy_nursery.start_soon(run_job, self._send_commands)
                 envoy_nursery.start_soon(run_job, self._poll_counters)
                 envoy_nursery.start_soon(run_job, self._probe)

@@ -32,17 +32,20 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address, is_ip_literal, is_wildcard_host
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
-from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.legacy import with_service_listeners
-from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
-from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 
 logger = logging.getLogger(__name__)
+
+Part = Route | FilterChain | tuple[Cluster, EndpointGroup | None]
+"""The endpoints of a DNS cluster are inside of its translation."""
 
 
 def envoy_limits(limits: ProxyLimits, http: HttpLimits) -> EnvoyLimits:
@@ -79,6 +82,7 @@ class SnapshotTranslator:
     # Unchanged parts are reused, and each unsupported setting is reported once.
     translator: Translator = attrs.field(factory=Translator, init=False)
     isolation: Isolation = attrs.field(factory=Isolation, init=False)
+    _rejected: dict[Part, str] = attrs.field(factory=dict, init=False)
     _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
     _unsupported: set[str] = attrs.field(factory=set, init=False)
     _last: tuple[tuple[object, ...], Resources] | None = attrs.field(default=None, init=False)
@@ -96,9 +100,9 @@ class SnapshotTranslator:
         # A renewed certificate changes none of these resources.
         inputs = (attrs.evolve(snapshot, version="", secrets=()), dict(addresses), self._peers_of(identity))
         if self._last is None or self._last[0] != inputs:
-            isolation = Isolation()
+            isolation = self._isolate(snapshot, addresses) if self._rejected else Isolation()
             try:
-                resources = self._translate(snapshot, addresses, self.translator)
+                resources = self._translate(isolation.apply(snapshot), addresses, self.translator)
             except Exception:
                 if not isolate:
                     raise
@@ -107,22 +111,37 @@ class SnapshotTranslator:
             self._last, self.isolation = (inputs, resources), isolation
         return attrs.evolve(self._last[1], version=snapshot.version)
 
+    def reject(self, reasons: Mapping[Part, str]) -> bool:
+        """Replace these parts, for as long as snapshots contain them. Returns whether one of them is new."""
+        is_new = not reasons.keys() <= self._rejected.keys()
+        self._rejected, self._last = {**self._rejected, **reasons}, None
+        return is_new
+
     def _isolate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Isolation:
         """Translate each part alone."""
         isolation, groups = Isolation(), {each.cluster: each for each in snapshot.endpoints}
+        rejected, self._rejected = self._rejected, {}
+
+        def check_rejected(*parts: Part) -> None:
+            for part in filter(rejected.__contains__, parts if rejected else ()):
+                self._rejected[part] = rejected[part]
+                raise ConfigError(rejected[part])
 
         def check_host(host: VirtualHost) -> None:
+            check_rejected(*host.routes)
             route_configuration(RouteTable("", (host,)), self.log_unsupported)
 
         def check_cluster(cluster: Cluster) -> None:
+            check_rejected((cluster, groups.get(cluster.name)))
             endpoints = (groups[cluster.name],) if cluster.name in groups else ()
             self._translate(Snapshot(clusters=(cluster,), endpoints=endpoints), {}, Translator())
 
         isolation.check_tables(snapshot.route_tables, check_host)
         isolation.check_clusters(snapshot.clusters, check_cluster)
-        context = self._context(isolation.apply(snapshot))
+        context = self.context(isolation.apply(snapshot))
 
         def check_listener(spec: Listener) -> None:
+            check_rejected(*spec.every_chain)
             listener(spec, "", addresses[spec.name].port if spec.name in addresses else 0, context)
             filters = [one for each in spec.every_chain if each.http is not None for one in each.http.filters]
             table_filters(tuple(dict.fromkeys(filters)))
@@ -139,9 +158,10 @@ class SnapshotTranslator:
             others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
             snapshot = attrs.evolve(snapshot, listeners=others)
         bound = {name: (_ip_literal(address.host), address.port) for name, address in addresses.items()}
-        return translator.translate(snapshot, bound, self._context(snapshot))
+        return translator.translate(snapshot, bound, self.context(snapshot))
 
-    def _context(self, snapshot: Snapshot) -> TranslationContext:
+    def context(self, snapshot: Snapshot) -> TranslationContext:
+        """The parameters for the translation of a snapshot."""
         logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), self.log_unsupported)
         return TranslationContext(
             sockets=self.sockets,

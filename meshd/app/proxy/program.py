@@ -66,6 +66,8 @@ logger = logging.getLogger(__name__)
 OFF = "off"
 READY_POLL_INTERVAL = 0.1
 """Seconds between checks whether the proxy is ready. Only the log line depends on it."""
+BIND_INTERVAL = 2.0
+"""Seconds between attempts to bind an address that is not available."""
 FEW_CONNECTIONS = 4096
 """If the limit of open files lowers the default limit of connections below this number, the log has a warning."""
 REGISTRATION_TIME = 5.0
@@ -161,6 +163,8 @@ class Proxy:
     _quit: trio.Event = attrs.field(factory=trio.Event, init=False)
     _feed_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
     _idle_ports: IdlePorts | None = attrs.field(default=None, init=False)
+    _incomplete: Snapshot | None = attrs.field(default=None, init=False)
+    """The current snapshot, while a timer tries to bind its remaining listeners."""
     _max_workers: int = attrs.field(default=1, init=False)
     _worker_warning: str = attrs.field(default="", init=False)
     """The last log message about the number of workers."""
@@ -298,18 +302,47 @@ class Proxy:
             raise ConfigError("the configuration has patches for Envoy, but this proxy runs without --envoy")
         try:
             encoded = self._data_plane.pack(adapted) if self._data_plane is not None else None
-            # The operator of static files sees an error at once, and Envoy would get the invalid route.
-            prepared = self.engine.prepare(adapted, isolate=not (self.settings.is_standalone or self.settings.envoy))
+            # A proxy with static files does not start with an error.
+            prepared = self.engine.prepare(
+                adapted, isolate=self.engine.config is not None or not self.settings.is_standalone
+            )
         except ConfigError:
             self._metrics.rejected()
             raise
         logs.set_config_version(snapshot.version)
         self.engine.commit(prepared)
-        if self._data_plane is not None and encoded is not None:
-            self._data_plane.adopt(adapted, encoded)
+        self._pass_on(adapted, encoded)
         self._metrics.config(snapshot.version)
-        self._follow_certificates(adapted)
         self._log_worker_count(snapshot.concurrency)
+
+    def _pass_on(self, snapshot: Snapshot, encoded: object) -> None:
+        """Give the parts that the engine has accepted to the data plane. ``encoded``: all parts, or None."""
+        assert self.engine is not None
+        running = self.engine.running_part(snapshot)
+        if self._data_plane is not None:
+            is_packed = running is snapshot and encoded is not None
+            self._data_plane.adopt(running, encoded if is_packed else self._data_plane.pack(running))
+        self._follow_certificates(running)
+        if self.engine.unbound and self._incomplete is None:
+            self.engine.deps.timers.after(BIND_INTERVAL, self._bind_again)
+        if self.engine.unbound or self._incomplete is not None:
+            self._incomplete = snapshot
+
+    def _bind_again(self) -> None:
+        assert self.engine is not None
+        if self._incomplete is None or self._feed_scope.cancel_called:
+            return
+        if self.engine.bind_again():
+            self._pass_on(self._incomplete, None)
+        if self.engine.unbound:
+            self.engine.deps.timers.after(BIND_INTERVAL, self._bind_again)
+        else:
+            self._incomplete = None
+
+    def _unbound_reason(self) -> str:
+        """A proxy without any of its sockets serves nobody."""
+        assert self.engine is not None
+        return "" if self.engine.acceptors else str(next(iter(self.engine.unbound.values()), ""))
 
     def _follow_certificates(self, snapshot: Snapshot) -> None:
         """Show the state of the certificates for clients outside the mesh in the metrics and in the reports."""
@@ -545,7 +578,12 @@ class Proxy:
             # Clients that still use this process mean the proxy, which is now another process.
             if self._handed_over:
                 return ""
-            return feed.waiting_for() or (data_plane or engine).ready.reason or self.listener_problem
+            return (
+                feed.waiting_for()
+                or (data_plane or engine).ready.reason
+                or self.listener_problem
+                or self._unbound_reason()
+            )
 
         def set_level(level: str) -> None:
             if self.settings.envoy and "," in level:
@@ -654,7 +692,7 @@ class Proxy:
 
     async def _report_ready(self, engine: Engine, feed: Feed) -> None:
         logged = ""
-        while reason := feed.waiting_for() or (self._data_plane or engine).ready.reason:
+        while reason := feed.waiting_for() or (self._data_plane or engine).ready.reason or self._unbound_reason():
             if reason != logged:
                 logger.info("not ready yet: %s", reason)
                 logged = reason

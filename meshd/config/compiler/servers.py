@@ -21,7 +21,7 @@ from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.networks import balancer_addresses
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE, OWN_PROXIES
-from meshd.config.model.hosts import narrower_host
+from meshd.config.model.hosts import NameIndex, narrower_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.replacement import (
@@ -34,6 +34,8 @@ from meshd.protocol.snapshot.chains import is_any_address
 
 PLAIN_HTTP: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
 PASSTHROUGH_MODES: Final = frozenset({ServerTLSmode.PASSTHROUGH, ServerTLSmode.AUTO_PASSTHROUGH})
+MIN_INDEXED_HOSTS: Final = 16
+"""Shorter lists of hosts are compared pair by pair."""
 
 HTTP: Final = "http"
 HTTPS: Final = "https"
@@ -106,9 +108,13 @@ class GatewayServerOnPort:
 
     def common_hosts(self, bound: VisibleVirtualService) -> Iterator[str]:
         """The hosts of a VirtualService on this server: the more specific of its hosts and those of the server."""
+        hosts = bound.hosts
+        is_large = min(len(hosts), len(self.hosts)) >= MIN_INDEXED_HOSTS
+        index = NameIndex((host, position) for position, host in enumerate(hosts)) if is_large else None
         for namespace, host in self.hosts:
             if namespace in {"*", bound.rule.namespace}:
-                yield from filter(None, (narrower_host(host, bound_host) for bound_host in bound.hosts))
+                candidates = hosts if index is None else [hosts[each] for each in sorted({*index.overlapping(host)})]
+                yield from filter(None, (narrower_host(host, bound_host) for bound_host in candidates))
 
     def shares_host(self, bound: VisibleVirtualService) -> bool:
         """Whether a VirtualService has any host of this server."""

@@ -12,7 +12,6 @@ Source for listeners: Istio's ``pilot/pkg/networking/core/{gateway,listener}.go`
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
@@ -299,7 +298,7 @@ def _key_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
     for each in settings.verifyCertificateSpki:
         try:
             hashes.append(base64.b64decode(each, validate=True).hex())
-        except binascii.Error:
+        except ValueError:
             hashes.append(each)
     return tuple(hashes)
 

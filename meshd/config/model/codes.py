@@ -249,8 +249,10 @@ CONFIG_CODES: Final = (
         Level.ERROR,
         "A list of an AccessList or of Mixer's listchecker cannot be loaded: by a proxy of a running control plane, "
         "or from a file beside the analysed resources. The last loaded list stays in effect. If none was ever loaded, "
-        "the resource itself decides which requests are allowed.",
-        "Correct what the message names: the file in the proxy's `--lists` directory, or the response of the URL.",
+        "the resource itself decides which requests are allowed. The same code reports a listener, route or cluster "
+        "that a proxy cannot apply, and that refuses its traffic.",
+        "Correct what the message names: the resource, the file in the proxy's `--lists` directory, or the response "
+        "of the URL.",
     ),
     Code(
         "MD0107",

@@ -7,7 +7,6 @@ Source: Istio's ``pilot/pkg/credentials/kube``: ``tls.crt``, ``tls.key``, ``ca.c
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -171,7 +170,7 @@ def value_of(secret: Secret, *names: str) -> str:
         if data := secret.data.get(name, ""):
             try:
                 source = base64.b64decode(data, validate=True)
-            except binascii.Error:
+            except ValueError:
                 return ""
             try:
                 return read_text(source)

@@ -18,7 +18,7 @@ from meshd.units import MIB
 
 @attrs.frozen
 class ResourceLimits:
-    """The limits of one resource. Each allows about one second of compilation."""
+    """The limits of one resource. At a limit, its compilation takes one to three seconds."""
 
     size: int = 12 * MIB
     """The size of `spec`. A rule counts for each of its matches, and at sidecars for each host."""

@@ -117,6 +117,10 @@ class EnvoyPatcher:
         self._rejected = self._attempts[kind].pop(0)
         return True
 
+    def start_again(self) -> None:
+        """The cause of a rejection was not a patch, so the next ``apply`` tries all patches."""
+        self._parts, self._rejected = (), {}
+
     def _plan(self, kind: str, detail: str) -> list[Mapping[str, str]]:
         def without(resources: Iterable[str]) -> Mapping[str, str]:
             return dict.fromkeys(resources, f"Envoy rejects the configuration with it: {detail}") | dict(self._rejected)

@@ -57,6 +57,8 @@ class Endpoints:
     _sent: int = attrs.field(default=0, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _failure: MeshdError | None = attrs.field(default=None, init=False)
+    _sends_singly: bool = attrs.field(default=False, init=False)
+    """Set after a rejection, because Envoy then also drops the endpoints of other clusters in the same message."""
     _ended: bool = attrs.field(default=False, init=False)
 
     def wake(self) -> None:
@@ -90,11 +92,12 @@ class Endpoints:
             found = {name: self.shown[key] for name in self._wanted if (key := ("endpoints", name)) in self.shown}
             fresh = {name: each for name, each in found.items() if self._sent_versions.get(name) != each.version}
             if fresh:
-                self._sent += 1
-                number = str(self._sent).encode()
                 resources = [field(2, field(1, KIND) + field(2, fresh[name].body)) for name in sorted(fresh)]
                 self._sent_versions |= {name: each.version for name, each in fresh.items()}
-                await call.send(field(1, number) + b"".join(resources) + field(4, KIND) + field(5, number))
+                for content in resources if self._sends_singly else (b"".join(resources),):
+                    self._sent += 1
+                    number = str(self._sent).encode()
+                    await call.send(field(1, number) + content + field(4, KIND) + field(5, number))
                 continue
             await self._changed.wait()
 
@@ -122,6 +125,8 @@ class Endpoints:
         if problem:
             reason = b"".join(value for number, _, value in read(problem) if number == 2 and isinstance(value, bytes))
             logger.warning("Envoy rejects endpoints: %s", reason.decode("utf-8", "replace"))
+            if not self._sends_singly:
+                self._sends_singly, self._sent_versions = True, {}
         if kind == KIND:
             self._wanted = frozenset(names)
             # A cluster that was removed and added again has no endpoints.

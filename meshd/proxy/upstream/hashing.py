@@ -24,8 +24,8 @@ from meshd.protocol.snapshot.cluster import Hashing, HashTable
 from meshd.proxy.upstream.affinity import key_of, xxhash64
 from meshd.proxy.upstream.balancer import Candidate, RequestSource
 
-MAX_RING_SIZE = 8 * 1024 * 1024
-"""Envoy's limit (``maximum_ring_size``)."""
+MAX_RING_SIZE = 256 * 1024
+"""Building such a ring takes 16 MB. With Envoy's limit of 8 million points, one cluster could exhaust the memory."""
 
 _HASHES_PER_STEP = 50
 """Number of points that are created in one step, which takes half a millisecond."""

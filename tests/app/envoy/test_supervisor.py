@@ -16,7 +16,7 @@ import pytest
 
 from tests.app.gateways import envoy_gateway
 from tests.support.builders.resources import resource, static_service
-from tests.support.system.http import get, until_connected
+from tests.support.system.http import fetch, get, until_connected
 from tests.support.system.programs import NO_SERVERS, ONLY_ADMIN, Program, finished_forked, needs_linux
 
 pytestmark = needs_linux
@@ -131,10 +131,8 @@ def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
         with (tmp_path / "ingress.yaml").open("a") as config:
             config.write(QUOTA)
         program.signal(signal.SIGHUP)
-        program.wait_for(
-            r"ERROR the new configuration cannot run; the old one continues: .*AccessList istio-system/guests"
-        )
-        assert get(f"http://{address}/") == "hello"
+        program.wait_for(r"ERROR .*its traffic is refused: AccessList istio-system/guests")
+        until_connected(lambda: fetch(f"http://{address}/").status == 403)
 
 
 @pytest.mark.slow

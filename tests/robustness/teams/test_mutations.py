@@ -5,6 +5,7 @@ from random import Random
 import attrs
 import pytest
 
+from meshd.app.envoy.rejections import RejectionSearch
 from meshd.app.envoy.translation import SnapshotTranslator
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -18,7 +19,7 @@ from tests.robustness.teams.mutations import DOCUMENTS, MUTATIONS
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import http_gateway, ingress_policy, route_to, static_service
 from tests.support.mesh.proxies import GATEWAY, HOST, SIDECAR, start_proxy
-from tests.support.servers.envoy import static_bootstrap
+from tests.support.servers.envoy import envoy_path, static_bootstrap
 
 PORTS = (9001, 9002)
 TEAM_B = {
@@ -66,9 +67,19 @@ class Team:
             assert (await running.client.get(address, f"/{port}", host="b.test")).status == 403
         return self.engine.running_part(snapshot)
 
-    def envoy_bootstrap(self, snapshot, folder):
-        translator = SnapshotTranslator(EnvoySockets(str(folder)), EnvoyLimits(), "")
+    def envoy_bootstrap(self, snapshot, folder, translator=None):
+        translator = translator or SnapshotTranslator(EnvoySockets(str(folder)), EnvoyLimits(), "")
         return static_bootstrap(translator.translate(snapshot, self.engine.addresses, None, isolate=True), str(folder))
+
+    async def repaired_bootstrap(self, snapshot, folder):
+        """The translation without the parts that the supervisor finds after a rejection."""
+        translator = SnapshotTranslator(EnvoySockets(str(folder)), EnvoyLimits(), "")
+        while True:
+            resources = translator.translate(snapshot, self.engine.addresses, None, isolate=True)
+            sent = translator.isolation.apply(snapshot)
+            search = RejectionSearch(envoy_path(), translator.context(sent), resources, sent.endpoints)
+            if not translator.reject(await search.find()):
+                return self.envoy_bootstrap(snapshot, folder, translator)
 
 
 def sizes(slow, long):
@@ -84,13 +95,16 @@ def test_the_unchanged_resources_are_valid():
 
 @sizes(100, len(MUTATIONS))
 @pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
-async def test_the_changes_of_the_other_team_arrive(nursery, autojump_clock, tmp_path, attributes, count):
+async def test_the_changes_of_the_other_team_arrive(nursery, tmp_path, attributes, count):
     team = await Team().start(nursery, attributes)
     judge = EnvoyJudge(team.envoy_bootstrap(await team.change(DOCUMENTS), tmp_path), tmp_path)
     for mutation, team_a in accepted(count):
         try:
-            judge.add(team.envoy_bootstrap(await team.change(team_a), tmp_path), str(mutation))
+            judge.add(team.envoy_bootstrap(await team.change(team_a), tmp_path), MUTATIONS.index(mutation))
         except Exception as error:
             error.add_note(str(mutation))
             raise
-    assert judge.rejections() == {}
+    for index in judge.rejections():
+        snapshot = await team.change(MUTATIONS[index].documents())
+        repaired = await team.repaired_bootstrap(snapshot, tmp_path)
+        assert EnvoyJudge(repaired, tmp_path).rejections() == {}, str(MUTATIONS[index])

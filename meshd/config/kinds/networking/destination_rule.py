@@ -74,7 +74,7 @@ class HTTPCookie:
 class ConsistentHashLB:
     """The hashed value (exactly one) and the algorithm (at most one).
 
-    ``minimumRingSize`` is the old form of the field in RingHash.
+    ``minimumRingSize`` is the old form of the field in RingHash. Without ``--envoy``, a ring has at most 262,144 points.
     """
 
     httpHeaderName: str | None = None

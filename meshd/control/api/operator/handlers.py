@@ -20,7 +20,6 @@ from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJ
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.status import (
-    NO_DEVIATION,
     Node,
     absent_agents,
     ejection_counts,
@@ -210,7 +209,7 @@ class OperatorApiHandlers:
     def _lagging_nodes(self) -> Iterator[LaggingNode]:
         for node in self._context.nodes:
             deviation = self._context.deviation(node)
-            if deviation != NO_DEVIATION:
+            if deviation.left_out or deviation.held_back:
                 yield LaggingNode(*node.row_key, deviation.left_out, deviation.held_back)
 
     def _unhealthy_nodes(self) -> Iterator[UnhealthyNode]:

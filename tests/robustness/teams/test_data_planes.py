@@ -1,0 +1,51 @@
+"""A gateway with files applies team b's change although team a's port is taken, and Envoy rejects its other parts."""
+
+import signal
+import socket
+
+import pytest
+
+from tests.support.builders.resources import gateway, resource, static_service
+from tests.support.servers.envoy import envoy_path
+from tests.support.system.http import fetch, get, until_connected
+from tests.support.system.programs import answering, needs_linux, running_gateway
+
+HEAVY = [{"address": f"127.0.0.{each}", "weight": 2**32 - 1} for each in (1, 2)]
+PORT = {"number": 80, "name": "http", "protocol": "HTTP"}
+RULES = [
+    {"match": [{"uri": {"regex": r"/\pL{200}"}}], "route": [{"destination": {"host": "ring.test"}}]},
+    {"route": [{"destination": {"host": "a.test"}}]},
+]
+RING = {"consistentHash": {"useSourceIp": True, "ringHash": {"minimumRingSize": 2**32}}}
+TEAM_A = (
+    resource("VirtualService", "a", {"hosts": ["a.test"], "gateways": ["door"], "http": RULES})
+    + resource("ServiceEntry", "a", {"hosts": ["a.test"], "ports": [PORT], "resolution": "STATIC", "endpoints": HEAVY})
+    + static_service("ring.test")
+    + resource("DestinationRule", "a", {"host": "ring.test", "trafficPolicy": {"loadBalancer": RING}})
+)
+
+
+@pytest.mark.slow
+@needs_linux
+@pytest.mark.parametrize("data_plane", ["workers", "envoy"])
+def test_only_the_parts_of_team_a_fail(tmp_path, data_plane):
+    flags = ("--envoy", envoy_path()) if data_plane == "envoy" else ("--workers", "2")
+    with running_gateway(tmp_path, *flags) as (program, address, admin):
+        team_b = static_service("b.test", target=int(address.rpartition(":")[2])) + resource(
+            "VirtualService",
+            "b",
+            "{hosts: [b.test], gateways: [door], http: [{rewrite: {authority: new}, route: [{destination: {host: b.test}}]}]}",
+        )
+        with socket.create_server(("127.0.0.1", 0)) as other:
+            port = other.getsockname()[1]
+            own = gateway(
+                f"{{bind: 127.0.0.1, port: {{number: {port}, name: a, protocol: HTTP}}, hosts: [a.test]}}", "a"
+            )
+            (tmp_path / "ingress.yaml").write_text(f"{answering(8080, 'new')}{team_b}{TEAM_A}{own}")
+            program.signal(signal.SIGHUP)
+            until_connected(lambda: fetch(f"http://{address}/", host="b.test").text == "new")
+            assert "Gateway default/a" in get(f"http://{admin}/findings")
+        until_connected(lambda: fetch(f"http://127.0.0.1:{port}/").status == 404)
+        until_connected(lambda: "cannot listen" not in get(f"http://{admin}/findings"))
+        if data_plane == "envoy":
+            program.wait_for("VirtualService default/a is not applied.*rule 0: Envoy rejects it")
