@@ -30,6 +30,7 @@ from meshd.net.keepalive import TCP_KEEPIDLE
 from meshd.net.linux import IS_LINUX
 from meshd.net.owners import process_problems
 from meshd.net.poller import Poller, make_poller
+from meshd.net.queued import read_client
 from meshd.net.shares import OVERLOAD_TTL
 from meshd.net.shedding import Shedding
 from meshd.net.sources import IPV4_SOURCES, ForeignSource
@@ -134,9 +135,6 @@ class SocketListener(Generic[C]):
 
     def _shed(self, sock: socket.socket) -> bool:
         """Refuse a client if ``Shedding`` says so, and count it for this round. Returns whether it was refused."""
-        # Loaded here because most listeners keep up with their clients.
-        from meshd.net.queued import read_client
-
         now = trio.current_time()
         is_active = self._shedding.is_active(now)
         client = read_client(sock)

@@ -7,8 +7,6 @@ import socket
 import struct
 from typing import Final
 
-from meshd.errors import ProtocolError
-from meshd.net import proxy_protocol
 from meshd.net.linux import read_tcp_info
 from meshd.net.shedding import QueuedClient
 from meshd.units import KIB
@@ -18,6 +16,7 @@ MAX_PEEK_SIZE: Final = 4 * KIB
 _TCP_INFO: Final = struct.Struct("=B43xI")
 """``tcpi_state`` and ``tcpi_last_data_sent``. Until the first send, that is the connection's age in milliseconds."""
 _ESTABLISHED: Final = 1
+_PROXY_HEADERS: Final = (b"PROXY ", b"\r\n\r\n\0")
 _CLIENT_HELLO: Final = re.compile(rb"\x16\x03[\0-\4]..\x01\0..\x03", re.DOTALL)
 _SERVER_NAME: Final = re.compile(rb"\0\0\0[^\0]\0[^\0]\0\0[^\0]([\w.-]+)")
 """The extension of RFC 6066. Parsing the whole message would double the cost of a refusal, and a wrong name only changes
@@ -29,14 +28,13 @@ def read_client(sock: socket.socket) -> QueuedClient | None:
     try:
         state, age_ms = _TCP_INFO.unpack(read_tcp_info(sock, _TCP_INFO.size))
         data = sock.recv(MAX_PEEK_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-        if not _CLIENT_HELLO.match(data) and (header := proxy_protocol.parse(data)) is not None:
-            data = data[header.size :]
     except ConnectionError:
         # The kernel reports a reset only once, so a later read would see a clean end.
         return QueuedClient(0.0, has_left=True)
-    except (OSError, ProtocolError):
+    except OSError:
         return None
-    if not _CLIENT_HELLO.match(data):
+    hello = (_CLIENT_HELLO.search if data.startswith(_PROXY_HEADERS) else _CLIENT_HELLO.match)(data)
+    if hello is None:
         return None
-    name = _SERVER_NAME.search(data)
+    name = _SERVER_NAME.search(data, hello.end())
     return QueuedClient(age_ms / 1000, state != _ESTABLISHED, name[1][: name[0][8]].decode() if name else "")

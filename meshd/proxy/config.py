@@ -36,6 +36,7 @@ from meshd.proxy.http.logins import Logins
 from meshd.proxy.http.router import Router, Selector
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.limits import ProxyLimits
+from meshd.proxy.overload import OverloadState
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.request.exchange import (
     AnyConnectionFilter,
@@ -220,6 +221,8 @@ class CompiledSnapshot:
     """Implements ``Exchange.start_task``. Set by the engine."""
     logins: Logins = attrs.Factory(Logins)
     """The private upstream connections of clients. Set when the configuration is committed."""
+    overload: OverloadState = attrs.Factory(OverloadState)
+    """Set at the same time."""
     listen_addresses: frozenset[Address] = frozenset()
     """The addresses on which this proxy listens."""
     services: Services | None = None

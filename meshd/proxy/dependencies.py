@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -63,6 +64,8 @@ class ProxyDependencies:
     http_limits: HttpLimits = HttpLimits(stream_idle_timeout=1 * HOURS)
     memory: Memory = Memory(used=lambda: 0, shrink=lambda: None)
     """The memory use for ``ProxyLimits.memory``; unknown by default."""
+    max_sockets: int = sys.maxsize
+    """The file descriptors that connections may use."""
     window_budget: WindowBudget = attrs.field(
         init=False,
         default=attrs.Factory(

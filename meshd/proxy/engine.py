@@ -37,6 +37,7 @@ from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
+from meshd.proxy.downstream.usage import list_work
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.isolation import FailedParts, without_sockets
 from meshd.proxy.limits import ConnectionLimits, Readiness
@@ -90,21 +91,27 @@ class Engine:
         counters.follow_pipes(deps.pipes)
         self._request_ids = RequestIds(deps.rng.getrandbits)
         # These parts contain the state. The engine itself only stores whether it drains.
-        self._active = ActiveConfiguration(counters)
+        self._active = ActiveConfiguration()
+        self._active.overload.on_refused = lambda listener: counters.overloaded.labels(listener).inc()
         self._admission = ConnectionLimits(
             deps.limits,
             deps.others,
             on_refused=lambda listener, reason: counters.refused.labels(listener, reason).inc(),
             on_evicted=counters.evicted.inc,
         )
-        self._acceptors = Acceptors(DownstreamContext(deps, counters, self._active, self._admission))
+        context = DownstreamContext(deps, counters, self._active, self._admission)
+        self._acceptors = Acceptors(context)
         self._upstreams = Upstreams(deps)
         self._overload = Overload(
             deps.limits.memory,
             deps.memory,
             deps.timers,
-            self.open_connections,
-            lambda: self._active.refuse(active=self._overload.active),
+            self._admission,
+            state=self._active.overload,
+            list_work=partial(list_work, context),
+            running=deps.backlog.running,
+            max_sockets=deps.max_sockets,
+            set_gauge=counters.overload.set,
             paused=PausedExchanges(
                 lambda: [each for acceptor in self.acceptors for each in acceptor.drain_signal.blocked()]
             ),

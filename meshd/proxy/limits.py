@@ -47,9 +47,9 @@ class ProxyLimits:
     """Maximum age of an HTTP connection from a client, with a random part of 10 %. It then ends after its current
     request (Envoy's max_connection_duration, also off). 0: no limit."""
     memory: int = 0
-    """Maximum resident memory of the process in bytes. Above it, requests are refused (503, flag OM) until the memory is
-    10 % below the limit. From 80 % of it, the proxy ends requests whose receivers have read nothing for 2 s, the oldest
-    first. 0: the process uses 90 % of the limit of its cgroup."""
+    """Maximum resident memory of the process in bytes. From 80 % of it, the proxy ends requests whose receivers have read
+    nothing for 2 s, the oldest first. From 90 %, it refuses the destinations that use most (503, flag OM).
+    0: the process uses 90 % of the limit of its cgroup."""
     h2_window_budget: int = 32 * MIB
     """Bytes by which the HTTP/2 streams of one process may enlarge their windows together. A window grows up to 16 MiB
     if the sender is at least 5 ms away and the receiver keeps up, and shrinks when the receiver gets slower. No window
@@ -223,6 +223,15 @@ class ConnectionLimits:
         if acceptor.open + others.connections(acceptor.name) >= limits.connections_per_listener:
             return "listener_limit"
         return "limit" if self.open + others.connections("") >= limits.connections else ""
+
+    def room(self) -> tuple[int, int]:
+        """The connections that still fit below the nearest limit, and this limit."""
+        limits, others = self._limits, self._others
+        busiest = max((each.open + others.connections(each.name) for each in self.acceptors if each.open), default=0)
+        return min(
+            (limits.connections - self.open - others.connections(""), limits.connections),
+            (limits.connections_per_listener - busiest, limits.connections_per_listener),
+        )
 
     async def make_room(self, acceptor: ConnectionAcceptor) -> bool:
         """Wait for room for one more connection, see ``ConnectionCapacity``.

@@ -1,8 +1,11 @@
-"""Decides when the proxy has too little memory and refuses requests, and when it accepts them again.
+"""Decides whose requests the proxy refuses or ends when memory or connections run out (``net/shares.py``).
 
-A timer reads the memory use, more often when it is high; requests have no additional cost. The proxy accepts requests
-again when the memory is 10 % below the limit, or when no connection is open, because then no connection can be the
-cause. ``downstream/context.py`` refuses the requests.
+Resident memory says whether the process is in danger, but not whether it is busy, because CPython keeps most of what it
+frees. So resident memory only sets a budget, and the running work (``downstream/usage.py``) is compared with it. When
+the work has gone, the proxy serves again, whatever its resident memory is.
+
+A timer checks this. A burst can be faster than any timer, so new work also causes a check each time it may have used a
+part of the free memory.
 
 Each exchange whose receiver does not read holds some hundred KiB. So that they cannot cause an overload for all other
 clients, the proxy ends those that have paused for the longest time before it reaches the limit (as Envoy's overload
@@ -14,15 +17,20 @@ from __future__ import annotations
 import logging
 import math
 import sys
-from collections.abc import Callable
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Sized
+from typing import NamedTuple
 
 import trio
 
-from meshd.errors import ConnectionLost
+from meshd.errors import OVERLOAD, ConnectionLost
 from meshd.net.http.handler import BlockedExchange
+from meshd.net.owners import Contained, Owner, process_problems
+from meshd.net.shares import OVERLOAD_TTL, count_evictions, largest_users
 from meshd.net.timers import Timer, Timers, next_tick
-from meshd.proxy.limits import Memory
-from meshd.units import KIB
+from meshd.proxy.limits import ConnectionLimits, Memory
+from meshd.text import first_names
+from meshd.units import KIB, MIB
 
 _log = logging.getLogger(__name__)
 
@@ -34,8 +42,24 @@ LOG_INTERVAL = 10.0
 """Minimum seconds between two log messages."""
 FAST_CHECK_THRESHOLD = 0.5
 """Share of the limit above which the memory is read often."""
-RECOVERY_THRESHOLD = 0.9
-"""Share of the limit below which requests are accepted again."""
+REFUSE_THRESHOLD = 0.9
+EVICT_THRESHOLD = 0.95
+"""Shares of the limit above which the largest users get no new work, and above which they lose running work."""
+MIN_BUDGET = 0.05
+"""Share of the limit that running work may always use. The cgroup's limit is 11 % higher."""
+GROWTH_STEP = 0.01
+"""Share of the limit by which resident memory must grow to count as growing."""
+NEW_WORK_SIZE = 32 * KIB
+"""The expected bytes of a new connection or request."""
+MIN_CREDIT, MAX_CREDIT = 256 * KIB, 4 * MIB
+"""Bytes of new work between two checks."""
+PAUSE_FACTOR = 10
+"""After a search or a garbage collection, the next one waits this many times as long as it took."""
+RESERVE_DIVISOR = 128
+"""One in so many connections is kept free of the largest users' long requests."""
+NO_DESTINATION = "connections without a request"
+MIN_UNASSIGNED = 64
+"""The newest of those are probably just sending their first request."""
 WATCH_PAUSED_THRESHOLD = 0.7
 END_PAUSED_THRESHOLD = 0.8
 """Shares of the limit above which paused exchanges are searched, and above which they are ended."""
@@ -48,6 +72,57 @@ EXCHANGE_SIZE = 256 * KIB
 def spare_memory(limit: int, memory: Memory) -> int:
     """The bytes that buffers may take before paused exchanges are in danger. ``limit`` is 0 if there is none."""
     return int(WATCH_PAUSED_THRESHOLD * limit) - memory.used() if limit else sys.maxsize
+
+
+def work_budget(resident: int, limit: int) -> float:
+    """The bytes that running work may use: any amount at ``REFUSE_THRESHOLD``, falling to ``MIN_BUDGET`` at the limit."""
+    excess = min(1.0, resident / limit) - REFUSE_THRESHOLD if limit else 0.0
+    return MIN_BUDGET * limit * (1 - REFUSE_THRESHOLD) / excess if excess > 0 else math.inf
+
+
+def _is_crowded(room: int, capacity: int) -> bool:
+    return max(0, room) < 2 * (capacity // RESERVE_DIVISOR)
+
+
+class Work(NamedTuple):
+    """A request or a connection. ``size`` is an estimate, and the other numbers are the connections that it keeps busy."""
+
+    user: str
+    size: int
+    connections: int
+    server_connections: int
+    started: float
+    end: Callable[[], None]
+
+
+def _count_sockets(work: Work) -> int:
+    return 1 if work.user == NO_DESTINATION else work.connections + work.server_connections
+
+
+class OverloadState:
+    """What new work must know. ``Overload`` sets it."""
+
+    __slots__ = ("active", "check", "credit", "is_memory_low", "on_refused", "refused")
+
+    def __init__(self) -> None:
+        self.active = False
+        self.refused: frozenset[str] | None = frozenset()
+        """The destinations that get no new work; None for all."""
+        self.is_memory_low = False
+        self.credit = MIN_CREDIT
+        self.check: Callable[[], None] = lambda: None
+        self.on_refused: Callable[[str], None] = lambda _listener: None
+
+    def spend(self, size: int) -> None:
+        """New work may need these bytes. The check may end running work, including that of the caller."""
+        self.credit -= size
+        if self.credit < 0:
+            self.credit = MAX_CREDIT
+            with Contained(Owner.JOB, "the overload check"):
+                self.check()
+
+    def refuses(self, destination: str) -> bool:
+        return self.refused is None or destination in self.refused
 
 
 class PausedExchanges:
@@ -77,15 +152,19 @@ class PausedExchanges:
 
 
 class Overload:
-    """Monitors the memory of the process for an engine, which creates it and calls ``start`` for its first connection.
+    """Monitors the memory and the connections of an engine, which creates it and calls ``start`` for its first connection.
 
     Args:
-        limit: Bytes; with 0 nothing is monitored.
+        limit: Bytes; with 0 the memory is not monitored.
         memory: The source of the numbers.
         timers: Runs the checks.
-        connections: Returns the number of open downstream connections.
-        on_change: Called when ``active`` changes.
+        connections: Counts the downstream connections.
+        state: Gets the results.
         paused: Frees memory before requests are refused.
+        list_work: Returns the running work, for each user in the order of eviction.
+        running: The running requests and TCP connections.
+        max_sockets: The file descriptors for connections to clients and servers.
+        set_gauge: Gets 1 while work is refused, otherwise 0.
     """
 
     def __init__(
@@ -93,28 +172,38 @@ class Overload:
         limit: int,
         memory: Memory,
         timers: Timers,
-        connections: Callable[[], int],
-        on_change: Callable[[], None],
+        connections: ConnectionLimits,
         *,
+        state: OverloadState,
         paused: PausedExchanges,
+        list_work: Callable[[], Iterable[Work]],
+        running: Sized,
+        max_sockets: int,
+        set_gauge: Callable[[int], None],
     ) -> None:
-        self._paused = paused
         self._limit = limit
         self._memory = memory
         self._timers = timers
         self._connections = connections
-        self._on_change = on_change
-        self.active = False
-        """Whether requests are refused."""
+        self._state = state
+        self._paused = paused
+        self._list_work = list_work
+        self._running = running
+        self._max_sockets = max_sockets
+        self._set_gauge = set_gauge
         self._timer: Timer | None = None
-        self._logged_at = -LOG_INTERVAL
-        self._logs_this_overload = True
-        self._has_freed = False
+        self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
+        self._level = 0
+        """The resident bytes from which growth is measured."""
+        self._peak_size = 0
+        """The most bytes of work since memory was last returned to the system."""
+        self._has_freed = self._has_reported = False
+        state.check = self._check
 
     def start(self) -> None:
         """Monitor the memory until no connection is open and the memory is low. Idempotent."""
-        if self._limit and self._timer is None:
-            self._timer = self._timers.at(next_tick(SLOW_INTERVAL), self._check)
+        if self._limit:
+            self._schedule(SLOW_INTERVAL)
 
     def stop(self) -> None:
         """Stop monitoring. Idempotent."""
@@ -122,42 +211,132 @@ class Overload:
             self._timer.cancel()
             self._timer = None
 
+    def _schedule(self, interval: float) -> None:
+        deadline = next_tick(interval)
+        if self._timer is None or deadline < self._timer.deadline:
+            self.stop()
+            self._timer = self._timers.at(deadline, self._tick)
+
+    def _tick(self) -> None:
+        self._timer = None
+        self._check()
+
     def _check(self) -> None:
-        if self._has_freed:
+        now, limit, state = trio.current_time(), self._limit, self._state
+        used, growth = self._read_memory(now) if limit else (0, 0)
+        state.is_memory_low = used > REFUSE_THRESHOLD * limit
+        room, max_connections = self._connections.room()
+        free_sockets = self._max_sockets - self._connections.open - len(self._running)
+        is_crowded = _is_crowded(room, max_connections) or _is_crowded(free_sockets, self._max_sockets)
+        spare = (limit - used) // 16 if limit else MAX_CREDIT
+        state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, min(room, free_sockets) // 2 * NEW_WORK_SIZE))
+        if not (state.is_memory_low or is_crowded):
+            self._refuse(frozenset())
+        elif growth or now >= self._next_search:
+            began, work = trio.current_time(), list(self._list_work())
+            refused = self._share_memory(work, used, growth)
+            if growth and used >= limit and not refused and sum(each.size for each in work) < growth:
+                # The running work does not explain the growth, so the largest user is unknown.
+                self._refuse_all_until = now + SLOW_INTERVAL
+            if is_crowded and not refused:
+                refused = self._share_connections(work, room, max_connections)
+            if now < self._refuse_all_until:
+                self._report("memory", refused or ("all destinations",))
+            self._refuse(None if now < self._refuse_all_until else refused)
+            self._next_search = began + min(PAUSE_FACTOR * (trio.current_time() - began), MIN_PAUSE)
+        if is_crowded or used > FAST_CHECK_THRESHOLD * limit:
+            self._schedule(FAST_INTERVAL)
+        elif self._connections.open and (limit or 2 * room < max_connections or 2 * free_sockets < self._max_sockets):
+            self._schedule(SLOW_INTERVAL)
+
+    def _read_memory(self, now: float) -> tuple[int, int]:
+        """The resident bytes without garbage, and their growth if it has reached ``GROWTH_STEP``."""
+        used, limit = self._memory.used(), self._limit
+        next_level = self._level + GROWTH_STEP * limit
+        if now >= self._next_shrink and (self._has_freed or used > max(next_level, REFUSE_THRESHOLD * limit)):
             self._memory.shrink()
-        used = self._memory.used()
-        ended = self._paused.end_oldest(used, self._limit)
-        self._has_freed = ended > 0
-        if ended:
+            self._next_shrink = now + PAUSE_FACTOR * (trio.current_time() - now)
+            used, self._has_freed, self._peak_size = self._memory.used(), False, 0
+        if ended := self._paused.end_oldest(used, limit):
+            self._has_freed = True
             _log.warning(
                 "not enough memory: the proxy ends requests whose receivers do not read",
-                extra={"requests": ended, "memory": used, "limit": self._limit},
+                extra={"requests": ended, "memory": used, "limit": limit},
             )
-        if not self.active and used >= self._limit and self._connections():
-            self._memory.shrink()
-            used = self._memory.used()
-            if used >= self._limit:
-                self._set_active(active=True, used=used)
-        elif self.active:
-            if used >= RECOVERY_THRESHOLD * self._limit:
-                self._memory.shrink()
-                used = self._memory.used()
-            if used < RECOVERY_THRESHOLD * self._limit or not self._connections():
-                self._set_active(active=False, used=used)
-        is_high = self.active or used >= FAST_CHECK_THRESHOLD * self._limit
-        if not is_high and not self._connections():
-            self._timer = None
-            return
-        self._timer = self._timers.at(next_tick(FAST_INTERVAL if is_high else SLOW_INTERVAL), self._check)
+        growth = used - self._level if used > next_level else 0
+        self._level = used if growth else min(self._level, used)
+        return used, growth
 
-    def _set_active(self, *, active: bool, used: int) -> None:
-        self.active = active
-        now = trio.current_time()
-        # Log both the start and the end of an overload, or neither, so that frequent changes do not fill the log.
-        if active:
-            self._logs_this_overload = now - self._logged_at >= LOG_INTERVAL
-        if self._logs_this_overload:
-            self._logged_at = now
-            message = "not enough memory: the proxy refuses requests" if active else "the proxy accepts requests again"
-            _log.warning(message, extra={"memory": used, "limit": self._limit, "connections": self._connections()})
-        self._on_change()
+    def _share_memory(self, work: list[Work], used: int, growth: int) -> frozenset[str]:
+        size, limit = sum(each.size for each in work), self._limit
+        self._peak_size = max(self._peak_size, size)
+        self._has_freed |= self._peak_size - size > MIN_BUDGET * limit
+        budget = work_budget(used, limit)
+        if growth and used >= limit:
+            # The estimates may be too low.
+            budget = max(budget / 2, min(budget, size - growth))
+        excess = size - budget
+        if excess <= 0:
+            return frozenset()
+        # Nobody can be refused for these connections, so their share has a limit of its own.
+        unassigned = deque(each for each in work if each.user == NO_DESTINATION)
+        surplus = sum(each.size for each in unassigned) - budget / 4
+        while surplus > 0 and len(unassigned) > MIN_UNASSIGNED:
+            oldest = unassigned.popleft()
+            oldest.end()
+            surplus, excess = surplus - oldest.size, excess - oldest.size
+        work = [*(each for each in work if each.user != NO_DESTINATION), *unassigned]
+        if excess <= 0:
+            self._report("memory", (NO_DESTINATION,))
+            return frozenset()
+        if used < limit:
+            # Twice the growth, because only a part of the freed memory suits the next allocations.
+            excess = min(excess, 2 * growth, 2 * (used - EVICT_THRESHOLD * limit))
+        self._has_freed |= excess > 0
+        return self._evict("memory", work, lambda each: each.size, excess)
+
+    def _share_connections(self, work: list[Work], room: int, max_connections: int) -> frozenset[str]:
+        """Idle connections and short requests make room by themselves (``downstream/eviction.py``)."""
+        busy, now = [each for each in work if each.connections or each.server_connections], trio.current_time()
+        if 2 * sum(now - each.started >= MIN_PAUSE for each in busy) <= len(busy):
+            return frozenset()
+        room += self._connections.open - sum(each.connections for each in busy)
+        if _is_crowded(room, max_connections):
+            return self._evict(
+                "connections", busy, lambda each: each.connections, max_connections // RESERVE_DIVISOR - room
+            )
+        room = self._max_sockets - self._connections.open - sum(each.server_connections for each in busy)
+        if _is_crowded(room, self._max_sockets):
+            excess = self._max_sockets // RESERVE_DIVISOR - room
+            return self._evict("file descriptors", work, _count_sockets, excess)
+        return frozenset()
+
+    def _evict(self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float) -> frozenset[str]:
+        """End work of the largest users until ``excess`` is free, and return these users."""
+        by_user = defaultdict[str, list[Work]](list)
+        for each in filter(size_of, work):
+            by_user[each.user].append(each)
+        sizes = {user: list(map(size_of, items)) for user, items in by_user.items()}
+        for user, count in count_evictions(sizes, excess).items():
+            for each in by_user[user][:count]:
+                each.end()
+        largest = largest_users({user: sum(items) for user, items in sizes.items()})
+        self._report(pool, largest)
+        return largest
+
+    def _report(self, pool: str, users: Iterable[str]) -> None:
+        if trio.current_time() >= self._next_report:
+            self._next_report, self._has_reported = trio.current_time() + LOG_INTERVAL, True
+            problem = f"not enough {pool}: the proxy refuses requests; most is used for {first_names(sorted(users), 3)}"
+            _log.warning(
+                problem, extra={"memory": self._level, "limit": self._limit, "connections": self._connections.open}
+            )
+            process_problems().set(OVERLOAD, pool, problem, ttl=OVERLOAD_TTL)
+
+    def _refuse(self, users: frozenset[str] | None) -> None:
+        state = self._state
+        state.refused, state.active = users, users is None or bool(users)
+        self._set_gauge(int(state.active))
+        if self._has_reported and not state.active:
+            self._has_reported = False
+            _log.warning("the proxy accepts requests again")

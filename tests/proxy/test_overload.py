@@ -6,9 +6,11 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.errors import MeshdError
-from meshd.proxy.limits import Memory
-from tests.support.builders.snapshots import HELLO, A, gateway_to, tcp
+from meshd.errors import OVERLOAD, ConnectionLost, MeshdError
+from meshd.net.http.headers import ResponseHead
+from meshd.net.owners import process_problems
+from meshd.proxy.limits import Memory, ProxyLimits
+from tests.support.builders.snapshots import HELLO, A, forward, gateway, gateway_to, route, tcp
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
 
@@ -27,15 +29,95 @@ async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, htt
     assert "meshd_overload_active 1" in proxy.metrics()
     assert 'meshd_overload_requests_refused_total{listener="0.0.0.0_80"} 2' in proxy.metrics()
     assert [line["response_flags"] for line in await proxy.logs()] == ["-", "OM", "OM"]
-    machine.used = 95 * MIB
     held = await proxy.connect()
-    await trio.sleep(0.3)
-    assert (await proxy.get(http2=http2)).status == 503, "not before it is a tenth below"
-    machine.used = 89 * MIB
-    await trio.sleep(0.11)
-    assert (await proxy.get(http2=http2)).status == 200
+    await trio.sleep(1.2)
+    assert (await proxy.get(http2=http2)).status == 200, "the memory is still resident, but no work uses it"
     assert "meshd_overload_active 0" in proxy.metrics()
     held.close()
+
+
+def two_teams():
+    routes = route(forward("a"), "/a"), route(forward("b"), "/b")
+    return gateway(*routes, endpoints={"a": [A], "b": [A]})
+
+
+async def hang(stream, received):
+    if stream.request.target.endswith(b"stream"):
+        await stream.respond(ResponseHead(200, length=None), end=False)
+    if len(stream.request.target) > 2:
+        await trio.sleep_forever()
+    await stream.respond(ResponseHead(200, length=0), end=True)
+
+
+async def hold(proxy, target, count):
+    connections = []
+    for _ in range(count):
+        connections.append(await proxy.connect(b"GET %b HTTP/1.1\r\nhost: x\r\n\r\n" % target if target else b"GET"))
+        await trio.sleep(0.001)
+    return connections
+
+
+def kept_memory(get_proxy):
+    """Like CPython, it returns nothing to the system."""
+    peak = 0
+
+    def used():
+        nonlocal peak
+        peak = max(peak, get_proxy().engine.open_connections())
+        return 8 * MIB + peak * 24 * 1024
+
+    return {"limits": ProxyLimits(memory=10 * MIB), "memory": Memory(used, lambda: None)}
+
+
+@pytest.mark.parametrize("target", [b"/a/hang", b"/a/stream"])
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["memory", "connections", "file descriptors"])
+async def test_a_hung_backend_harms_no_other_host(nursery, autojump_clock, monkeypatch, pool, target):
+    monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
+    settings = {
+        "memory": kept_memory(lambda: proxy),
+        "connections": {"limits": ProxyLimits(connections=64)},
+        "file descriptors": {"max_sockets": 128},
+    }[pool]
+    proxy = await RunningProxy.start(nursery, two_teams(), **settings)
+    await proxy.upstream(A, behaviour=hang)
+    of_a = await hold(proxy, target, 80)
+    await trio.sleep(4)
+    assert (await proxy.get("/a")).header("x-meshd-reason") == "OM"
+    usage = proxy.engine.upstreams["a"].usage
+    before = usage.active
+    for _ in range(20):
+        await hold(proxy, b"/b/hang", 1)
+        await trio.sleep(0.1)
+    assert (await proxy.get("/b")).status == 200
+    assert proxy.engine.upstreams["b"].usage.active == 20 < usage.active < before
+    assert {each["response_flags"] for each in await proxy.logs()} == {"OM", "-"}
+    assert process_problems().rows() == [
+        (OVERLOAD, f"not enough {pool}: the proxy refuses requests; most is used for a")
+    ]
+    for connection in of_a:
+        connection.abort(ConnectionLost("the client leaves"))
+    await trio.sleep(1)
+    assert (await proxy.get("/a")).status == 200
+
+
+async def test_unfinished_heads_make_room(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, HELLO, **kept_memory(lambda: proxy))
+    await hold(proxy, b"", 150)
+    await trio.sleep(2)
+    assert proxy.engine.deps.memory.used() < 10.5 * MIB
+    assert (await proxy.get()).status == 200
+
+
+async def test_the_newest_tcp_connections_are_reset(nursery, autojump_clock):
+    machine, snapshot = FakeMemory(used=0), tcp(("c", 1), endpoints={"c": [A]})
+    proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(memory=MIB), memory=machine.memory)
+    await proxy.upstream(A)
+    oldest, *_, newest = await hold(proxy, b"", 5)
+    machine.used = MIB
+    with pytest.raises(ConnectionLost):
+        await newest.receive()
+    assert (oldest.receive_nowait(), trio.current_time()) == (None, 1)
 
 
 async def test_connections_that_were_refused_end(nursery, autojump_clock):
@@ -81,9 +163,9 @@ async def test_a_limit_below_what_the_proxy_needs_by_itself_does_not_stop_it_for
     proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
     await trio.sleep(5)
     assert (await proxy.get()).status == 200, "no connection was open: it is not clients that fill it"
-    await trio.sleep(1)
+    await trio.sleep(1.01)
     assert (await proxy.get()).status == 503
-    await trio.sleep(1)
+    await trio.sleep(1.2)
     assert (await proxy.get()).status == 200
     for _ in range(20):
         await proxy.get()

@@ -305,7 +305,8 @@ async def test_services_in_use_go_on_if_the_disk_loses_a_change(nursery, autojum
 async def test_loaded_listeners_have_the_limits_and_the_overload_of_the_proxy(nursery, autojump_clock, sender) -> None:
     snapshot = attrs.evolve(sender.send(mesh_text()), process=ProcessSettings(limits=HttpOverrides(max_headers=7)))
     sidecar = await Sidecar.start(nursery, snapshot)
-    sidecar.engine._active.refuse(active=True)
+    overload = sidecar.engine.config.overload
+    overload.active, overload.refused = True, None
     assert await sidecar.reached("10.96.0.1:80", request("web")) == "overloaded"
     assert (
         sidecar.engine.config.listeners["web.default.svc.cluster.local:80"].listener.chains[0].http.limits.max_headers

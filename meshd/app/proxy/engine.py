@@ -11,6 +11,7 @@ from meshd.app.process.resources import release_memory, resident_bytes
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.rbac_log import RBAC_LOG
 from meshd.certs.spiffe.svid import IdentitySource
+from meshd.net import open_files
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
@@ -54,6 +55,7 @@ def make_engine(
             wall_clock=deps.wall_clock,
             limits=limits.proxy,
             http_limits=limits.http,
+            max_sockets=open_files.max_sockets(open_files.current_limit()),
             memory=Memory(used=resident_bytes, shrink=release_memory),
             secret=lambda name: "" if (secret := secrets.get(name)) is None else secret.key_pem,
             in_thread=deps.work,

@@ -25,6 +25,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.log_limit import LogLimit
 from meshd.net.open_files import max_sockets
 from meshd.net.owners import Contained, Owner, accept_next, report_bug, run_owned
+from meshd.net.shares import Slots
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
 from meshd.units import SECONDS
@@ -93,14 +94,18 @@ class ApiListener:
     _drain: Drain = attrs.field(factory=Drain, init=False)
     _all_closed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot, init=False)
     _open: int = attrs.field(default=0, init=False)
-    _anonymous: int = attrs.field(default=0, init=False)
+    _anonymous: Slots = attrs.field(init=False)
+    """By client address."""
+    _authenticated: Slots = attrs.field(init=False)
+    """By identity."""
 
     def __attrs_post_init__(self) -> None:
         self._log_limit = LogLimit(self._timers)
+        self._anonymous, self._authenticated = Slots(self._limits.max_anonymous), Slots(self._limits.max_connections)
 
     def statistics(self) -> dict[str, int]:
         """Return the number of connections, and of those without a client certificate."""
-        return {"connections": self._open, "anonymous": self._anonymous}
+        return {"connections": self._open, "anonymous": self._anonymous.used}
 
     def drain(self) -> None:
         """Close idle connections now, and busy ones after their present request."""
@@ -126,14 +131,11 @@ class ApiListener:
             async with trio.open_nursery() as connections:
                 while True:
                     connection = await accept_next(listener.accept)
-                    is_full = (
-                        self._open >= self._limits.max_connections or self._anonymous >= self._limits.max_anonymous
-                    )
-                    if is_full or self._drain.ending:
+                    is_full = self._open >= self._limits.max_connections
+                    if is_full or self._drain.ending or not self._anonymous.take(connection.peer.host):
                         connection.close()
                         continue
                     self._open += 1
-                    self._anonymous += 1
                     connections.start_soon(
                         run_owned, Contained(Owner.CONNECTION, "API", connection.abort), self._serve_one, connection
                     )
@@ -142,14 +144,16 @@ class ApiListener:
 
     async def _serve_one(self, connection: Connection) -> None:
         # The accepting task counts the connections, because it may accept several before their tasks run.
-        authenticated = False
+        slots, user = self._anonymous, connection.peer.host
         try:
             secured = await self._handshake(connection)
             if secured is None:
                 return
             if secured.tls is not None and secured.tls.peer_uri:
-                authenticated = True
-                self._anonymous -= 1
+                if not self._authenticated.take(secured.tls.peer_uri):
+                    return
+                slots.release(user)
+                slots, user = self._authenticated, secured.tls.peer_uri
             await serve_connection(
                 secured,
                 self._handler,
@@ -161,7 +165,7 @@ class ApiListener:
             )
         finally:
             self._open -= 1
-            self._anonymous -= 0 if authenticated else 1
+            slots.release(user)
             connection.close()
             if not self._open:
                 self._all_closed.unpark_all()

@@ -1,7 +1,7 @@
 """Resolves host names to addresses with the system's resolver, and caches the answers.
 
-``getaddrinfo`` blocks, so each query needs a thread. The number of threads is limited, and simultaneous requests for
-a name share one query. Results are cached for ``ttl`` seconds. When a query fails or takes long, the last valid result
+``getaddrinfo`` blocks, so each query needs a thread. The number of threads is limited, also for each zone, because
+the servers of one zone may be silent. Simultaneous requests for a name share one query. Results are cached for ``ttl`` seconds. When a query fails or takes long, the last valid result
 stays in use, so that a failure of DNS does not prevent connections. An address that a client
 reports as failed is returned last, so that one hung server of several does not delay every connection.
 
@@ -15,7 +15,9 @@ from __future__ import annotations
 import math
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 import attrs
 import trio
@@ -40,7 +42,12 @@ TIMEOUT = 30 * SECONDS
 """Seconds. This must be longer than the limits of the system's resolver: three servers, asked twice, with 5 s each
 (resolv.conf(5)). Otherwise a machine whose first server has failed could not resolve any name."""
 MAX_ENTRIES = 1024
-CONCURRENCY = 8
+CONCURRENCY = 64
+ZONE_CONCURRENCY = 8
+DOMAIN_CONCURRENCY = 24
+"""Queries at the same time: in total, for the names with one parent, and for those with the same last two labels."""
+SILENCE = 2 * SECONDS
+"""Names whose last query failed after this time count as a domain of their own."""
 MAX_NAME_LENGTH = 253
 """Maximum length of a name as text (RFC 1035, section 2.3.4)."""
 
@@ -123,6 +130,7 @@ class _Entry:
     problem: str = ""
     missing: bool = False
     """Whether the failure means that the name does not exist or has no address."""
+    is_silent: bool = False
     resolved_at: float = -math.inf
     """When the last query ended."""
     found_at: float = -math.inf
@@ -173,6 +181,7 @@ class SystemResolver:
         self._limiter = trio.CapacityLimiter(concurrency)
         self._slots = trio.Semaphore(concurrency)
         """Limits the tasks of queries, which continue when their clients have left."""
+        self._zone_slots = WeakValueDictionary[tuple[str, bool, int], trio.Semaphore]()
         self._entries: dict[str, _Entry] = {}
 
     async def resolve(self, host: str) -> tuple[str, ...]:
@@ -233,21 +242,31 @@ class SystemResolver:
         """
         if entry.query_done is None:
             before = entry.query_done, entry.resolved_at
-            try:
-                self._slots.acquire_nowait()
-            except trio.WouldBlock:
-                await self._slots.acquire()
-            if (entry.query_done, entry.resolved_at) == before:
-                entry.query_done = trio.Event()
-                trio.lowlevel.spawn_system_task(
-                    run_owned, Contained(Owner.REQUEST, "DNS"), self._refresh, name, entry, entry.query_done
-                )
-            else:
-                self._slots.release()
+            with ExitStack() as held:
+                for slots in self._slots_for(name, entry):
+                    try:
+                        slots.acquire_nowait()
+                    except trio.WouldBlock:
+                        await slots.acquire()
+                    held.callback(slots.release)
+                if (entry.query_done, entry.resolved_at) == before:
+                    entry.query_done = trio.Event()
+                    held.callback(entry.query_done.set)
+                    trio.lowlevel.spawn_system_task(
+                        run_owned, Contained(Owner.REQUEST, "DNS"), self._refresh, name, entry, held.pop_all()
+                    )
         if entry.query_done is not None:
             await entry.query_done.wait()
 
-    async def _refresh(self, name: str, entry: _Entry, done: trio.Event) -> None:
+    def _slots_for(self, name: str, entry: _Entry) -> list[trio.Semaphore]:
+        """The narrowest limit is first, so that a query holds no wider slot while it waits for its zone."""
+        zone = name.partition(".")[2] if name.count(".") > 1 else name
+        domain = "" if entry.is_silent else domain_of(name)
+        keys = (zone, entry.is_silent, ZONE_CONCURRENCY), (domain, entry.is_silent, DOMAIN_CONCURRENCY)
+        return [*(self._zone_slots.setdefault(key, trio.Semaphore(key[2])) for key in keys), self._slots]
+
+    async def _refresh(self, name: str, entry: _Entry, held: ExitStack) -> None:
+        began = trio.current_time()
         try:
             entry.addresses = await self._query(name)
             entry.problem, entry.missing = "", False
@@ -263,8 +282,8 @@ class SystemResolver:
                 entry.addresses = ()
         finally:
             entry.query_done, entry.wanted_at = None, math.inf
-            self._slots.release()
-            done.set()
+            entry.is_silent = bool(entry.problem) and trio.current_time() - began >= SILENCE
+            held.close()
 
     async def _query(self, name: str) -> tuple[str, ...]:
         with trio.move_on_after(self._timeout):
@@ -275,6 +294,11 @@ class SystemResolver:
                 raise _NoAddress(None, "the name has no address")
             return addresses
         raise OSError(None, f"DNS did not answer within {self._timeout:g} s")
+
+
+def domain_of(name: str) -> str:
+    """The last two labels of a name."""
+    return ".".join(name.split(".")[-2:])
 
 
 def _normalize_name(host: str) -> str:

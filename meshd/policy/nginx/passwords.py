@@ -19,6 +19,7 @@ import passlib.hash
 import trio
 
 from meshd.caches import put_or_reset
+from meshd.net.shares import Slots
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.request.exchange import Exchange, Reply
@@ -79,7 +80,7 @@ class _Verifier:
 
     def __init__(self) -> None:
         self.thread = trio.CapacityLimiter(1)
-        self.waiting = 0
+        self.waiting = Slots(MAX_WAITING_REQUESTS)
         self.correct: dict[bytes, None] = {}
 
 
@@ -90,6 +91,8 @@ class BasicAuthentication:
         self._location = location
         self._context = context
         self._verifier: _Verifier = context.kept.find(("passwords",), _Verifier)
+        self._turn = trio.Lock()
+        """Only one request of each location waits for the thread, so the locations take turns."""
         self._text = ""
         self._hashes: dict[str, str] = {}
 
@@ -118,14 +121,13 @@ class BasicAuthentication:
         digest = hashlib.sha256(hashed.encode() + b":" + password).digest()
         if digest in verifier.correct:
             return None
-        if verifier.waiting >= MAX_WAITING_REQUESTS:
+        if not verifier.waiting.take(self._location.passwords):
             return self._unavailable("too many requests wait for this: try again later")
-        verifier.waiting += 1
         try:
-            async with verifier.thread:
+            async with self._turn, verifier.thread:
                 correct = digest in verifier.correct or await self._context.in_thread(partial(verify, password, hashed))
         finally:
-            verifier.waiting -= 1
+            verifier.waiting.release(self._location.passwords)
         if not correct:
             return self.challenge()
         put_or_reset(verifier.correct, digest, None, MAX_CACHED_PASSWORDS)

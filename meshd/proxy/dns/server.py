@@ -21,8 +21,18 @@ from meshd.errors import ConnectionLost
 from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.dns.client import MAX_MESSAGE_SIZE, PORT, ResolvConf, SendQuery, query_servers, query_udp, server_order
-from meshd.net.dns.message import HEADER, Code, denies_name, is_response_to, make_error_response
+from meshd.net.dns.message import (
+    HEADER,
+    Code,
+    Malformed,
+    denies_name,
+    is_response_to,
+    make_error_response,
+    read_question,
+)
+from meshd.net.dns.resolver import domain_of
 from meshd.net.owners import Contained, Owner, accept_next, run_job, run_owned
+from meshd.net.shares import Slots
 from meshd.proxy.dns.records import Names, Reply, reply_to
 from meshd.proxy.limits import DnsLimits
 from meshd.telemetry.metrics.prometheus import Registry
@@ -65,7 +75,7 @@ class DnsServer:
         self._limits = limits
         self._server_port = server_port
         self._results = registry.counter("meshd_dns_requests_total", "DNS queries, by result.", ("result",))
-        self._forwarding = 0
+        self._forwarding = Slots(limits.dns_questions)
         self._connections = 0
         self._turn = itertools.count()
         self._receiving: list[trio.CancelScope] = []
@@ -101,8 +111,7 @@ class DnsServer:
         if contained.error is not None:
             return
         if reply is None or reply.tentative:
-            if self._forwarding < self._limits.dns_questions:
-                self._forwarding += 1
+            if self._forwarding.take(_domain(message)):
                 query_nursery.start_soon(
                     run_owned, Contained(Owner.REQUEST, "DNS"), self._forward_udp, sock, message, client, reply
                 )
@@ -155,7 +164,7 @@ class DnsServer:
         try:
             reply = await self._forward(message, partial(query_udp, port=self._server_port), tentative)
         finally:
-            self._forwarding -= 1
+            self._forwarding.release(_domain(message))
         await self._send(sock, reply, client)
 
     async def _serve_client(self, connection: net.Connection) -> None:
@@ -182,13 +191,12 @@ class DnsServer:
             connection.close()
 
     async def _forward_tcp(self, message: bytes, tentative: Reply | None) -> Reply:
-        if self._forwarding >= self._limits.dns_questions:
+        if not self._forwarding.take(_domain(message)):
             return Reply("limit", make_error_response(message, Code.SERVER_FAILURE))
-        self._forwarding += 1
         try:
             return await self._forward(message, self._query_tcp, tentative)
         finally:
-            self._forwarding -= 1
+            self._forwarding.release(_domain(message))
 
     async def _forward(self, message: bytes, send_query: SendQuery, tentative: Reply | None) -> Reply:
         """Forward a query to the DNS servers of the machine. ``tentative`` is the reply if they do not know the name."""
@@ -220,6 +228,13 @@ class DnsServer:
             return b""
         finally:
             connection.close()
+
+
+def _domain(message: bytes) -> str:
+    try:
+        return domain_of(read_question(message).name)
+    except Malformed:
+        return ""
 
 
 async def read_message(connection: net.Connection, max_size: int = MAX_MESSAGE_SIZE) -> bytes:

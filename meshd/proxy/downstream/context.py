@@ -1,40 +1,24 @@
-"""The objects that all client connections share: the active configuration, and the way to refuse a connection.
-
-The active configuration is the last committed one. During an overload it is a variant of it: every HTTP chain responds
-with 503 (flag OM) and closes the connection, and TCP connections are refused.
-"""
+"""The objects that all client connections share: the active configuration, and the way to refuse a connection."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
 
 import attrs
 
-from meshd.errors import Denied, ResponseFlag
+from meshd.errors import Denied
 from meshd.net.abc import Connection
-from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
+from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.strict import RefusedCallers
+from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.logins import Logins
-from meshd.proxy.http.replies import local_response
-from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.limits import ConnectionLimits
 from meshd.proxy.metrics import ProxyCounters
-from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply, Response
+from meshd.proxy.overload import OverloadState
+from meshd.request.exchange import ConnectionInfo, Denial
 
 _log = logging.getLogger(__name__)
-
-
-OVERLOADED = Reply(
-    503,
-    b"overloaded",
-    headers=((b"retry-after", b"1"),),
-    flags=(ResponseFlag.OVERLOAD_MANAGER,),
-    detail="overload",
-    reason="the proxy has not enough memory and refuses requests until some is free again: give it more memory, or raise"
-    " --limit memory",
-)
 
 
 class ActiveConfiguration:
@@ -43,15 +27,14 @@ class ActiveConfiguration:
     Code that starts an exchange or a connection reads ``current`` once, and uses this value until the end.
     """
 
-    __slots__ = ("_counters", "committed", "current", "logins", "refusing")
+    __slots__ = ("committed", "current", "logins", "overload")
 
     current: CompiledSnapshot
     """The current configuration. It is not used before the first configuration is committed."""
 
-    def __init__(self, counters: ProxyCounters) -> None:
-        self._counters = counters
+    def __init__(self) -> None:
         self.committed: CompiledSnapshot | None = None
-        self.refusing = False
+        self.overload = OverloadState()
         self.logins = Logins()
         """All configurations share them, because a login lasts as long as its connection."""
 
@@ -59,59 +42,8 @@ class ActiveConfiguration:
         """Make this the current configuration."""
         self.committed = config
         config.logins = self.logins
-        if self.refusing:
-            config = attrs.evolve(config, listeners=_RefusingListeners(config.listeners, self._counters))
+        config.overload = self.overload
         self.current = config
-
-    def refuse(self, *, active: bool) -> None:
-        """Start or stop refusing requests."""
-        self.refusing = active
-        self._counters.overload.set(1 if active else 0)
-        if self.committed is not None:
-            self.adopt(self.committed)
-
-
-class _RefusingListeners(Mapping[str, CompiledListener]):
-    """The variants of listeners, also of those that are loaded from packs later."""
-
-    def __init__(self, listeners: Mapping[str, CompiledListener], counters: ProxyCounters) -> None:
-        self._listeners = listeners
-        self._counters = counters
-        self._variants = {name: (each, _refusing_listener(each, counters)) for name, each in listeners.items()}
-
-    def __getitem__(self, name: str) -> CompiledListener:
-        listener = self._listeners[name]
-        if name not in self._variants or self._variants[name][0] is not listener:
-            self._variants[name] = (listener, _refusing_listener(listener, self._counters))
-        return self._variants[name][1]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._listeners)
-
-    def __len__(self) -> int:
-        return len(self._listeners)
-
-
-def _refusing_listener(listener: CompiledListener, counters: ProxyCounters) -> CompiledListener:
-    count = counters.overloaded.labels(listener.listener.name).inc
-
-    async def refuse(exchange: Exchange) -> Response:
-        assert isinstance(exchange, ProxyExchange)
-        count()
-        exchange.stream.close_after()
-        response = local_response(exchange, OVERLOADED)
-        if exchange.manager.error_pages is not None:
-            exchange.manager.error_pages.show(exchange, response)
-        return response
-
-    def variant(chain: CompiledFilterChain) -> CompiledFilterChain:
-        if chain.manager is None:
-            return chain
-        return attrs.evolve(chain, manager=attrs.evolve(chain.manager, select=lambda _: OVERLOADED, run=refuse))
-
-    chains_by_id = {key: variant(chain) for key, chain in listener.chains_by_id.items()}
-    chains = {key: chains_by_id[id(chain.chain)] for key, chain in listener.chains.items()}
-    return attrs.evolve(listener, chains=chains, chains_by_id=chains_by_id)
 
 
 _RECORDED_REASONS = frozenset(("denied", "no_filter_chain"))
@@ -126,6 +58,7 @@ class AdmittedConnection:
     connection: Connection
     info: ConnectionInfo
     filters: tuple[object, ...]
+    tcp: TcpConnection | None = None
 
 
 @attrs.frozen(eq=False)
@@ -138,6 +71,8 @@ class DownstreamContext:
     admission: ConnectionLimits
     admitted: dict[Connection, AdmittedConnection] = attrs.Factory(dict)
     """The task of each connection adds and removes its entry. ``review.py`` reads them."""
+    connections: dict[Connection, None] = attrs.Factory(dict)
+    """All connections, also before their handshake, the oldest first."""
     refused_callers: RefusedCallers = attrs.field(init=False)
 
     @refused_callers.default

@@ -720,6 +720,7 @@ async def serve_opaque(connection: TcpConnection, chain_connections: FilterChain
     """Forward bytes until the connection ends, or its filter chain no longer exists."""
     with trio.CancelScope(deadline=chain_connections.deadline) as scope:
         chain_connections.tcp_scopes.add(scope)
+        connection.scope = scope
         try:
             await connection.run()
         finally:
@@ -741,7 +742,7 @@ async def _continue_as_tcp(
     active, info = context.active_config, http.info
     config, authority = active.current, (request or read_request_line(data)).authority
     chain = find_tcp_chain(config, info, authority)
-    if chain is None or active.refusing or chain_connections.drain.expired or not context.deps.http_limits.underscores:
+    if chain is None or chain_connections.drain.expired or not context.deps.http_limits.underscores:
         return False
     info = attrs.evolve(info, chain=chain.chain.kind)
     # With HTTP, a client that is denied gets a response.
@@ -755,11 +756,13 @@ async def _continue_as_tcp(
 
     if active.current is not config:
         check()
-    http.connection.unread(data)
     tcp = TcpConnection(info, http.connection, config, chain)
+    if active.overload.refuses(tcp.destination()):
+        return False
+    http.connection.unread(data)
     tcp.alpn = UNREAD_HTTP_OFFER
     chain_connections.on_change.add(check)
-    context.admitted[http.connection] = AdmittedConnection(http.connection, info, chain.chain.filters)
+    context.admitted[http.connection] = AdmittedConnection(http.connection, info, chain.chain.filters, tcp)
     try:
         with scope:
             await serve_opaque(tcp, chain_connections)

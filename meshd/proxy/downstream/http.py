@@ -61,6 +61,7 @@ from meshd.proxy.downstream.context import ActiveConfiguration
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.replies import (
     ClientGone,
+    Overloaded,
     StreamIdle,
     add_hint,
     from_error,
@@ -70,6 +71,7 @@ from meshd.proxy.http.replies import (
 from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, finish_upload, is_upload_wanted
+from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with
 from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
 from meshd.telemetry import peers
@@ -163,6 +165,7 @@ class HttpConnection:
         config = self._active_config.current
         if config is not self._config:
             config = self._adopt(config, stream)
+        config.overload.spend(NEW_WORK_SIZE)
         exchange = ProxyExchange(self.info, stream, config, self._manager)
         stream.on_abort = exchange.client_gone
         body = stream.body
@@ -214,6 +217,7 @@ class HttpConnection:
                 response = self._prepare_request(exchange)
                 if failure is not None:
                     raise failure
+                _admit(exchange)
                 response = response or await exchange.manager.run(exchange)
             except MeshdError as error:
                 if isinstance(error, (ClientGone, StreamReset)) or isinstance(exchange.failure, ClientGone):
@@ -327,6 +331,15 @@ class HttpConnection:
         if self._peer_trusted and value != self._peer_metadata:
             self._peer_metadata = value
             self._peer = peers.decode(value, self.info.principal)
+
+
+def _admit(exchange: ProxyExchange) -> None:
+    """Raise ``Overloaded`` if the destination of a request gets no new work."""
+    overload = exchange.config.overload
+    if overload.active and overload.refuses(exchange.destination()):
+        overload.on_refused(exchange.connection.listener)
+        exchange.stream.close_after()
+        raise Overloaded
 
 
 def _is_unread(manager: CompiledConnectionManager, connection: Connection) -> bool:
@@ -509,7 +522,9 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     if isinstance(cause, UpstreamError):
         server_has_failed = True
         flag, detail = cause.flag, f"upstream_reset_after_response_started{{{cause.reason.replace(' ', '_')}}}"
-    elif isinstance(cause, (ClientGone, ConnectionLost)) or exchange.lease is None:
+    elif isinstance(cause, (ClientGone, ConnectionLost)) or (
+        exchange.lease is None and not isinstance(cause, Overloaded)
+    ):
         flag, detail = ResponseFlag.DOWNSTREAM_TERMINATION, "downstream_remote_disconnect"
     elif isinstance(cause, ProtocolError):
         server_has_failed = True

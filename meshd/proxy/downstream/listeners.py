@@ -28,6 +28,7 @@ from meshd.errors import ConfigError, ConnectionLost, with_cause
 from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE, Drain
+from meshd.net.network import SocketListener
 from meshd.net.owners import Contained, Owner, abort_owner, is_expected, report_bug, run_job, run_owned
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -45,6 +46,8 @@ from meshd.proxy.downstream.dispatch import (
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.review import REMOVED_REASON, ConnectionReview, review_connection
 from meshd.proxy.downstream.tcp import TcpConnection
+from meshd.proxy.http.replies import OVERLOAD_REASON
+from meshd.proxy.overload import NEW_WORK_SIZE
 
 _log = logging.getLogger(__name__)
 
@@ -77,6 +80,11 @@ class Acceptor:
         """Set when the listener was removed, for the connections that it accepts afterwards."""
         self._deadline = math.inf
         self.done = trio.Event()
+        if isinstance(listener, SocketListener):
+            listener.on_shed = self._count_shed
+
+    def _count_shed(self) -> None:
+        self._context.counters.refused.labels(self.name, "overload").inc()
 
     async def run(self) -> None:
         """Accept until ``stop_listening`` or ``drain``; return when the last connection has ended."""
@@ -214,6 +222,8 @@ class Acceptor:
         gauge.inc()
         counters.accepted.labels(name).inc()
         try:
+            self._context.active_config.overload.spend(NEW_WORK_SIZE)
+            self._context.connections[connection] = None
             await self._dispatch(connection)
         except trio.Cancelled:
             # The deadline of a drain. A reset shows the client that the response is incomplete.
@@ -238,6 +248,7 @@ class Acceptor:
     def _release(self, connection: net.Connection, source: str) -> None:
         try:
             connection.close()
+            self._context.connections.pop(connection, None)
             self._context.admission.leave(self, source)
         except Exception as error:  # noqa: BLE001
             abort_owner(connection, error, self.name)
@@ -274,10 +285,12 @@ class Acceptor:
         admitted = AdmittedConnection(chosen.connection, info, chosen.chain.chain.filters)
         context.admitted[accepted.connection] = admitted
         chain_connections = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
-        is_accepted = False
+        if manager is None:
+            admitted.tcp = chosen.tcp or TcpConnection(info, chosen.connection, config, chosen.chain)
+        tcp, is_accepted = admitted.tcp, False
         try:
-            if manager is None and context.active_config.refusing:
-                context.refuse(chosen.connection, accepted.listener, "overload", "the proxy has not enough memory")
+            if tcp is not None and config.overload.active and config.overload.refuses(tcp.destination()):
+                context.refuse(chosen.connection, accepted.listener, "overload", OVERLOAD_REASON)
                 return None
             if self._config() is not config:
                 # The configuration has changed during the handshake. A slow client must not gain time by this.
@@ -292,7 +305,7 @@ class Acceptor:
             if not is_accepted and chosen.tcp is not None:
                 chosen.tcp.discard()
         if manager is None:
-            tcp = chosen.tcp or TcpConnection(info, chosen.connection, config, chosen.chain)
+            assert tcp is not None
             return partial(serve_opaque, tcp, chain_connections)
         http = HttpConnection(
             info,

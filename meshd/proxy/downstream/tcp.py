@@ -20,7 +20,7 @@ from meshd.net.tcp import CHUNK, mark_complete, mark_incomplete, relay_until_end
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE, TCP_OFFER
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, TCP_OFFER
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
 from meshd.proxy.upstream.balancer import RequestSource
@@ -93,6 +93,17 @@ class TcpConnection:
         """The offer to the sidecar of the server."""
         self.idle_timeout = 0.0
         """Known when the cluster is chosen. With 0, a half-closed connection has no limit either."""
+        self.scope: trio.CancelScope | None = None
+        """The cancel scope around ``run``."""
+
+    def destination(self) -> str:
+        """The user of shared pools that this connection counts for."""
+        tcp = self._chain.tcp
+        cluster = tcp.clusters[0][0] if tcp is not None and tcp.clusters else ""
+        return str(self._exchange.connection.local) if cluster == PASSTHROUGH else cluster
+
+    def started(self) -> float:
+        return self._exchange.started
 
     async def connect_early(self) -> Connection | None:
         """Connect to the server before ``run``, which uses this connection or reports the failure."""

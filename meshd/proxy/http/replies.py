@@ -17,6 +17,7 @@ from meshd.errors import (
     DeadlineExceeded,
     Denied,
     IdentityError,
+    MeshdError,
     ProtocolError,
     ResponseFlag,
     StreamReset,
@@ -94,6 +95,19 @@ class StreamIdle(DeadlineExceeded):
         super().__init__("stream idle timeout")
 
 
+OVERLOAD_REASON = (
+    "the proxy has not enough memory or connections, and refuses the destinations that use most: make this one faster,"
+    " or raise --limit memory or connections"
+)
+
+
+class Overloaded(MeshdError):
+    """The proxy refuses or ends a request, see ``proxy/overload.py``."""
+
+    def __init__(self) -> None:
+        super().__init__("the proxy is overloaded")
+
+
 class ClientGone(ConnectionLost):
     """The client has disconnected or reset its stream, so nobody can receive a response."""
 
@@ -115,6 +129,11 @@ def from_error(error: BaseException, *, attempts: int = 1) -> Reply:
             return _from_upstream(error, attempts)
         case DeadlineExceeded():
             return _from_deadline(error)
+        case Overloaded():
+            flags = (ResponseFlag.OVERLOAD_MANAGER,)
+            return Reply(
+                503, b"overloaded", ((b"retry-after", b"1"),), flags=flags, detail="overload", reason=OVERLOAD_REASON
+            )
         case Denied():
             body = b"RBAC: access denied" if error.status == 403 else phrase(error.status)
             return Reply(error.status, body, detail=error.detail, reason=error.detail)

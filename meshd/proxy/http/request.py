@@ -21,6 +21,7 @@ from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.relay import TunnelEndpoint
 from meshd.net.timers import Timer
+from meshd.protocol.snapshot.names import PASSTHROUGH
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.body import WHOLE, RequestBody
 from meshd.proxy.http.replies import ClientGone, RouteTimeout
@@ -129,6 +130,14 @@ class ProxyExchange(Exchange):
         else:
             self.entry = self.route = None
             self.no_route = found
+
+    def destination(self) -> str:
+        """The user of shared pools that this request counts for."""
+        entry = self.entry
+        if entry is None:
+            return "requests without a route"
+        cluster = entry.targets[0].cluster if entry.targets else entry.virtual_host
+        return self.request.authority[:255].decode("ascii", "replace") if cluster == PASSTHROUGH else cluster
 
     def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
         return self.config.hold_body(self, most, part)

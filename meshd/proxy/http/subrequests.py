@@ -166,7 +166,11 @@ class _Mirror:
                 # Clients do not notice this, because they get the response to their own request.
                 reason = exchange.config.missing_cluster_reason(self._cluster)
                 _log.warning("mirrored requests are lost", extra={"cluster": self._cluster, "reason": reason})
-        elif self._running >= MAX_MIRROR_COPIES or not self.buffer.take(len(exchange.body)):
+        elif (
+            exchange.config.overload.is_memory_low
+            or self._running >= MAX_MIRROR_COPIES
+            or not self.buffer.take(len(exchange.body))
+        ):
             self._dropped.inc()
         else:
             self._running += 1

@@ -29,7 +29,7 @@ from meshd.net.http.abc import ClientStream
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE, splice_body
 from meshd.net.timers import Timer
-from meshd.proxy.http.body import FAILED, WHOLE, Sender, WrappedBody
+from meshd.proxy.http.body import FAILED, STREAMED, WHOLE, Sender, WrappedBody
 from meshd.proxy.http.replies import BODY_TIMEOUT, REQUEST_TIMEOUT, ClientGone, StreamIdle
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import Exchange, Response
@@ -138,6 +138,12 @@ async def _receive_piece(exchange: ProxyExchange, wait: ClientWaitTime) -> bytes
         wait.waited += now() - wait.waiting_since
         wait.waiting_since = math.inf
         exchange.touch()
+        if body.state is not STREAMED:
+            overload, sender = exchange.config.overload, body.sender
+            overload.spend(len(data))
+            if overload.is_memory_low and sender is not None:
+                # Losing the retry of a large upload is better than losing requests.
+                sender.max_kept_size = min(sender.max_kept_size, MAX_FIRST_PIECE_SIZE)
         return data
     return b""
 

@@ -182,7 +182,7 @@ def _is_busy(upstream: Upstream) -> bool:
     """Whether an upstream has connections, requests or ejected hosts, which a new one would not have."""
     usage = upstream.usage
     ejected = any(host.ejection is not None for host in upstream.hosts.values())
-    is_awaited = upstream.connector.waiting_calls > 0 and math.isfinite(upstream.unavailable_since)
+    is_awaited = upstream.connector.waiting_calls.used > 0 and math.isfinite(upstream.unavailable_since)
     return ejected or is_awaited or bool(usage.connections or usage.active or usage.pending or usage.retries)
 
 

@@ -37,6 +37,7 @@ from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ClientConnection
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.owners import Contained, Owner, run_owned
+from meshd.net.shares import Slots
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
@@ -84,7 +85,7 @@ class Connector:
         self.log_limit = deps.log_limit
         self.others = deps.others
         self.limits = deps.limits
-        self.waiting_calls = 0
+        self.waiting_calls = Slots(self.limits.waiting_calls)
         """See ``waiting.py``."""
         self.nursery: trio.Nursery | None = None
         """Runs connection attempts and HTTP/2 connections, because both last longer than the exchange that needed

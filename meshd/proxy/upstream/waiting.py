@@ -49,6 +49,7 @@ class EndpointWait:
 
     def __init__(self, upstream: Upstream) -> None:
         self._connector = upstream.connector
+        self._cluster = upstream.cluster.name
         self._deadline = trio.current_time() + upstream.connector.limits.endpoint_wait
         self._is_counted = False
 
@@ -60,18 +61,16 @@ class EndpointWait:
         upstream.unavailable_since = min(upstream.unavailable_since, now)
         if now >= min(self._deadline, upstream.unavailable_since + connector.limits.endpoint_wait):
             return False
-        if not self._is_counted and connector.waiting_calls < connector.limits.waiting_calls:
-            self._is_counted = True
-            connector.waiting_calls += 1
+        self._is_counted = self._is_counted or connector.waiting_calls.take(self._cluster)
         return self._is_counted
 
     async def pause(self) -> None:
         """Wait until the next attempt."""
-        interval = max(POLL_INTERVAL, self._connector.waiting_calls / MAX_POLLS_PER_SECOND)
+        interval = max(POLL_INTERVAL, self._connector.waiting_calls.used / MAX_POLLS_PER_SECOND)
         await trio.sleep_until(min(self._deadline, trio.current_time() + interval))
 
     def leave(self) -> None:
         """Make room for another call. Idempotent."""
         if self._is_counted:
             self._is_counted = False
-            self._connector.waiting_calls -= 1
+            self._connector.waiting_calls.release(self._cluster)

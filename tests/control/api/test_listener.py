@@ -59,6 +59,14 @@ async def test_strangers_cannot_crowd_out_the_mesh(
     assert (await Client(control).ask("GET", "/v1/bundle")).status == 200
 
 
+async def test_one_address_cannot_take_all_anonymous_connections(control, nursery, autojump_clock) -> None:
+    await control.restart(nursery, serving=ServingLimits(max_anonymous=18))
+    for _ in range(18):
+        await control.network.connect(CONTROL)
+    await wait_all_tasks_blocked()
+    assert control.listener.statistics()["anonymous"] == 16
+
+
 async def test_a_limit_on_connections(
     control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:

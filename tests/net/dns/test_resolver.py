@@ -211,6 +211,26 @@ async def test_look_ups_are_bounded_in_number_and_time(clock):
     assert most <= 2
 
 
+@pytest.mark.parametrize(
+    ("silent", "other"), [("h{}.dead.corp.test", "pay.good.corp.test"), ("www.h{}.dead.test", "pay.good.test")]
+)
+async def test_a_silent_zone_delays_no_other_name(silent, other):
+    release = threading.Event()
+
+    def look_up(name):
+        assert name == other or release.wait(PATIENCE)
+        return ("10.0.0.1",)
+
+    resolver = SystemResolver(look_up=look_up)
+    async with trio.open_nursery() as nursery:
+        for number in range(70):
+            nursery.start_soon(resolver.resolve, silent.format(number))
+        await trio.testing.wait_all_tasks_blocked()
+        assert await resolver.resolve(other) == ("10.0.0.1",)
+        assert len(nursery.child_tasks) == 70
+        release.set()
+
+
 async def test_names_are_bounded():
     resolver = SystemResolver(look_up=lambda name: ("10.0.0.1",), max_entries=3)
     for name in "abcdef":

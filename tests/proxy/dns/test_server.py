@@ -189,6 +189,14 @@ async def test_questions_of_others_are_bounded(dns):
     assert (await dns.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
+async def test_one_domain_cannot_take_all_questions(dns):
+    await dns.start(silent, limits=DnsLimits(dns_questions=9, dns_timeout=60))
+    with await dns.client() as sock, trio.fail_after(30):
+        for ident, name in enumerate([*(f"{each}.dead.org" for each in range(9)), "good.org", "last.org"]):
+            await sock.send(make_query(name, Kind.A, ident))
+        assert [(await sock.recv(512))[1] for _ in range(2)] == [8, 10]
+
+
 async def test_rubbish_harms_nobody(dns):
     await dns.start(answered)
     with await dns.client() as sock:

@@ -16,9 +16,9 @@ from meshd.protocol.snapshot.filters import Authorization, Cors, Fault, FaultAbo
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Origin, Redirect, VirtualHost
-from meshd.proxy.downstream.context import OVERLOADED
 from meshd.proxy.http.replies import (
     ClientGone,
+    Overloaded,
     RouteTimeout,
     StreamIdle,
     TryTimeout,
@@ -316,7 +316,7 @@ async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autoj
 
 
 def test_too_little_memory() -> None:
-    text = reason_header(OVERLOADED, untrusted=False).decode()
+    text = reason_header(from_error(Overloaded()), untrusted=False).decode()
     assert text.startswith("OM; the proxy has not enough memory")
     assert "raise --limit memory" in text
 

@@ -116,7 +116,7 @@ async def test_a_tcp_connection_waits_too(nursery, autojump_clock):
     assert await connection.receive() == b"HELLO"
     with pytest.raises(ConnectionLost):
         await (await proxy.connect()).receive()
-    assert (trio.current_time(), proxy.engine.upstreams["c"].connector.waiting_calls) == (3 + WAIT, 0)
+    assert (trio.current_time(), proxy.engine.upstreams["c"].connector.waiting_calls.used) == (3 + WAIT, 0)
 
 
 async def test_a_timeout_also_ends_the_wait_of_an_unread_upload(nursery, autojump_clock):

@@ -634,6 +634,9 @@ class H1ServerConnection:
             return [BlockedExchange(stream, stream.bytes_received, stream.disconnect)]
         return []
 
+    def buffered(self) -> dict[Connection, int]:
+        return {self._transport.connection: len(self._transport.buffer)}
+
     def idle_until(self) -> float | None:
         return self._deadlines.read_deadline if self._transport.state is IDLE and not self._is_ending else None
 

@@ -594,6 +594,10 @@ class H2ServerConnection(Side):
                 exchanges.append(BlockedExchange(stream, stream.bytes_sent + stream.bytes_received, stream.disconnect))
         return exchanges
 
+    def buffered(self) -> dict[Connection, int]:
+        """An estimate for the header tables and an unfinished frame."""
+        return {self.engine.connection: 32 * 1024}
+
     def idle_until(self) -> float | None:
         return None if self._running_streams or self._is_lingering else self.engine.deadline
 

@@ -155,7 +155,7 @@ class Proxy:
         counters = {"window budget": engine.deps.window_budget.taken}
         for name in ("active", "pending", "retries"):
             counters[name] = sum(abs(getattr(each.usage, name)) for each in engine.upstreams.values())
-        counters["waiting calls"] = sum(each.connector.waiting_calls for each in engine.upstreams.values())
+        counters["waiting calls"] = sum(each.connector.waiting_calls.used for each in engine.upstreams.values())
         hosts = (host for upstream in engine.upstreams.values() for host in upstream.hosts.values())
         return counters | {"requests of hosts": sum(abs(host.active) for host in hosts)}
 

@@ -1,0 +1,81 @@
+"""Lists the connections and requests that use memory, by destination."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from meshd.net.abc import Connection
+from meshd.proxy.downstream.context import DownstreamContext
+from meshd.proxy.http.replies import Overloaded
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.overload import EXCHANGE_SIZE, NO_DESTINATION, Work
+from meshd.request.exchange import ConnectionInfo
+from meshd.units import KIB
+
+CONNECTION_SIZE: Final = 10 * KIB
+TLS_CONNECTION_SIZE: Final = 40 * KIB
+REQUEST_SIZE: Final = 12 * KIB
+"""Estimates without buffered data. A request includes its connection to the server."""
+
+
+def list_work(context: DownstreamContext) -> Iterator[Work]:
+    """The running work in the order of eviction: the newest requests, and the oldest connections without one."""
+    drains = [each.drain_signal for each in context.admission.acceptors]
+    blocked = {id(each.stream) for drain in drains for each in drain.blocked()}
+    buffered: dict[Connection, int] = {}
+    busy: set[int] = set()
+    for exchange in reversed(context.deps.backlog.running):
+        if isinstance(exchange, ProxyExchange):
+            info, size = exchange.connection, _request_size(exchange)
+            is_first = id(info) not in busy
+            busy.add(id(info))
+            size += is_first * _connection_size(info) + (id(exchange.stream) in blocked) * EXCHANGE_SIZE
+            if not isinstance(exchange.failure, Overloaded):
+                has_socket = exchange.lease is not None and exchange.lease.pooled.link[0] != "HTTP/2"
+                end = partial(_end_request, context, exchange)
+                yield Work(exchange.destination(), size, int(is_first), int(has_socket), exchange.started, end)
+    for admitted in reversed(context.admitted.values()):
+        if (tcp := admitted.tcp) is not None and tcp.scope is not None:
+            busy.add(id(admitted.info))
+            if not tcp.scope.cancel_called:
+                size = _connection_size(admitted.info) + REQUEST_SIZE
+                yield Work(tcp.destination(), size, 1, 1, tcp.started(), tcp.scope.cancel)
+    for connection in context.connections:
+        found = context.admitted.get(connection)
+        if found is None or id(found.info) not in busy:
+            size = (
+                TLS_CONNECTION_SIZE
+                if found is None
+                else _connection_size(found.info) + buffered.get(found.connection, 0)
+            )
+            yield Work(NO_DESTINATION, size, 0, 0, 0.0, partial(_end_connection, context, connection))
+
+
+def _connection_size(info: ConnectionInfo) -> int:
+    return TLS_CONNECTION_SIZE if info.tls else CONNECTION_SIZE
+
+
+def _request_size(exchange: ProxyExchange) -> int:
+    head, body = exchange.request, exchange.request_body
+    kept = 0 if body.sender is None else len(body.sender.kept)
+    return REQUEST_SIZE + len(head.target) + sum(map(len, head.headers.lines)) + len(body.unsent) + kept
+
+
+def _end_request(context: DownstreamContext, exchange: ProxyExchange) -> None:
+    context.counters.overloaded.labels(exchange.connection.listener).inc()
+    error = Overloaded()
+    if exchange.stream.response_started:
+        exchange.abort(error)
+        exchange.stream.abort(error)
+    else:
+        exchange.stream.close_after()
+        exchange.abort(error)
+
+
+def _end_connection(context: DownstreamContext, connection: Connection) -> None:
+    context.counters.evicted.inc()
+    del context.connections[connection]
+    admitted = context.admitted.get(connection)
+    (connection if admitted is None else admitted.connection).close()
