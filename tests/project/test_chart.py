@@ -403,3 +403,23 @@ def test_the_network_policy_of_the_manual_lets_a_sidecar_find_and_reach_the_cont
         for port in rule["ports"]
     }
     assert allowed == {("kube-system", 53, "UDP"), ("kube-system", 53, "TCP"), (chart.NAMESPACE, 15012, "TCP")}
+
+
+def test_the_values_for_istio_give_its_names_in_its_namespace(monkeypatch, capfd) -> None:
+    values = yaml.safe_load((chart.CHART / "values-istio.yaml").read_text(encoding="utf-8"))
+    with pytest.raises(subprocess.CalledProcessError):
+        rendered(**values)
+    assert "--namespace istio-system" in capfd.readouterr().err
+    monkeypatch.setattr(chart, "NAMESPACE", "istio-system")
+    found = rendered(**values | {"meshConfig": {"trustDomain": "old"}})
+    assert found["ConfigMap", "istio"]["data"] == {"mesh": "trustDomain: old\n"}
+    assert {"--trust-domain=old", "--ca-dir-optional"} <= set(pod_of(found, "meshd-control")["containers"][0]["args"])
+    for name in ("istio-ingressgateway", "istio-egressgateway"):
+        assert pod_of(found, name)["serviceAccountName"] == f"{name}-service-account"
+        assert {"name": "http2", "port": 80, "targetPort": 8080} in found["Service", name]["spec"]["ports"]
+        assert name in str(found["Role", "meshd-control"])
+
+
+def test_a_gateway_with_another_name_still_replaces_that_of_istio() -> None:
+    labels = rendered(gateway={"name": "edge"})["Deployment", "edge"]["spec"]["template"]["metadata"]["labels"]
+    assert (labels["app"], labels["meshd.dev/replaces"]) == ("edge", "istio-ingressgateway")

@@ -66,6 +66,10 @@ The pod contains what the injection webhook would add, so Kubernetes can create 
 {{- $name := index . 1 }}
 {{- $values := index . 2 }}
 {{- $labels := include "meshd.strings" (list $root.Values.commonLabels (index . 3) (dict "app" $name "sidecar.istio.io/inject" "false")) | fromYaml }}
+{{- /* Policies for Istio's gateway select this one, whatever its name is. */}}
+{{- if and $values.name (has $labels.istio (list "ingressgateway" "egressgateway")) }}
+{{- $labels = merge $labels (dict "meshd.dev/replaces" (printf "istio-%s" $labels.istio)) }}
+{{- end }}
 {{- $canonical := dict "service.istio.io/canonical-name" (get $labels "app.kubernetes.io/name" | default $name) }}
 {{- $_ := set $canonical "service.istio.io/canonical-revision" (get $labels "app.kubernetes.io/version" | default $labels.version | default "latest") }}
 {{- $podLabels := merge (dict "meshd.dev/proxy" "gateway") $labels $canonical }}

@@ -21,6 +21,9 @@ from meshd.app.proxy.program import Proxy
 from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import ControlAccess, GatewaySettings, ListenAddress, MeshFiles, is_empty_directory
 from meshd.app.state import node_name, state_home
+from meshd.config.model.replacement import (
+    with_default_labels,
+)
 from meshd.errors import UNUSABLE, StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address
@@ -100,7 +103,7 @@ class GatewayRole:
             service_account=self._account(),
             name=workload.service,
             # The same label as with a control plane, because policies often select a gateway by ``app``.
-            labels=tuple(sorted({"app": workload.service, **dict(workload.labels)}.items())),
+            labels=tuple(sorted(with_default_labels(workload.service, dict(workload.labels)).items())),
             envoy=bool(self.settings.envoy),
             topology=self.settings.topology,
         )
