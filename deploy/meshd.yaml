@@ -584,6 +584,7 @@ spec:
         - name: MESHD_GATEWAY_CA_HASH
           valueFrom: {configMapKeyRef: {name: meshd-gateway, key: MESHD_GATEWAY_CA_HASH}}
         - {name: HOME, value: /var/lib/meshd}
+        - {name: MESHD_GATEWAY_ISTIO_METRICS, value: ":15020"}
         - {name: MESHD_RUNTIME_DIR, value: /var/lib/meshd/run}
         - {name: MESHD_GATEWAY_PROXY_CONFIG, valueFrom: {fieldRef: {fieldPath: "metadata.annotations['proxy.istio.io/config']"}}}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -234,3 +235,24 @@ async def test_the_console_shows_them_to_editors_alone(control: RunningControl) 
     for credential, status in (("", 403), (viewer, 403), (editor, 200)):
         answer = await ask_operators(control, "/debug/requests", method=b"POST", body=b"{}", credential=credential)
         assert answer[0] == status
+
+
+async def test_only_small_pages_that_leave_the_traffic_alone_are_passed_on(control, launch):
+    paths = []
+
+    async def fetch_page(path, query):
+        paths.append(path)
+        return [random.Random(0).randbytes(int(query))]
+
+    async def page(path, size):
+        body = {"proxy": "reviews", "page": path, "query": str(size)}
+        return await Client(control).ask("POST", "/v1/page", body, authorization=f"Bearer {LOCAL_SECRET}")
+
+    launch(control).agent.fetch_page = fetch_page
+    await trio.sleep(10)
+    for path in ("/quitquitquit", "/drain", "/drain_listeners", "/requests"):
+        assert (await page(path, 1)).code == "bad_request"
+    assert (await page("/logging", 44_900)).status == 200
+    assert "too large" in (await page("/stats", 45_001)).json["message"]
+    assert paths == ["/logging", "/stats"]
+    assert "log_level_requested" in (control.state / "audit.log").read_text()

@@ -16,15 +16,21 @@ from meshd.cli.istioctl import HINTS, translate
 from meshd.config.model.hosts import matches_workload_name
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.errors import StartError
+from meshd.protocol.messages.scraping import SECURE_PORT
+from tests.support.builders.resources import resource
+from tests.support.mesh.control import LOCAL_SECRET
+from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, start_control
 from tests.support.system.http import application, fetch, get, text_or_status
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
 from tests.support.system.programs import (
+    answering,
     finished,
     output_of,
     run_command,
     running,
     running_control,
+    running_gateway,
     until,
 )
 
@@ -78,6 +84,28 @@ def test_a_marked_pod_gets_the_usual_sidecar_and_cannot_start_without_it(tmp_pat
     assert inject(marked, sidecar, "a")["spec"] == inject({**marked, "spec": pod["spec"]}, sidecar, "a")["spec"]
 
 
+async def test_a_deployment_means_one_pod_of_one_namespace(autojump_clock, tmp_path, nursery):
+    control = await start_control(tmp_path, nursery)
+
+    async def register(pod, namespace):
+        client = Client(control, identity_of(control, namespace=namespace))
+        await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=f"v1.web-5bbdbd6588-{pod}.15006")
+
+    async def found(name):
+        body = {"proxy": name, "page": "/stats"}
+        return (await Client(control).ask("POST", "/v1/page", body, authorization=f"Bearer {LOCAL_SECRET}")).json[
+            "message"
+        ]
+
+    for pod, namespace in (("bbbbb", "shop"), ("ccccc", "shop"), ("ddddd", "test")):
+        await register(pod, namespace)
+    assert "several proxies" in await found("deploy/web")
+    assert "bbbbb.15006.shop: no response" in await found("deploy/web.shop")
+    assert "ccccc.15006.shop: no response" in await found("web-5bbdbd6588-ccccc")
+    await register("fffff", "default")
+    assert "fffff.15006.default: no response" in await found("deploy/web")
+
+
 POLICIES = """
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -108,6 +136,7 @@ def test_daily_commands_with_a_real_sidecar(tmp_path, monkeypatch, workers):
     with application(text="orders 3\n") as server, running_control(tmp_path, config=POLICIES):
         port = server.server_address[1]
         monkeypatch.setenv("POD_IP", "127.0.0.2")
+        monkeypatch.setenv(SECURE_PORT, secure := str(free_port()))
         flags = f"""sidecar --service web --upstream 127.0.0.1:{port} --workers {workers} --app-metrics {port}/metrics
         --inbound 127.0.0.1:0 --outbound 127.0.0.1:0 --admin 127.0.0.1:0 --health off --stats 127.0.0.1:{free_port()}
         --istio-agent 127.0.0.1:{agent}"""
@@ -143,6 +172,7 @@ def test_daily_commands_with_a_real_sidecar(tmp_path, monkeypatch, workers):
                 serial = json.loads(request("GET", "certs"))["certificates"][0]["serial"].lstrip("0")
                 assert re.search(f"default +Cert Chain +ACTIVE +true +{serial} ", meshd("pc secret deploy/web"))
                 assert len(json.loads(meshd("pc c deploy/web --direction inbound -ojson"))) == 1
+                assert "HTTP over TLS" in meshd(f"pc listeners {pod} --port {secure}")
                 assert "web." in meshd(f"ps {pod} -n default")
 
             for query, state in (("graceful", "LIVE"), ("inboundonly", "DRAINING"), ("", "DRAINING")):
@@ -152,3 +182,13 @@ def test_daily_commands_with_a_real_sidecar(tmp_path, monkeypatch, workers):
                     assert fetch("http://web/", proxy=outbound).status == (200 if state == "LIVE" else 503)
             assert "not ready" in run_command([*wait, "--timeoutSeconds", "0"]).stderr
             assert "Traceback" not in sidecar.text
+
+
+@pytest.mark.slow
+def test_counters_of_a_local_rate_limit(tmp_path):
+    spec = "{selector: {matchLabels: {istio: ingressgateway}}, limits: [{requests: 2, per: hour}]}"
+    limit = resource("RateLimit", "a", spec, api="meshd.dev/v1", namespace="istio-system")
+    with running_gateway(tmp_path, config=answering(8080, "hello") + limit) as (_, address, admin):
+        assert [fetch(f"http://{address}/").status for _ in range(3)] == [200, 200, 429]
+        counts = re.findall(r"http_local_rate_limiter\.http_local_rate_limit\.(.*)", get(f"http://{admin}/stats"))
+    assert counts == ["enabled: 3", "ok: 2", "rate_limited: 1", "enforced: 1"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final
@@ -18,6 +19,7 @@ from meshd.app.control.kubernetes.store import SCHEME as KUBERNETES
 from meshd.app.control.kubernetes.store import is_kubernetes, pod_namespace, server_for_url
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import EtcdSettings, etcd_client, etcd_of, is_etcd
+from meshd.app.process.resources import resident_bytes
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.kinds.problems import Level
 from meshd.control.api.operator.health import Health
@@ -134,6 +136,10 @@ class CheckMetrics:
             "meshd_control_peer_up", "1 while another control plane runs, 0 while it is lost.", ("peer",)
         )
         self._members = gauge("meshd_control_etcd_member_up", "1 while a member of etcd works, else 0.", ("member",))
+        self._proxies = gauge("meshd_control_proxies", "Proxies and node agents of this control plane.", ("status",))
+        components.registry.counter("process_cpu_seconds_total", "CPU time.").labels().follow(time.process_time)
+        if resident_bytes():
+            gauge("process_resident_memory_bytes", "Resident memory.").labels().follow(resident_bytes)
 
     async def update(self) -> None:
         """Run the checks, unless their last results are recent."""
@@ -150,6 +156,8 @@ class CheckMetrics:
             states[Check.CONFIGURATION.value] = self._configuration_state(response.covered)
             for check, state in states.items():
                 self._states.labels(check).set(state)
+            for status in ("SYNCED", "STALE", "REFUSED", "NEVER"):
+                self._proxies.labels(status).set(sum(each.status == status for each in nodes.nodes))
             self._update_parts()
             self._updated_at = trio.current_time()
 

@@ -35,6 +35,8 @@ class EnvoyPages:
     uptime: int
     workers: int
     is_ready: bool
+    servers: Mapping[str, str] = attrs.field(factory=dict)
+    """The addresses of the small servers."""
 
     async def page(self, path: str, query: Query) -> Page:
         """``/stats``, ``/server_info`` or ``/secrets``."""
@@ -57,6 +59,7 @@ class EnvoyPages:
             "state": self._state[0],
             "uptime_current_epoch": f"{self.uptime}s",
             "command_line_options": {"concurrency": self.workers},
+            "servers": self.servers,
             "identity": identity.spiffe_id if identity is not None else "",
             "configuration": config.snapshot.version if config is not None else "",
         }
@@ -113,12 +116,13 @@ class EnvoyPages:
         names = {*snapshot.served_certificates, *(tls.credential for tls in clients)}
         names |= {certificate_files(tls.client_certificate, tls.private_key) for tls in clients if tls.private_key}
         found |= {(name, CHAIN): self.engine.deps.tls.chain(name) for name in sorted(names - {""})}
-        for name in (each.name for each in snapshot.secrets):
+        for name in (each.name for each in snapshot.secrets if not each.name.startswith("file-")):
             if (secret := self.feed.secrets.get(name)) is None:
-                found[name, CHAIN] = ""
+                found[name, CA if name.endswith("-cacert") else CHAIN] = ""
+            elif secret.certificate_pem and not name.endswith("-cacert"):
+                found[name, CHAIN] = secret.certificate_pem
             else:
-                parts = {(name, CHAIN): secret.certificate_pem, (name, CA): secret.ca_pem}
-                found |= {key: text for key, text in parts.items() if text} or {(name, ""): ""}
+                found[name, CA if secret.ca_pem else ""] = secret.ca_pem
         roots = {name for tls in servers for name in tls.validation.split(",") if name.startswith(FILE_ROOT)}
         for name in sorted(roots | {root_file(tls.ca_certificates) for tls in clients if tls.ca_certificates}):
             found[name, CA] = ""

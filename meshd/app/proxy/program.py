@@ -642,7 +642,8 @@ class Proxy:
             from meshd.app.proxy.envoy_pages import EnvoyPages
 
             uptime, workers = int(trio.current_time() - started), 1 if data_plane is None else data_plane.count
-            return await EnvoyPages(admin.engine, feed, own, uptime, workers, not admin.ready()).page(path, query)
+            pages = EnvoyPages(admin.engine, feed, own, uptime, workers, not admin.ready(), self._server_addresses)
+            return await pages.page(path, query)
 
         pages = {path: Action(partial(envoy_page, path)) for path in ("/stats", "/server_info", "/secrets")}
         if data_plane is None:

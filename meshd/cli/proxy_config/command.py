@@ -70,7 +70,7 @@ def proxy_config(
     it and the table of `secrets` ask the running proxy, and need the role editor. To see how a proxy handles one
     request, and which line of which file is the reason, use `meshd explain`.
     """
-    from meshd.cli.proxy_config.pages import print_page, print_secrets
+    from meshd.cli.proxy_config.pages import print_page, print_secrets, scraping_rows
     from meshd.cli.proxy_config.tables import FILTERS, KINDS, fetch_configuration
 
     # A proxy may have the name of a page, as in `metrics routes`.
@@ -91,5 +91,6 @@ def proxy_config(
         emit_data("json" if output == "table" else output, dump)
     elif not (kind == "secrets" and output == "table" and print_secrets(proxy, control)):
         rows, columns = KINDS[kind]
-        shown = [row for row in rows(snapshot) if all(FILTERS[kind][flag](row, str(given[flag])) for flag in given)]
+        found = [*rows(snapshot), *(scraping_rows(proxy, control) if (kind, output) == ("listeners", "table") else ())]
+        shown = [row for row in found if all(FILTERS[kind][flag](row, str(given[flag])) for flag in given)]
         emit(output, columns, shown, empty=f"meshd: {proxy} has no {'such ' * bool(given)}{kind}")

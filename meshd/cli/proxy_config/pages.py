@@ -5,12 +5,16 @@ from __future__ import annotations
 import base64
 import json
 import zlib
+from collections.abc import Iterator
+from contextlib import suppress
 from urllib.parse import urlencode
 
 from meshd.cli.clients.control import send_operator_request
 from meshd.cli.output import emit, emit_data, print_message
 from meshd.errors import WRONG_USAGE, MeshdError, StartError
+from meshd.net.address import Address
 from meshd.protocol.messages.admin import PageRequest, PageResponse
+from meshd.protocol.messages.scraping import SECURE_MERGED_PORT, SECURE_PORT
 from meshd.text import printable
 
 SECRET_COLUMNS = ("name", "type", "status", "valid_cert", "serial_number", "not_after", "not_before")
@@ -60,3 +64,13 @@ def print_secrets(proxy: str, control: str) -> bool:
         return False
     emit("table", SECRET_COLUMNS, rows, empty=f"meshd: {proxy} has no secrets")
     return True
+
+
+def scraping_rows(proxy: str, control: str) -> Iterator[dict[str, object]]:
+    """The metrics ports of a proxy that has secure ones, as rows of listeners. They are not in its configuration."""
+    with suppress(MeshdError, ValueError, LookupError, TypeError, AttributeError):
+        servers = json.loads(fetch_page(proxy, control, "/server_info", {})[1])["servers"]
+        secure = [name for name in (SECURE_PORT, SECURE_MERGED_PORT) if name in servers]
+        for name in filter(servers.get, ("stats", *secure) if secure else ()):
+            address, takes = Address.parse(servers[name]), "HTTP over TLS" if name in secure else "HTTP"
+            yield {"name": name, "address": address.host or "*", "port": address.port, "direction": "", "takes": takes}

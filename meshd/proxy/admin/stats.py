@@ -59,6 +59,7 @@ def _cluster_statistics(upstream: Upstream) -> dict[str, int]:
         "upstream_cx_total": sum(host.outcomes.connections for host in hosts),
         "upstream_rq_active": usage.active,
         "upstream_rq_pending_active": usage.pending,
+        "upstream_rq_pending_total": usage.pending_total,
         "upstream_rq_timeout": sum(host.outcomes.timeouts for host in hosts),
         "upstream_rq_total": sum(host.outcomes.requests for host in hosts),
     }
@@ -83,10 +84,8 @@ def metric_statistics(registry: Registry) -> Iterator[Statistic]:
         totals: dict[str, int] = {}
         for values, child in tuple(family.children.items()):
             if isinstance(child, Counter):
-                labels = dict(
-                    (family.label_names[index], each) if isinstance(each, str) else each
-                    for index, each in enumerate(values)
-                )
+                labels = {each[0]: each[1] for each in values if not isinstance(each, str)}
+                labels = labels or dict(zip(family.label_names, map(str, values), strict=False))
                 shadow = f"istio_dry_run_{labels.get('authz_dry_run_action')}_shadow_"
                 rbac = labels.get("authz_enforce_result") or f"{shadow}{labels.get('authz_dry_run_result')}"
                 name = template.format(*values, rbac=rbac, labels=".".join(map(".".join, labels.items())))

@@ -208,6 +208,7 @@ class Upstream(Members):
         if usage.remaining_pending() <= 0:
             raise usage.overflow("max_pending_requests", usage.limits.max_pending_requests)
         usage.pending += 1
+        usage.pending_total += 1
         host.begin()
         host.pool.waiters.append(waiter)
         for pooled in [each for each in host.pool.multiplexed if each.client.is_closed()]:

@@ -279,3 +279,9 @@ def test_a_page_fits_its_width_and_strangers_text_stays_text() -> None:
     ]
     evil = Description("Service", "a\x1b[31m", surprises=("b\x07",))
     assert all(line.isprintable() for line in description_text(evil, 80, 0.0))
+
+
+@pytest.mark.parametrize("name", ["web-5bbdbd6588-z9vbs", "web-5bbdbd6588-z9vbs.default", "deploy/web"])
+def test_a_pod_by_the_names_of_kubectl(name: str) -> None:
+    pod = "{apiVersion: v1, kind: Pod, metadata: {name: web-5bbdbd6588-z9vbs}, spec: {containers: [{name: a}]}}"
+    assert described(pod, name).name == "default/web-5bbdbd6588-z9vbs"

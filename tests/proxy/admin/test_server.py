@@ -16,6 +16,7 @@ from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.proxy.admin.clusters import TEXT_NAMES
 from meshd.proxy.admin.server import Admin, health_server, metrics_server
+from meshd.proxy.admin.stats import engine_statistics
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import SLICE_LINES
 from tests.support.builders.pki import REVIEWS, make_ca
@@ -179,6 +180,8 @@ async def test_circuit_breakers_that_are_open(autojump_clock, console):
         assert "rq_retry_open" not in metrics
         assert 'envoy_cluster_upstream_rq_pending_overflow{cluster_name="c"} 1\n' in metrics
         assert 'cluster_name="d"' not in metrics
+        stats = dict(engine_statistics(console.proxy.engine))
+        assert [stats[f"cluster.c.upstream_rq_pending_{each}"] for each in ("active", "overflow", "total")] == [1, 1, 2]
         asking.cancel_scope.cancel()
     console.proxy.apply(gateway(route(forward("d")), clusters=[cluster("d")], version="3"))
     assert 'cluster_name="c"' not in console.proxy.metrics()

@@ -209,3 +209,8 @@ async def test_a_reset_is_subtracted_once_from_the_shared_state(autojump_clock, 
     other.merge(*one.delta.take())
     assert (await pair[1].ask("POST", "/v1/quotas/reset", {"name": PLANS_NAME, "consumer": ["anna"]})).status == 200
     assert [row.used for row in (*one.delta.take(), *other.delta.take())] == [-60]
+
+
+async def test_a_page_is_requested_at_the_control_plane_of_the_proxy(autojump_clock, pair):
+    answer = await pair[0].ask("POST", "/v1/page", {"proxy": "right", "page": "/stats"})
+    assert (answer.code, answer.json["message"].partition(";")[0]) == ("no_page", "right.default: no response")
