@@ -38,6 +38,7 @@ def test_seeds_that_have_found_a_fault(seed):
 @needs_linux
 def test_fixed_seeds_on_sockets():
     check_seeds(80, 40, sockets=True)
+    assert simulate(10582, sockets=True).violations == [], "a proxy is killed before the 101 of a WebSocket"
 
 
 @pytest.mark.long
