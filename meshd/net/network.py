@@ -24,6 +24,7 @@ from meshd.errors import OVERLOAD, ConnectionLost, ConnectionRefused, describe_o
 from meshd.internals.accept import accept_socket
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
+from meshd.net.arrivals import Arrivals
 from meshd.net.backlog import has_handshakes, refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.keepalive import TCP_KEEPIDLE
@@ -77,6 +78,7 @@ class SocketListener(Generic[C]):
         only_local: Connections from other machines are closed, because the socket has more addresses than wanted.
         accept: Accepts one connection of the socket.
         exclusive: See ``TransferableResources``.
+        poller: For ``serve_directly``.
     """
 
     def __init__(
@@ -89,12 +91,15 @@ class SocketListener(Generic[C]):
         only_local: bool = False,
         accept: Callable[[socket.socket], tuple[socket.socket, tuple[str, int]]] = accept_socket,
         exclusive: Container[socket.socket] = (),
+        poller: Poller | None = None,
     ) -> None:
         self.address = address
         self._sock = sock
         self._adopt = adopt
         self._accept = accept
         self._exclusive = exclusive
+        self._poller = poller
+        self._arrivals: Arrivals | None = None
         self._opening = opening
         self._only_local = only_local
         self._waiting: trio.CancelScope | None = None
@@ -105,6 +110,23 @@ class SocketListener(Generic[C]):
         self._next_report = -math.inf
         self.on_shed: Callable[[], None] = lambda: None
         """Called for each TLS client that gets no handshake (``shedding.py``)."""
+
+    def serve_directly(self, serve: Callable[[C], None], has_room: Callable[[], bool]) -> None:
+        """While ``accept`` waits, pass single clients to ``serve`` instead of returning them: see ``arrivals.py``."""
+
+        def accept_one() -> None:
+            try:
+                connection = self._admit(*self._accept(self._sock)) if has_room() else None
+            except OSError:
+                # If the client is still in the queue, ``accept`` gets the same error.
+                return
+            if isinstance(connection, SocketConnection):
+                connection.expect_data()
+            if connection is not None:
+                serve(connection)
+
+        if self._poller is not None and self._poller.edge_triggered and self._sock.fileno() >= 0:
+            self._arrivals = Arrivals(self._sock, self._poller, accept_one)
 
     async def accept(self) -> C:
         if self._opening is not None:
@@ -120,7 +142,10 @@ class SocketListener(Generic[C]):
                 self._consecutive = 0
                 self._is_behind = False
                 self._shedding.note_empty()
-                await trio.lowlevel.wait_readable(self._sock)
+                if self._arrivals is None:
+                    await trio.lowlevel.wait_readable(self._sock)
+                else:
+                    await self._arrivals.wait()
                 continue
             except OSError as error:
                 await self._handle_error(error)
@@ -206,6 +231,9 @@ class SocketListener(Generic[C]):
         await trio.sleep(OVERLOAD_RETRY_DELAY)
 
     def close(self) -> None:
+        if self._arrivals is not None:
+            self._arrivals.wake()
+            self._arrivals = None
         if self._sock.fileno() >= 0:
             trio.lowlevel.notify_closing(self._sock)
             self._sock.close()
@@ -360,10 +388,10 @@ class SocketNetwork:
             try:
                 sock.connect(target)
             except BlockingIOError:
-                await trio.lowlevel.wait_writable(sock)
-                error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-                if error_code:
-                    raise OSError(error_code, os.strerror(error_code)) from None
+                if not _is_connected(sock):
+                    await trio.lowlevel.wait_writable(sock)
+                    if error_code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                        raise OSError(error_code, os.strerror(error_code)) from None
         except BaseException:
             sock.close()
             raise
@@ -394,7 +422,13 @@ class SocketNetwork:
         # systemd may have bound all addresses.
         only_local = is_loopback(address.host) and is_wildcard_host(host)
         listener = SocketListener(
-            sock, bound_address, self._adopt, opening=opening, only_local=only_local, exclusive=exclusive
+            sock,
+            bound_address,
+            self._adopt,
+            opening=opening,
+            only_local=only_local,
+            exclusive=exclusive,
+            poller=self._poller,
         )
         self._resources.use(BoundSocket(bound_address, sock), listener.close)
         return listener
@@ -462,6 +496,15 @@ def allows_foreign_sources() -> bool:
         probe.connect(probe.getsockname())
         return True
     return False
+
+
+def _is_connected(sock: socket.socket) -> bool:
+    """On one machine, Linux finishes the TCP handshake within ``connect``."""
+    try:
+        sock.getpeername()
+    except OSError:
+        return False
+    return True
 
 
 def _bind_source(sock: socket.socket, source: str) -> None:

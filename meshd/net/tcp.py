@@ -117,6 +117,8 @@ class SocketConnection:
         "_error",
         "_full_reads",
         "_has_hung_up",
+        "_has_read_end",
+        "_is_incomplete",
         "_lost",
         "_outgoing",
         "_put_back",
@@ -150,6 +152,8 @@ class SocketConnection:
         self._readable = False
         self._reads_until_eagain = False
         self._has_hung_up = False
+        self._has_read_end = False
+        self._is_incomplete = False
         self._full_reads = 0
         self._reader: Task | None = None
         self._consumer: _Consumer | None = None
@@ -220,7 +224,13 @@ class SocketConnection:
             self._full_reads += 1
         elif self._lost is not None:
             raise self._lost
+        else:
+            self._has_read_end = True
         return data
+
+    def expect_data(self) -> None:
+        """Try the next read without an event, because the poller has not seen this new socket yet."""
+        self._readable = True
 
     def interrupt(self) -> bool:
         """See ``InterruptibleConnection``. It replaces the next read, so that other reads need no check."""
@@ -355,6 +365,7 @@ class SocketConnection:
 
     def set_incomplete(self, *, incomplete: bool) -> None:
         """See ``mark_incomplete``."""
+        self._is_incomplete = incomplete
         if incomplete:
             self._reset()
         else:
@@ -375,6 +386,15 @@ class SocketConnection:
 
         Cancellation: closed immediately.
         """
+        is_over = self._has_read_end and not self._is_incomplete and self._outgoing.flush() and not self.undelivered()
+        if is_over:
+            self.close()
+        else:
+            await self._linger()
+        # A whole checkpoint would cost each connection another round of Trio's loop.
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def _linger(self) -> None:
         # A cancel scope would need a tenth of the processor time of a short connection.
         timer = self.poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered, self)
         try:
@@ -393,8 +413,6 @@ class SocketConnection:
         finally:
             timer.cancel()
             self.close()
-        # A whole checkpoint would cost each connection another round of Trio's loop.
-        await trio.lowlevel.checkpoint_if_cancelled()
 
     def _close_when_delivered(self) -> None:
         call_when_delivered(self, self.poller.timers, self.close)
@@ -708,6 +726,8 @@ async def relay_until_end(
         sink.send_nowait(piece)
         return True
 
+    if socket_of(source) is not None and socket_of(sink) is not None:
+        await receive_while(source, forward, wakes_tasks=False)
     while data := await source.receive():
         count_bytes(len(data))
         await sink.send(data)

@@ -49,6 +49,7 @@ def test_each_probe_passes(name, fresh):
         ("tls_chain", "_ssl.ENCODING_DER", 3),
         ("tls_chain", "ssl.SSLContext.wrap_bio", lambda *_, **__: object()),
         ("tls_messages", "ssl.SSLContext._msg_callback", None),
+        ("tls_records", "ssl.SSLObject.write", lambda self, data: self._sslobj.write(bytes(data))),
         ("watcher", "watchfiles._rust_notify.RustNotify", lambda paths, options: None),
     ],
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
 import attrs
@@ -86,6 +87,9 @@ class SpiffeId:
         return f"{SCHEME}{self.trust_domain}{self.path}"
 
 
+_parse_cached = lru_cache(maxsize=256)(SpiffeId.parse)
+
+
 def peer_spiffe_id(certificate: Mapping[str, Any] | None) -> SpiffeId:
     """Return the identity in a verified certificate.
 
@@ -102,7 +106,7 @@ def peer_spiffe_id(certificate: Mapping[str, Any] | None) -> SpiffeId:
     uris = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     if len(uris) != 1:
         raise IdentityError(f"the peer's certificate has {len(uris)} URI names, but an identity has exactly one")
-    identity = SpiffeId.parse(uris[0])
+    identity = _parse_cached(uris[0])
     if not identity.path:
         raise IdentityError(f"the peer's certificate names the trust domain {identity.trust_domain!r}, not a workload")
     return identity

@@ -16,7 +16,7 @@ from meshd.certs.x509.parser import CERT_SIGN, CRL_SIGN, DIGITAL_SIGNATURE, read
 from meshd.errors import IdentityError, TlsFault
 from meshd.internals.tls_chain import has_chains, verified_certificates
 from meshd.net.tls.connection import Verify
-from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext
+from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext, decode_peer
 
 if TYPE_CHECKING:
     # Only few proxies have revocation lists.
@@ -38,11 +38,12 @@ def verify_spiffe(
     domains = frozenset(trust_domains)
 
     def verify(tls: ssl.SSLObject) -> str:
-        certificate = tls.getpeercert()
+        der = tls.getpeercert(binary_form=True) or b""
+        certificate = decode_peer(tls, der)
         if optional and not certificate:
             return ""
         identity: SpiffeId = peer_spiffe_id(certificate)
-        _check_leaf(tls.getpeercert(binary_form=True) or b"")
+        _check_leaf(der)
         name = str(identity)
         if allowed:
             if name not in allowed:

@@ -163,9 +163,9 @@ def log_bug(error: BaseException) -> None:
     _log.error("a handler failed", exc_info=error, extra={"error": type(error).__name__})
 
 
-@attrs.frozen
+@attrs.define
 class Service:
-    """How connections are served: see ``server.serve_connection`` for the fields."""
+    """How connections are served: see ``server.serve_connection``. Not frozen, which is slower, because each connection creates one."""
 
     handler: Handler
     timers: Timers

@@ -30,12 +30,14 @@ from typing import Any, Final
 
 import trio
 
+from meshd.caches import put_newest
 from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert, TlsFault, UnknownIssuer
 from meshd.internals.tls_chain import verified_certificates
+from meshd.internals.tls_records import record_methods
 from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo, interrupt
 from meshd.net.address import Address
 from meshd.net.linger import undelivered, wait_delivered
-from meshd.net.tls.context import VerifyingSslContext
+from meshd.net.tls.context import MAX_CACHED_PEERS, VerifyingSslContext
 from meshd.net.tls.subject import render
 from meshd.units import KIB, SECONDS
 
@@ -95,8 +97,7 @@ class TlsConnection:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
-        self._decrypt: Callable[[int], bytes] = self.ssl_object.read
-        self._encrypt: Callable[[bytes | memoryview], int] = self.ssl_object.write
+        self._decrypt, self._encrypt = record_methods(self.ssl_object)
         self._put_back = b""
         self._undecrypted = 0
         """Bytes in the incoming BIO after the handshake. Its own attribute is slower."""
@@ -393,14 +394,24 @@ class TlsConnection:
             ssl_object.selected_alpn_protocol() or "",
         )
         der: bytes = ssl_object.getpeercert(binary_form=True) or b""
+        context = ssl_object.context
+        if identity and isinstance(context, VerifyingSslContext):
+            cache, key = context.tls_infos, (der, negotiated, identity, server_name, local_uri)
+            self.tls = cache.get(key) or put_newest(cache, key, self._tls_info(*key), MAX_CACHED_PEERS)
+        else:
+            self.tls = self._tls_info(der, negotiated, identity, server_name, local_uri)
+
+    def _tls_info(
+        self, der: bytes, negotiated: tuple[str, str, str], identity: str, server_name: str, local_uri: str
+    ) -> TlsInfo:
+        ssl_object = self.ssl_object
         if not der or ssl_object.context.verify_mode == ssl.CERT_NONE:
-            self.tls = _anonymous_tls_info(negotiated, server_name, identity, local_uri)
-            return
+            return _anonymous_tls_info(negotiated, server_name, identity, local_uri)
         certificate: dict[str, Any] = ssl_object.getpeercert() or {}
         names = certificate.get("subjectAltName", ())
         # If Python reports no chain, the handshake has accepted only issuers that this process has itself.
         chain = verified_certificates(self.ssl_object) if self.ssl_object.server_side and not identity else None
-        self.tls = TlsInfo(
+        return TlsInfo(
             *negotiated,
             server_name=server_name,
             peer_uri=identity,

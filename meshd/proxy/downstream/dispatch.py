@@ -37,6 +37,7 @@ from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.owners import report_bug
+from meshd.net.poller import BRIEF_WAIT
 from meshd.net.sniffing import (
     HTTP11,
     OPAQUE,
@@ -47,7 +48,7 @@ from meshd.net.sniffing import (
     inspect,
     inspect_nowait,
 )
-from meshd.net.tcp import SocketConnection
+from meshd.net.tcp import SocketConnection, receive_briefly
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
@@ -487,7 +488,8 @@ async def _sniff(context: DownstreamContext, connection: Connection, matched: Li
         inbound = listener.direction is Direction.INBOUND
         if not (inbound and listener.detection_timeout) or speaker is Speaker.SERVER:
             timeout = min(timeout, silence_limit(speaker, context.deps.limits, inbound=inbound))
-        if not await _sends_within(connection, timeout):
+        has_data = timeout > BRIEF_WAIT and await _sends_at_once(connection)
+        if not (has_data or await _sends_within(connection, timeout - (trio.current_time() - now))):
             return None
         sniffed = inspect_nowait(connection, tls=True, http=http)
     return sniffed or await _inspect_until(connection, matched, matched.sniff_deadline)
@@ -517,6 +519,15 @@ async def _inspect_until(connection: Connection, matched: ListenerConnection, de
         if guessed is UNFINISHED:
             break
     return guessed
+
+
+async def _sends_at_once(connection: Connection) -> bool:
+    """Whether data follows the TCP handshake within ``BRIEF_WAIT``. This usual case needs no cancel scope."""
+    if not (isinstance(connection, SocketConnection) and connection.poller.sleeps_in_clock):
+        return False
+    data = await receive_briefly(connection, lambda _data: False, b"")
+    connection.unread(data)
+    return bool(data)
 
 
 async def _sends_within(connection: Connection, seconds: float) -> bool:

@@ -102,7 +102,8 @@ class Acceptor:
             self.done.set()
 
     async def _accept_all(self, connections: trio.Nursery) -> None:
-        admission = self._context.admission
+        if isinstance(self._listener, SocketListener):
+            self._listener.serve_directly(partial(self._admit, connections), self._has_room)
         while self.listening or self._queue:
             try:
                 connection = await self._listener.accept() if self.listening else self._queue.pop(0)
@@ -110,17 +111,28 @@ class Acceptor:
                 self.listening = False
                 continue
             try:
-                # Counted here and not in the task, so that the limit also holds for a burst of connections.
-                has_room = not admission.full(self) or await self._make_room(connection)
-                source = admission.enter(self, self._client_host(connection)) if has_room else None
-                if source is None:
-                    self._close_over_limit(connection, "source_limit" if has_room else "limit")
+                if self._has_room() or await self._make_room(connection):
+                    self._admit(connections, connection)
                 else:
-                    connections.start_soon(self._serve, connection, source)
+                    self._close_over_limit(connection, "limit")
             except Exception as error:  # noqa: BLE001
                 abort_owner(connection, error, self.name)
             # A closed connection may keep its last error, and with it a whole configuration.
             del connection
+
+    def _has_room(self) -> bool:
+        return not self._context.admission.full(self)
+
+    def _admit(self, connections: trio.Nursery, connection: net.Connection) -> None:
+        try:
+            # Counted here and not in the task, so that the limit also holds for a burst of connections.
+            source = self._context.admission.enter(self, self._client_host(connection))
+            if source is None:
+                self._close_over_limit(connection, "source_limit")
+            else:
+                connections.start_soon(self._serve, connection, source)
+        except Exception as error:  # noqa: BLE001
+            abort_owner(connection, error, self.name)
 
     async def _make_room(self, connection: net.Connection) -> bool:
         try:

@@ -580,3 +580,20 @@ def test_a_key_stays_in_memory_if_that_is_possible(monkeypatch, has_proc: bool) 
     monkeypatch.setattr(Path, "exists", lambda _path, **_: has_proc)
     with secret_file("key") as path:
         assert path.startswith("/proc/") == has_proc
+
+
+async def test_a_known_certificate_is_checked_in_every_handshake(ca, clock):
+    client = mesh_context(ca.issue(RATINGS), server=False, wall_clock=clock)
+    reviews = mesh_context(ca.issue(REVIEWS, not_after=clock.now + 60), server=True)
+
+    async def connect(server, expected):
+        return (await handshake(client, server, verify=verify_spiffe(ids=[expected])))[0]
+
+    first = (await connect(reviews, REVIEWS)).tls
+    assert (await connect(reviews, REVIEWS)).tls is first
+    assert f"expected {RATINGS}" in str(await connect(reviews, RATINGS))
+    assert f"expected {REVIEWS}" in str(await connect(mesh_context(ca.issue(RATINGS), server=True), REVIEWS))
+    renewed = await connect(mesh_context(ca.issue(REVIEWS), server=True), REVIEWS)
+    assert renewed.tls.peer_certificate != first.peer_certificate
+    clock.now += 120
+    assert "has expired" in str(await connect(reviews, REVIEWS))

@@ -37,6 +37,7 @@ class Peer:
 
     names: list[tuple[str, str]] | None
     der: bytes | None = certificate("digital_signature")
+    context = None
 
     def getpeercert(self, binary_form: bool = False) -> Any:
         return self.der if binary_form else self.der and {"subjectAltName": self.names}
