@@ -39,6 +39,7 @@ HEAD = b"POST /hang HTTP/1.1\r\nhost: a.test\r\n"
 WAVES = {
     "requests": HEAD + b"\r\n",
     "uploads": HEAD + b"content-length: 900000\r\n\r\n" + bytes(900_000),
+    "unread-responses": HEAD.replace(b"POST", b"PUT") + b"\r\n",
     "large-heads": HEAD + b"cookie: " + b"x" * 50_000 + b"\r\n\r\n",
     "unfinished-heads": HEAD + b"cookie: " + b"x" * 50_000,
 }
@@ -49,7 +50,7 @@ MAX_RECOVERY_TIME = 5
 
 
 def serve(listener: socket.socket) -> None:
-    """Read everything, and respond only to ``GET``."""
+    """Read everything, respond to ``GET``, and begin a large response to ``PUT``."""
     selector = selectors.DefaultSelector()
     selector.register(listener, selectors.EVENT_READ, listener)
     while True:
@@ -62,6 +63,11 @@ def serve(listener: socket.socket) -> None:
             with suppress(OSError):
                 if (data := sock.recv(MIB)).startswith(b"GET "):
                     sock.sendall(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+                elif data.startswith(b"PUT "):
+                    sock.send(
+                        b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nffffff\r\n" + bytes(MIB // 2),
+                        socket.MSG_DONTWAIT,
+                    )
             if not data:
                 selector.unregister(sock)
                 sock.close()
@@ -71,6 +77,8 @@ def send(port: int, data: bytes, number: int = 0) -> socket.socket:
     """A new client that has sent this, unless it was refused."""
     sock = socket.socket()
     sock.settimeout(5)
+    # With the large segments of loopback, the kernel would buffer whole responses.
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
     with suppress(OSError):
         sock.bind((f"127.0.1.{number % 200 + 1}", 0))
         sock.connect(("127.0.0.1", port))

@@ -24,6 +24,7 @@ from typing import NamedTuple
 import trio
 
 from meshd.errors import OVERLOAD, ConnectionLost
+from meshd.net.abc import Connection
 from meshd.net.http.handler import BlockedExchange
 from meshd.net.owners import Contained, Owner, process_problems
 from meshd.net.shares import OVERLOAD_TTL, count_evictions, largest_users
@@ -58,7 +59,8 @@ PAUSE_FACTOR = 10
 RESERVE_DIVISOR = 128
 """One in so many connections is kept free of the largest users' long requests."""
 NO_DESTINATION = "connections without a request"
-MIN_UNASSIGNED = 64
+MAX_LINGERING = 8
+MIN_UNASSIGNED = 32
 """The newest of those are probably just sending their first request."""
 WATCH_PAUSED_THRESHOLD = 0.7
 END_PAUSED_THRESHOLD = 0.8
@@ -102,13 +104,14 @@ def _count_sockets(work: Work) -> int:
 class OverloadState:
     """What new work must know. ``Overload`` sets it."""
 
-    __slots__ = ("active", "check", "credit", "is_memory_low", "on_refused", "refused")
+    __slots__ = ("active", "check", "credit", "is_memory_low", "lingering", "on_refused", "refused")
 
     def __init__(self) -> None:
         self.active = False
         self.refused: frozenset[str] | None = frozenset()
         """The destinations that get no new work; None for all."""
         self.is_memory_low = False
+        self.lingering: deque[Connection] = deque()
         self.credit = MIN_CREDIT
         self.check: Callable[[], None] = lambda: None
         self.on_refused: Callable[[str], None] = lambda _listener: None
@@ -120,6 +123,12 @@ class OverloadState:
             self.credit = MAX_CREDIT
             with Contained(Owner.JOB, "the overload check"):
                 self.check()
+
+    def limit_lingering(self, connection: Connection) -> None:
+        """An HTTP/1 connection has sent its refusal. It keeps the request in memory until its client closes it."""
+        self.lingering.append(connection)
+        if len(self.lingering) > MAX_LINGERING:
+            self.lingering.popleft().close()
 
     def refuses(self, destination: str) -> bool:
         return self.refused is None or destination in self.refused
@@ -193,6 +202,7 @@ class Overload:
         self._set_gauge = set_gauge
         self._timer: Timer | None = None
         self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
+        self._evicted_at = -math.inf
         self._level = 0
         """The resident bytes from which growth is measured."""
         self._peak_size = 0
@@ -232,10 +242,17 @@ class Overload:
         state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, min(room, free_sockets) // 2 * NEW_WORK_SIZE))
         if not (state.is_memory_low or is_crowded):
             self._refuse(frozenset())
+            state.lingering.clear()
         elif growth or now >= self._next_search:
             began, work = trio.current_time(), list(self._list_work())
             refused = self._share_memory(work, used, growth)
-            if growth and used >= limit and not refused and sum(each.size for each in work) < growth:
+            if (
+                growth
+                and used >= limit
+                and not refused
+                and now > self._evicted_at + MIN_PAUSE
+                and sum(each.size for each in work) < growth
+            ):
                 # The running work does not explain the growth, so the largest user is unknown.
                 self._refuse_all_until = now + SLOW_INTERVAL
             if is_crowded and not refused:
@@ -255,7 +272,7 @@ class Overload:
         next_level = self._level + GROWTH_STEP * limit
         if now >= self._next_shrink and (self._has_freed or used > max(next_level, REFUSE_THRESHOLD * limit)):
             self._memory.shrink()
-            self._next_shrink = now + PAUSE_FACTOR * (trio.current_time() - now)
+            self._next_shrink = now + (PAUSE_FACTOR if used < limit else 2) * (trio.current_time() - now)
             used, self._has_freed, self._peak_size = self._memory.used(), False, 0
         if ended := self._paused.end_oldest(used, limit):
             self._has_freed = True
@@ -272,7 +289,7 @@ class Overload:
         self._peak_size = max(self._peak_size, size)
         self._has_freed |= self._peak_size - size > MIN_BUDGET * limit
         budget = work_budget(used, limit)
-        if growth and used >= limit:
+        if growth and used >= (1 + MIN_BUDGET) * limit:
             # The estimates may be too low.
             budget = max(budget / 2, min(budget, size - growth))
         excess = size - budget
@@ -313,6 +330,7 @@ class Overload:
 
     def _evict(self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float) -> frozenset[str]:
         """End work of the largest users until ``excess`` is free, and return these users."""
+        self._evicted_at = trio.current_time()
         by_user = defaultdict[str, list[Work]](list)
         for each in filter(size_of, work):
             by_user[each.user].append(each)

@@ -22,6 +22,8 @@ REQUEST_SIZE: Final = 12 * KIB
 
 def list_work(context: DownstreamContext) -> Iterator[Work]:
     """The running work in the order of eviction: the newest requests, and the oldest connections without one."""
+    # Finished exchanges stay in memory until they are logged.
+    context.deps.backlog.catch_up()
     drains = [each.drain_signal for each in context.admission.acceptors]
     blocked = {id(each.stream) for drain in drains for each in drain.blocked()}
     buffered: dict[Connection, int] = {}
@@ -60,7 +62,8 @@ def _connection_size(info: ConnectionInfo) -> int:
 def _request_size(exchange: ProxyExchange) -> int:
     head, body = exchange.request, exchange.request_body
     kept = 0 if body.sender is None else len(body.sender.kept)
-    return REQUEST_SIZE + len(head.target) + sum(map(len, head.headers.lines)) + len(body.unsent) + kept
+    # The connection also keeps the head as it has arrived.
+    return REQUEST_SIZE + 2 * (len(head.target) + sum(map(len, head.headers.lines))) + len(body.unsent) + kept
 
 
 def _end_request(context: DownstreamContext, exchange: ProxyExchange) -> None:
