@@ -59,6 +59,8 @@ PAUSE_FACTOR = 10
 RESERVE_DIVISOR = 128
 """One in so many connections is kept free of the largest users' long requests."""
 NO_DESTINATION = "connections without a request"
+MIN_REFUSAL_TIME = 0.5
+"""Seconds after an eviction. Otherwise the proxy would spend its CPU time on starting and ending the same work."""
 MAX_LINGERING = 8
 MIN_UNASSIGNED = 32
 """The newest of those are probably just sending their first request."""
@@ -202,7 +204,7 @@ class Overload:
         self._set_gauge = set_gauge
         self._timer: Timer | None = None
         self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
-        self._evicted_at = -math.inf
+        self._full_at = self._ended_at = -math.inf
         self._level = 0
         """The resident bytes from which growth is measured."""
         self._peak_size = 0
@@ -250,13 +252,15 @@ class Overload:
                 growth
                 and used >= limit
                 and not refused
-                and now > self._evicted_at + MIN_PAUSE
+                and now > self._full_at + MIN_PAUSE
                 and sum(each.size for each in work) < growth
             ):
                 # The running work does not explain the growth, so the largest user is unknown.
                 self._refuse_all_until = now + SLOW_INTERVAL
             if is_crowded and not refused:
                 refused = self._share_connections(work, room, max_connections)
+            if now < self._ended_at + MIN_REFUSAL_TIME:
+                refused = refused or state.refused or frozenset()
             if now < self._refuse_all_until:
                 self._report("memory", refused or ("all destinations",))
             self._refuse(None if now < self._refuse_all_until else refused)
@@ -272,7 +276,7 @@ class Overload:
         next_level = self._level + GROWTH_STEP * limit
         if now >= self._next_shrink and (self._has_freed or used > max(next_level, REFUSE_THRESHOLD * limit)):
             self._memory.shrink()
-            self._next_shrink = now + (PAUSE_FACTOR if used < limit else 2) * (trio.current_time() - now)
+            self._next_shrink = now + (PAUSE_FACTOR if used < limit else PAUSE_FACTOR / 2) * (trio.current_time() - now)
             used, self._has_freed, self._peak_size = self._memory.used(), False, 0
         if ended := self._paused.end_oldest(used, limit):
             self._has_freed = True
@@ -330,12 +334,13 @@ class Overload:
 
     def _evict(self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float) -> frozenset[str]:
         """End work of the largest users until ``excess`` is free, and return these users."""
-        self._evicted_at = trio.current_time()
+        self._full_at = trio.current_time()
         by_user = defaultdict[str, list[Work]](list)
         for each in filter(size_of, work):
             by_user[each.user].append(each)
         sizes = {user: list(map(size_of, items)) for user, items in by_user.items()}
         for user, count in count_evictions(sizes, excess).items():
+            self._ended_at = trio.current_time()
             for each in by_user[user][:count]:
                 each.end()
         largest = largest_users({user: sum(items) for user, items in sizes.items()})

@@ -89,19 +89,31 @@ With the log level `debug`, it contains all of them.
 
 ## Overload
 
-The proxy checks its memory once a second, and ten times a second above half of the limit `memory`.
-Above the limit, it first frees unused memory.
-If that is not enough, it refuses new work:
+When a shared pool runs out, its largest users are refused first.
+A refused request gets 503 with the flag `OM` and `retry-after: 1`, and a TCP connection is reset.
+Readiness checks and metrics still work.
+`meshd check` reports a lack of memory, connections or CPU for one minute.
 
-- Every request gets 503 with the response flag `OM` and `retry-after: 1`, and its connection is closed.
-- New TCP connections without HTTP are refused.
-- Readiness checks and metrics still work.
+| pool | counted by | rule |
+|---|---|---|
+| memory, including requests that wait for an authorizer | destination | From 90 % of `memory`, running work has a budget, which falls to 5 % at the limit. Above the budget, the largest users are refused, and from 95 % they lose their newest requests. Connections without a request get a quarter of it. Service is back when the work has gone, even if resident memory stays high. |
+| client connections, file descriptors | destination | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. |
+| CPU for new TLS clients (Linux; also the control plane) | server name | If a tenth of the clients give up in the accept queue, others are reset before the handshake: those of the most requested names after 0.1 s in the queue, the rest after 0.5 s. Until then, all wait. |
+| resolver threads | DNS zone | 8 for a zone, 24 for a domain, 24 for all names that have timed out, 64 in total. Further queries wait. |
+| `dns-questions` | domain | A user may hold eight times as much as is still free, so at most 89 %. |
+| `waiting-calls` | destination | the same |
+| password checks of Ingresses | Secret | the same, and locations take turns |
+| connections to the control plane | identity, otherwise address | the same |
+| requests, certificates and nodes at the control plane | identity, node, address | [a limit for each](control-api.md#limits) |
+| the node agent's threads for attestation | Unix user | 4 of 16 |
+| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, no request is mirrored, and large uploads are not kept for a retry. |
+| caches, compressors, `relay-pipes`, `h2-window-budget`, temporary files | not counted | Requests continue without them. |
+| metric series, log lines, `recorded` | not counted | Further series count as `overflow`; lines and records are dropped. |
+| `destinations`, `dns-connections`, ACME orders | not counted | First come, first served. |
 
-The overload ends when the memory is 10 % below the limit, or when no connection is open.
-
-If the maximum number of connections is open, the proxy closes idle ones, first those with the shortest remaining idle timeout.
-If none is idle, new clients wait in the kernel's queue, at most for `connection-wait`.
-After that time, the proxy refuses new clients until a connection ends.
+At the connection limit, the proxy closes idle connections, first those that would time out next.
+If none is idle, new clients wait for `connection-wait`, and are then refused until a connection ends.
+With `--envoy`, Envoy's overload manager replaces the first three rules.
 
 ## Collectors
 
