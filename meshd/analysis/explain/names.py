@@ -12,6 +12,7 @@ from typing import Final
 
 from meshd.analysis.explain.config import MeshConfiguration, account_of
 from meshd.config.model.discovery.kubernetes import KnownWorkload
+from meshd.config.model.hosts import POD_SUFFIXES
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.text import similar_names
 
@@ -52,7 +53,10 @@ def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace:
 def _without_namespace(name: str, expected: str, default: str) -> str:
     """A name without its namespace, which is before or after it; "" if it has another namespace than ``expected``."""
     prefix, slash, bare = name.rpartition("/")
-    if slash and prefix != expected:
+    if prefix != expected and prefix in POD_SUFFIXES and prefix:
+        # A proxy has the name of its Deployment.
+        slash = ""
+    elif slash and prefix != expected:
         return ""
     if bare.endswith(f".{expected}"):
         return bare.removesuffix(f".{expected}")

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.describe.subject import find_workload
 from meshd.analysis.explain.hops import explain
-from meshd.analysis.explain.names import printed_name
+from meshd.analysis.explain.names import printed_name, running_proxy
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.app.state import node_name
 from meshd.config.model.proxy import ProxyAttributes
@@ -79,3 +79,9 @@ def test_names_are_printed_as_in_proxy_status() -> None:
     assert printed_name("cart-v2.vm.26006.cart", "default", "cart") == "cart-v2.vm.26006.default"
     assert printed_name("reviews-v1", "default", "reader") == "default/reviews-v1"
     assert printed_name("db.reader", "default", "reader") == "default/db.reader"
+
+
+def test_a_deployment_names_its_proxy() -> None:
+    proxy = ProxyAttributes("sidecar", "shop", name="web")
+    assert running_proxy([proxy], "deploy/web.shop", "default") is running_proxy([proxy], "deploy/web", "shop") is proxy
+    assert running_proxy([proxy], "deploy/web", "default") is None
