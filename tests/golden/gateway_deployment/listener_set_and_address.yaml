@@ -168,6 +168,8 @@ spec:
           value: /var/lib/meshd
         - name: MESHD_RUNTIME_DIR
           value: /var/lib/meshd/run
+        - name: MESHD_GATEWAY_ISTIO_METRICS
+          value: :15020
         - name: POD_NAMESPACE
           valueFrom:
             fieldRef:
