@@ -58,6 +58,10 @@ class IdleConnection(Protocol):
         """Its exchanges that wait for a receiver."""
         ...
 
+    def buffered(self) -> dict[Connection, int]:
+        """Its transport, with the bytes that it holds outside of exchanges."""
+        ...
+
     def idle_until(self) -> float | None:
         """When its idle timeout ends (trio's clock); None while it serves a request."""
         ...
@@ -135,6 +139,10 @@ class Drain:
     def blocked(self) -> list[BlockedExchange]:
         """The exchanges of all connections that wait for a receiver."""
         return [exchange for watcher in self._watchers for exchange in watcher.blocked()]
+
+    def buffered(self) -> dict[Connection, int]:
+        """The bytes that each connection holds outside of exchanges, such as an unfinished head."""
+        return {connection: size for watcher in self._watchers for connection, size in watcher.buffered().items()}
 
     def forget(self, watcher: IdleConnection | Drain) -> None:
         """The connection has ended."""

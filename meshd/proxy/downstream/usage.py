@@ -26,7 +26,7 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
     context.deps.backlog.catch_up()
     drains = [each.drain_signal for each in context.admission.acceptors]
     blocked = {id(each.stream) for drain in drains for each in drain.blocked()}
-    buffered: dict[Connection, int] = {}
+    buffered = {connection: size for drain in drains for connection, size in drain.buffered().items()}
     busy: set[int] = set()
     for exchange in reversed(context.deps.backlog.running):
         if isinstance(exchange, ProxyExchange):
