@@ -17,7 +17,6 @@ from typing import Final, Protocol
 import trio
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
-from meshd.net.owners import Abortable
 from meshd.net.poller import WRITABLE, Poller
 from meshd.net.wakeup import NO_VALUE
 from meshd.units import KIB
@@ -26,11 +25,15 @@ MAX_HELD_SIZE: Final = 16 * KIB
 """Maximum bytes that are held for one connection. A larger message is sent immediately."""
 
 
-class SendingConnection(Abortable, Protocol):
+class SendingConnection(Protocol):
     """The connection to which this half belongs."""
 
     def explain(self, error: OSError) -> Exception:
         """The exception for a failed operation."""
+        ...
+
+    def abort(self, error: Exception) -> None:
+        """Reset the connection."""
         ...
 
     def lose(self, error: OSError) -> None:

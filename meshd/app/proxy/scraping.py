@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +18,7 @@ from meshd.errors import IdentityError
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.log_limit import ProblemLog
+from meshd.net.writes import STATE_WRITES
 from meshd.protocol.messages.scraping import OUTPUT_CERTS, SECURE_MERGED_PORT, SECURE_PORT, ScrapingSettings
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.admin.server import STATS, Action, PageServer, metrics_page
@@ -63,16 +65,21 @@ async def output_certificates(settings: ScrapingSettings, identities: IdentitySo
     """Keep the proxy's certificate, key and roots in the directory, until cancelled."""
     problems = ProblemLog(logger, f"{OUTPUT_CERTS} gets no certificate; it must be a writable directory")
     written: Identity | None = None
+
+    def write(identity: Identity) -> None:
+        nonlocal written
+        try:
+            _write(identity, Path(settings.certificate_directory), 0o644 if settings.is_in_pod else 0o600)
+        except OSError as error:
+            problems.set(f"{settings.certificate_directory}: {error.strerror}")
+        else:
+            problems.set("")
+            written = identity
+
     while True:
         identity = identities.current
         if identity is not None and identity is not written:
-            try:
-                _write(identity, Path(settings.certificate_directory), 0o644 if settings.is_in_pod else 0o600)
-            except OSError as error:
-                problems.set(f"{settings.certificate_directory}: {error.strerror}")
-            else:
-                problems.set("")
-                written = identity
+            STATE_WRITES.submit(OUTPUT_CERTS, partial(write, identity))
         await trio.sleep(FIRST_CHECK_INTERVAL if identity is None else CHECK_INTERVAL)
 
 

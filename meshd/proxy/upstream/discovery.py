@@ -35,7 +35,7 @@ from meshd.errors import ConnectionLost, UpstreamError, no_healthy_upstream_erro
 from meshd.net.abc import Connection, NameService, Resolver
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.happy_eyeballs import interleave_families
-from meshd.net.owners import Contained, Owner, run_job, run_owned
+from meshd.net.owners import run_job, run_job_in
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
@@ -160,16 +160,15 @@ class DnsUpstream(Upstream):
             self._scope.cancel()
         self._scope = trio.CancelScope()
         self._failure_events = {}
-        nursery.start_soon(run_owned, Contained(Owner.RESOURCE, self.cluster.name), self._run, self._scope)
+        nursery.start_soon(run_job_in, self._scope, self._run)
 
-    async def _run(self, scope: trio.CancelScope) -> None:
+    async def _run(self) -> None:
         """Resolve each name in a task of its own, because a silent DNS server delays a query for up to 30 s."""
         if not self._names:
             self._allow_requests()
-        with scope:
-            async with trio.open_nursery() as name_nursery:
-                for name in dict.fromkeys(endpoint.host for endpoint in self._names):
-                    name_nursery.start_soon(run_job, self._follow, name)
+        async with trio.open_nursery() as name_nursery:
+            for name in dict.fromkeys(endpoint.host for endpoint in self._names):
+                name_nursery.start_soon(run_job, self._follow, name)
 
     async def _follow(self, name: str) -> None:
         delay, pause = self._retry, MIN_FAILURE_PAUSE

@@ -39,7 +39,7 @@ from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address, is_loopback
-from meshd.net.owners import process_problems
+from meshd.net.owners import Problems, process_problems
 from meshd.protocol.messages.health import (
     CONTROL,
     ERROR,
@@ -242,6 +242,7 @@ class Health:
     """Returns the members of the store's etcd with their problems."""
     mismatches: RootMismatches = attrs.field(factory=RootMismatches, init=False)
     capture: CaptureCheck = attrs.field(init=False)
+    _problems: Problems = attrs.field(factory=process_problems, init=False)
     _changed_at: float = attrs.field(default=-math.inf, init=False)
     _started_at: float = attrs.field(factory=trio.current_time, init=False)
     _shared_state_worked_at: float = attrs.field(factory=trio.current_time, init=False)
@@ -278,7 +279,7 @@ class Health:
             *self._check_links(),
             *self._check_redundancy(),
             *check_reports(
-                [(context.peers.local().name, problem_report(process_problems().rows()))], CONTROL, "control planes"
+                [(context.peers.local().name, problem_report(self._problems.rows()))], CONTROL, "control planes"
             ),
         )
         traffic = label(Check.REQUESTS, await self._check_traffic(identity))
