@@ -332,11 +332,13 @@ class LogWriter:
     def append(self, line: bytes) -> None:
         """Add a line (with its line feed), or drop it when the buffer is full."""
         if self._size >= BUFFER_LIMIT:
-            self._drop(1)
+            self._drop((line,))
             return
         self._buffer((line,), len(line))
 
-    def _drop(self, count: int) -> None:
+    def _drop(self, lines: Sequence[bytes]) -> None:
+        # A worker sends many lines as one entry.
+        count = sum(line.count(b"\n") or 1 for line in lines)
         self._dropped += count
         report_lost_lines("access", count)
 
@@ -397,7 +399,7 @@ class LogWriter:
             try:
                 await self._sink.write(b"".join(lines))
             except OSError as error:
-                self._drop(len(lines))
+                self._drop(lines)
                 if not self._failing:
                     _log.warning("the access log cannot be written", extra={"reason": error.strerror or str(error)})
                 self._failing = True
