@@ -12,7 +12,6 @@ file stays complete.
 from __future__ import annotations
 
 import contextlib
-import errno
 import fcntl
 import hashlib
 import json
@@ -117,8 +116,7 @@ class Keystore:
                 STATE_WRITES.submit("configuration", function)
                 if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
                     return self.failures == failures
-        with self._recording_failure("configuration"):
-            raise OSError(errno.ETIMEDOUT, "the disk does not respond")
+        self._record_failure("configuration", "the disk does not respond")
         return False
 
     def load_identity(self) -> Identity | None:
@@ -254,18 +252,21 @@ class Keystore:
         try:
             yield
         except OSError as error:
-            self.failures += 1
-            # Log one line for all failed writes. A full disk may reject thousands of parts repeatedly.
-            if not self.problem:
-                log.warning(
-                    "the state directory cannot be written: after a restart without a control plane, the proxy "
-                    "would lack this data",
-                    extra={"directory": str(self.directory), "file": name, "error": error.strerror},
-                )
-            self.problem = f"{self.directory} cannot be written: {error.strerror}"
+            self._record_failure(name, error.strerror)
         else:
             # A small part may succeed although a larger one failed. The JSON files are written last.
             self.problem = "" if name.endswith(".json") else self.problem
+
+    def _record_failure(self, name: str, reason: str | None) -> None:
+        self.failures += 1
+        # Log one line for all failed writes. A full disk may reject thousands of parts repeatedly.
+        if not self.problem:
+            log.warning(
+                "the state directory cannot be written: after a restart without a control plane, the proxy "
+                "would lack this data",
+                extra={"directory": str(self.directory), "file": name, "error": reason},
+            )
+        self.problem = f"{self.directory} cannot be written: {reason}"
 
 
 def _secrets_by_file(secrets: Mapping[str, SecretMaterial]) -> dict[str, list[SecretMaterial]]:
