@@ -37,7 +37,6 @@ from meshd.config.model.resource import NamedResource, target_refs
 from meshd.config.model.routing.rules import destination_hosts, gateways_of
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document, Path
-from meshd.policy.authz.callers import KnownCaller
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule
 
 HTTP_RULES: Final = Code(
@@ -356,7 +355,8 @@ def _allow_differences(
     """``is_bypassed``: in Istio, some callers do not pass the waypoint."""
     caller = waypoint_caller(waypoint, domain)
     allowing = tuple(each for each in policies if each.resource.action is Action.ALLOW and each.resource.rules)
-    if not _allows(compile_authorization(allowing, (domain,), tcp=False, tokens=True), caller):
+    authorization = compile_authorization(allowing, (domain,), tcp=False, tokens=True)
+    if not any(map(caller.matches, _allowed_sources(authorization))):
         message = f"Istio refuses all calls through the waypoint {waypoint.name}, because no rule allows {caller.principal}; sidecars allow the listed callers"
     elif is_bypassed:
         message = f"in Istio, gateways and pods with sidecars do not pass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
@@ -365,10 +365,10 @@ def _allow_differences(
     return [(str(each), message) for each in allowing]
 
 
-def _allows(authorization: Authorization | None, caller: KnownCaller) -> bool:
+def _allowed_sources(authorization: Authorization | None) -> list[AuthorizationRule]:
     if authorization is None or authorization.allow is None:
-        return False
-    return any(caller.matches(AuthorizationRule(rule.sources)) for each in authorization.allow for rule in each.rules)
+        return []
+    return [AuthorizationRule(rule.sources) for policy in authorization.allow for rule in policy.rules]
 
 
 def _deny_differences(policies: Iterable[NamedResource[AuthorizationPolicy]], waypoint: Waypoint) -> list[Difference]:
