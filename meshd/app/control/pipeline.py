@@ -261,7 +261,7 @@ class ConfigPipeline:
 
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
-        mesh = self._components.api_context.publisher.mesh
+        mesh = self._components.publisher.mesh
         named = ((node.full_name, named_problems(node, mesh)) for node in nodes)
         deviations = map(self._components.api_context.deviation, nodes)
         return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))

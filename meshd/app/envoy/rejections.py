@@ -70,10 +70,9 @@ class RejectionSearch:
             return {(each, groups.get(each.name)): reason for each, reason in clusters}
         hosts = (host for table in context.tables.values() for host in table.virtual_hosts)
         routes = [*dict.fromkeys(route for host in hosts for route in host.routes)]
-        found = dict[Part, str](await _bisect(routes, self._judge_routes))
-        if not await judge_chains(()):
-            found.update(await _bisect([*owners], judge_chains))
-        return found
+        rejected_routes = await _bisect(routes, self._judge_routes)
+        rejected_chains = [] if await judge_chains(()) else await _bisect([*owners], judge_chains)
+        return dict((*rejected_routes, *rejected_chains))
 
     async def _judge_routes(self, routes: Sequence[Route]) -> str:
         table = RouteTable("routes", (VirtualHost("all", ("*",), tuple(routes)),))

@@ -312,6 +312,8 @@ class Proxy:
         logs.set_config_version(snapshot.version)
         self.engine.commit(prepared)
         self._pass_on(adapted, encoded)
+        if prepared.sockets.failures or prepared.config.isolation.errors:
+            self._metrics.rejected()
         self._metrics.config(snapshot.version)
         self._log_worker_count(snapshot.concurrency)
 

@@ -277,7 +277,8 @@ class Worker:
         except ConfigError as error:
             self._config_error = str(error)
             return
-        self._config_error = ""
+        # The supervisor sends only listeners that it has bound, so a missing socket is a fault of this worker.
+        self._config_error = str(next(iter(self._engine.unbound.values()), ""))
         for each in snapshot.secrets:
             if each.name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
                 # A worker can continue with the last valid files only if it has read them.

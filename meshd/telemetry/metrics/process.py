@@ -28,7 +28,7 @@ class ProcessMetrics:
             "meshd_cert_expiry_timestamp_seconds", "When the current certificate expires, in seconds since the epoch."
         )
         self._rejected = registry.counter(
-            "meshd_config_rejected_total", "Rejected configurations. The previous configuration stays in use."
+            "meshd_config_rejected_total", "Configurations that were rejected, completely or in part."
         ).labels()
 
     def config(self, version: str) -> None:

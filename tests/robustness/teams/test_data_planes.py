@@ -10,16 +10,20 @@ from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import fetch, get, until_connected
 from tests.support.system.programs import answering, needs_linux, running_gateway
 
-HEAVY = [{"address": f"127.0.0.{each}", "weight": 2**32 - 1} for each in (1, 2)]
+ZONED = [{"address": "::1%missing"}]
 PORT = {"number": 80, "name": "http", "protocol": "HTTP"}
 RULES = [
-    {"match": [{"uri": {"regex": r"/\pL{200}"}}], "route": [{"destination": {"host": "ring.test"}}]},
+    {
+        "match": [{"uri": {"exact": "/"}}],
+        "headers": {"request": {"set": {"x-a": "a" * 20_000}}},
+        "route": [{"destination": {"host": "ring.test"}}],
+    },
     {"route": [{"destination": {"host": "a.test"}}]},
 ]
 RING = {"consistentHash": {"useSourceIp": True, "ringHash": {"minimumRingSize": 2**32}}}
 TEAM_A = (
     resource("VirtualService", "a", {"hosts": ["a.test"], "gateways": ["door"], "http": RULES})
-    + resource("ServiceEntry", "a", {"hosts": ["a.test"], "ports": [PORT], "resolution": "STATIC", "endpoints": HEAVY})
+    + resource("ServiceEntry", "a", {"hosts": ["a.test"], "ports": [PORT], "resolution": "STATIC", "endpoints": ZONED})
     + static_service("ring.test")
     + resource("DestinationRule", "a", {"host": "ring.test", "trafficPolicy": {"loadBalancer": RING}})
 )
@@ -48,4 +52,5 @@ def test_only_the_parts_of_team_a_fail(tmp_path, data_plane):
         until_connected(lambda: fetch(f"http://127.0.0.1:{port}/").status == 404)
         until_connected(lambda: "cannot listen" not in get(f"http://{admin}/findings"))
         if data_plane == "envoy":
-            program.wait_for("VirtualService default/a is not applied.*rule 0: Envoy rejects it")
+            assert "rule 0: Envoy rejects it" in get(f"http://{admin}/findings")
+            program.wait_for("Envoy rejects endpoints")

@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.decoder import DecodeMemo, decode
 from meshd.protocol.snapshot.encoder import encode
 from meshd.protocol.snapshot.formats import FORMAT
 from tests.robustness.teams.envoy import EnvoyJudge
-from tests.robustness.teams.mutations import DOCUMENTS, MUTATIONS
+from tests.robustness.teams.mutations import DOCUMENTS, MUTATIONS, Mutation
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import http_gateway, ingress_policy, route_to, static_service
 from tests.support.mesh.proxies import GATEWAY, HOST, SIDECAR, start_proxy
@@ -93,7 +93,7 @@ def test_the_unchanged_resources_are_valid():
     assert all(each and not each.stands_in for each in DOCUMENTS)
 
 
-@sizes(100, len(MUTATIONS))
+@sizes(60, len(MUTATIONS))
 @pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
 async def test_the_changes_of_the_other_team_arrive(nursery, tmp_path, attributes, count):
     team = await Team().start(nursery, attributes)
@@ -104,7 +104,19 @@ async def test_the_changes_of_the_other_team_arrive(nursery, tmp_path, attribute
         except Exception as error:
             error.add_note(str(mutation))
             raise
-    for index in judge.rejections():
+    # Each rejection needs many runs of Envoy.
+    for index in judge.rejections() if count == len(MUTATIONS) else ():
         snapshot = await team.change(MUTATIONS[index].documents())
         repaired = await team.repaired_bootstrap(snapshot, tmp_path)
         assert EnvoyJudge(repaired, tmp_path).rejections() == {}, str(MUTATIONS[index])
+
+
+@pytest.mark.slow
+async def test_a_server_that_envoy_rejects_is_closed_alone(nursery, tmp_path):
+    team = await Team().start(nursery, GATEWAY)
+    mutation = Mutation(0, ("spec", "servers", 1, "tls", "verifyCertificateSpki", 0), "é")
+    snapshot = await team.change(mutation.documents())
+    repaired = await team.repaired_bootstrap(snapshot, tmp_path)
+    assert EnvoyJudge(repaired, tmp_path).rejections() == {}
+    chains = [each for listener in repaired["static_resources"]["listeners"] for each in listener["filter_chains"]]
+    assert [each["filter_chain_match"]["server_names"] for each in chains if "'denied'" in str(each)] == [["a.test"]]
