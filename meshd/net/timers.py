@@ -71,7 +71,7 @@ class Timer:
                 return
             report_bug(error, Owner.JOB, name_of(callback))
             if self._timers is not None:
-                self._timers._retry(self, callback)
+                self._timers._call_again(self, callback)
 
 
 class Timers:
@@ -110,7 +110,7 @@ class Timers:
         self._push_recent()
         return len(self._heap) - self._cancelled
 
-    def _retry(self, timer: Timer, callback: Callable[[], None]) -> None:
+    def _call_again(self, timer: Timer, callback: Callable[[], None]) -> None:
         self._push_recent()
         timer._failures += 1
         # A periodic callback may have set its next timer before it failed.

@@ -11,14 +11,11 @@ import select
 import sys
 import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from meshd.net.owners import report_lost_lines
 from meshd.net.writes import WriteThread
 from meshd.units import MIB
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 MAX_OUTPUT_BUFFER: Final = 1 * MIB
 """Bytes that wait for the reader of one stream, as in Docker's non-blocking log mode. Further lines are dropped."""
@@ -47,7 +44,7 @@ class Output(io.RawIOBase):
     def isatty(self) -> bool:
         return os.isatty(self._descriptor)
 
-    def write(self, buffer: ReadableBuffer, /) -> int:
+    def write(self, buffer: Any, /) -> int:
         data = bytes(buffer)
         with self._lock:
             if len(self._buffer) + len(data) > MAX_OUTPUT_BUFFER:
