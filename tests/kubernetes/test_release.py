@@ -358,7 +358,6 @@ def test_routes_for_istio_keep_their_protection(node):
     node.apply(INTERNAL_GATEWAY)
     curl = "curl -s -m 5 -o /dev/null -w '%{{http_code}}' -H 'Host: {}' http://{}/".format
     public = node.get("service meshd-gateway -n meshd-system")["spec"]["clusterIP"]
-    node.run("kubectl create namespace istio-system")
     node.apply(ALLOW_LIST, "istio-system")
     node.until(curl("meshd-gateway.meshd-system", public), "403")
     node.run("kubectl -n istio-system delete authorizationpolicy office")
