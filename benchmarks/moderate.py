@@ -50,9 +50,9 @@ def gateway(lab: Lab) -> list[Figure]:
     return _compare(lab, "gateway", _gateway_doors(lab), GATEWAY_GOALS)
 
 
-def pair(lab: Lab) -> list[Figure]:
-    """The loads without browsers through two sidecars with mutual TLS."""
-    return _compare(lab, "sidecar pair", _pair_doors(lab), PAIR_GOALS)
+def pair(lab: Lab, names: tuple[str, ...]) -> list[Figure]:
+    """These loads through two sidecars with mutual TLS."""
+    return _compare(lab, "sidecar pair", dict.fromkeys(names, pairs(lab, _backend(lab))), PAIR_GOALS)
 
 
 def grpc(lab: Lab) -> list[Figure]:

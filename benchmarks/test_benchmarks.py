@@ -96,6 +96,15 @@ def test_a_measurement_runs() -> None:
     assert "meshd" in done.stderr
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["moderate-pair", "moderate-grpc", "moderate-tcp", "burst-distant", "burst-polls"])
+def test_two_sidecars_are_measured(name: str) -> None:
+    command = [sys.executable, "-m", "benchmarks", "--only", name, "--rounds", "1", "--peers", "meshd"]
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stderr
+    assert "\nmeshd " in done.stdout
+
+
 @pytest.mark.slow
 def test_what_policies_cost_is_measured() -> None:
     command = [sys.executable, "-m", "benchmarks", "--only", "policies", "--rounds", "1", "--json"]
