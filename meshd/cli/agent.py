@@ -34,7 +34,7 @@ class JoinFlags(NamedTuple):
         str,
         parsers.name_option(
             "--node",
-            help="The name of this machine in the mesh.",
+            help="This machine's name in the mesh.",
             show_default="the name in the token or certificate",
         ),
     ] = ""
@@ -42,7 +42,7 @@ class JoinFlags(NamedTuple):
         Path | None,
         parsers.file_option(
             "--certificate",
-            help="Join with this existing certificate of the machine and its chain (PEM); needs --key.",
+            help="Join with an existing machine certificate and its chain (PEM); needs --key.",
         ),
     ] = None
     key: Annotated[Path | None, parsers.file_option("--key", help="The private key of --certificate (PEM).")] = None
@@ -77,7 +77,7 @@ class LocalFlags(NamedTuple):
         typer.Option(
             "--socket",
             metavar="PATH",
-            help="The Unix socket where programs get their identities.",
+            help="The Unix socket of the SPIFFE Workload API.",
             show_default="/run/meshd-agent/agent.sock for root, else agent.sock in the user's runtime directory",
         ),
     ] = None
@@ -92,14 +92,15 @@ class LocalFlags(NamedTuple):
         bool,
         typer.Option(
             "--keep-keys",
-            help="Also store the private keys of the programs in --state. After a restart, the agent can then serve them without a control plane.",
+            help="Also store the workloads' private keys in --state, so that a restarted agent can serve them without "
+            "a control plane.",
         ),
     ] = False
     admin: Annotated[
         ListenAddress | None,
         parsers.optional_address_option(
             "--admin",
-            help="The address for the status of the agent: /ready, /entries, /stats/prometheus.",
+            help="The admin address: /ready, /entries, /stats/prometheus.",
             show_default="off",
         ),
     ] = None
@@ -112,11 +113,11 @@ class DockerFlags(NamedTuple):
         bool,
         typer.Option(
             "--docker",
-            help="Give each container with the label sidecar.istio.io/inject=true a sidecar, and capture its connections.",
+            help="Inject a sidecar into each container with the label sidecar.istio.io/inject=true, and capture its traffic.",
         ),
     ] = False
     docker_socket: Annotated[
-        Path, typer.Option("--docker-socket", metavar="PATH", help="The socket of the engine.")
+        Path, typer.Option("--docker-socket", metavar="PATH", help="The Docker engine's socket.")
     ] = DOCKER.socket
     proxy_image: Annotated[
         str,
@@ -132,15 +133,15 @@ class DockerFlags(NamedTuple):
         typer.Option(
             "--advertise",
             metavar="IP",
-            help="Let other machines reach the containers at this address of the machine, with mutual TLS.",
+            help="The host address at which other machines reach the containers, with mutual TLS.",
             show_default="only this machine",
         ),
     ] = ""
     http_port: Annotated[
-        int, typer.Option("--http-port", metavar="N", min=1, max=65535, help="The gateway's port for HTTP.")
+        int, typer.Option("--http-port", metavar="N", min=1, max=65535, help="The gateway's HTTP port.")
     ] = DOCKER.http_port
     https_port: Annotated[
-        int, typer.Option("--https-port", metavar="N", min=1, max=65535, help="The gateway's port for HTTPS.")
+        int, typer.Option("--https-port", metavar="N", min=1, max=65535, help="The gateway's HTTPS port.")
     ] = DOCKER.https_port
     control_state: Annotated[
         Path | None,
@@ -181,9 +182,9 @@ def agent(
     log_format: shared.LogFormatOption = "text",
     log_level: shared.LogLevelOption = "info",
 ) -> None:
-    """Run the node agent. It gives each program on this machine the identity that a WorkloadIdentity defines.
+    """Run the node agent. It serves the SPIFFE Workload API, with the identities that WorkloadIdentity resources define.
 
-    With --docker, it also adds the labelled containers of a Docker engine to the mesh.
+    With --docker, it also injects sidecars into labelled Docker containers.
 
     Example: meshd agent --control https://mesh:15012 --ca-hash sha256:... --token-file token
     """

@@ -48,8 +48,8 @@ class LocationFlags(NamedTuple):
             "--store",
             metavar="DIR|URL",
             readable=False,
-            help="The store of the control plane: a directory, etcd://HOST:PORT[/PREFIX] or kubernetes://[/KUBECONFIG]. "
-            "For a cluster, the default of --state-secret is meshd-system/meshd-state.",
+            help="The control plane's store: a directory, etcd://HOST:PORT[/PREFIX] or kubernetes://[/KUBECONFIG]. For"
+            " a cluster, the default of --state-secret is meshd-system/meshd-state.",
             show_default="that of this machine's control plane",
         ),
     ] = None
@@ -102,13 +102,13 @@ def backup(
             "--abandon-root",
             metavar="ID",
             show_default=False,
-            help="Replace FILE although it is the backup of another CA, whose root has this ID.",
+            help="Overwrite FILE even if it is the backup of another CA, whose root has this ID.",
         ),
     ] = "",
 ) -> None:
     """Save the CA, tokens, bans, operators and the configuration in one file. The control plane can keep running.
 
-    With sudo, the file also has the settings of the systemd units. Keep it secret: it contains the key of the CA.
+    With sudo, the file also includes the systemd units' settings. Keep it secret: it contains the CA's private key.
 
     Example: meshd backup meshd-backup.tar.gz
 
@@ -216,11 +216,11 @@ def restore(
             "--replace",
             parser=replaceable_part,
             metavar="|".join(REPLACEABLE_PARTS),
-            help="Replace this part if it exists and differs (repeatable). A new backup gets the present data first.",
+            help="Replace this part if it exists and differs (repeatable). The current data is backed up first.",
         ),
     ] = None,
     no_proxies: Annotated[
-        bool, typer.Option("--no-proxies", help="Leave out the settings of sidecars, gateways and the node agent.")
+        bool, typer.Option("--no-proxies", help="Skip the settings of sidecars, gateways and the node agent.")
     ] = False,
     keep_tokens: Annotated[
         bool,
@@ -228,11 +228,11 @@ def restore(
             "--keep-tokens", help="Keep unused join tokens valid. Use it if no control plane has run since the backup."
         ),
     ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Make all checks, but change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Run all checks, but change nothing.")] = False,
 ) -> None:
-    """Restore a file of `meshd backup`. It checks first, and replaces nothing without --replace.
+    """Restore a backup. It verifies the file first, and replaces nothing without --replace.
 
-    Without flags, the data goes to the places of this machine's control plane, or else to those of the backup.
+    Without flags, it restores to the paths of the local control plane, or else to the paths recorded in the backup.
 
     Example: meshd restore meshd-backup.tar.gz
 

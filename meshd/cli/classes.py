@@ -1,4 +1,4 @@
-"""Typer's classes for commands, with additions: hidden old names of flags, and complete descriptions in lists."""
+"""Typer's classes for commands, with additions: hidden old flag names, grouped options, and complete descriptions."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
+
+from meshd.cli.options.sections import SECTIONS, group_options
 
 
 class Command(TyperCommand):
@@ -46,6 +48,20 @@ class Command(TyperCommand):
                     if value and name.startswith("--"):
                         os.environ.setdefault(present, value)
         return super().parse_args(ctx, args)
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """List arguments and options. A long command has several headings, with the common options first."""
+        command = ctx.command_path.partition(" ")[2]
+        if command not in SECTIONS:
+            super().format_options(ctx, formatter)
+            return
+        parameters = self.get_params(ctx)
+        arguments = [each for each in parameters if each.param_type_name == "argument"]
+        groups = group_options(command, (each for each in parameters if each not in arguments))
+        for heading, group in {"Arguments": arguments, **groups}.items():
+            if records := [record for each in group if (record := each.get_help_record(ctx))]:
+                with formatter.section(heading):
+                    formatter.write_dl(records)
 
 
 class Group(TyperGroup):

@@ -35,60 +35,60 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "demo": Entry("demo:demo", "Try a mesh with an example application"),
         "control": Entry("control:control", "Run the control plane"),
         "join": Entry("join.command:join", "Add this machine to a mesh"),
-        "sidecar": Entry("sidecar:sidecar", "Run the proxy beside one service"),
+        "sidecar": Entry("sidecar:sidecar", "Run a sidecar proxy for one service"),
         "run": Entry("run:run_application", "Run an application together with its sidecar"),
-        "gateway": Entry("gateway:gateway", "Run a gateway at the edge of the mesh"),
-        "agent": Entry("agent:agent", "Give the programs of this machine identities"),
-        "reload": Entry("reload:reload", "Let a program read its files, and show their errors"),
+        "gateway": Entry("gateway:gateway", "Run an ingress or egress gateway"),
+        "agent": Entry("agent:agent", "Run the node agent (SPIFFE Workload API, Docker)"),
+        "reload": Entry("reload:reload", "Reload a process's files, and show their errors"),
         "backup": Entry("backup:backup", "Save the CA and the configuration in one file"),
         "restore": Entry("backup:restore", "Restore a backup"),
-        "capture": Entry("capture.command:app", "Redirect all connections to the sidecar (Linux)"),
+        "capture": Entry("capture.command:app", "Redirect traffic to the sidecar with iptables"),
     },
     "Configure a mesh": {
-        "apply": Entry("config.command:apply", "Create or change resources from files"),
+        "apply": Entry("config.command:apply", "Create or update resources from files"),
         "get": Entry("config.command:get", "List resources, or print them as YAML"),
         "edit": Entry("config.command:edit", "Edit a resource in your editor"),
         "delete": Entry("config.command:delete", "Delete resources"),
-        "diff": Entry("config.command:diff", "Compare files with the mesh's configuration"),
-        "history": Entry("config.command:history", "List the changes: when, by whom, and what"),
-        "rollback": Entry("config.command:rollback", "Restore an earlier version"),
+        "diff": Entry("config.command:diff", "Compare files with the live configuration"),
+        "history": Entry("config.command:history", "Show who changed what, and when"),
+        "rollback": Entry("config.command:rollback", "Roll back to an earlier version"),
         "wait": Entry("config.command:wait", "Wait until the proxies run a version"),
         "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),
-        "propose": Entry("propose.command:app", "Propose policies that fit the recorded traffic"),
+        "propose": Entry("propose.command:app", "Generate policies from recorded traffic"),
         "test": Entry("test:run_tests", "Test a configuration with simulated requests"),
     },
     "Observe a mesh": {
-        "check": Entry("check.command:check", "Find problems of the mesh, and how to fix them"),
+        "check": Entry("check.command:check", "Check the mesh's health, and suggest fixes"),
         "proxy-status": Entry("proxy_status.command:proxy_status", "List the proxies and their state"),
-        "proxy-config": Entry("proxy_config.command:proxy_config", "Show the configuration of one proxy"),
-        "describe": Entry("describe:describe", "Show all configuration of one service"),
+        "proxy-config": Entry("proxy_config.command:proxy_config", "Show a proxy's configuration"),
+        "describe": Entry("describe:describe", "Show a service's routes and policies"),
         "explain": Entry("explain.command:explain", "Explain what the mesh does with a request"),
         "why": Entry("why.command:why", "Explain what happened to a past request"),
-        "tap": Entry("tap.command:tap", "Show requests as soon as they finish"),
+        "tap": Entry("tap.command:tap", "Watch live requests"),
         "top": Entry("top.command:top", "Show the busiest, slowest or failing workloads"),
-        "graph": Entry("graph.command:graph", "Show which services call each other"),
-        "quota": Entry("quota:quota", "Show how much of their quotas consumers have used"),
+        "graph": Entry("graph.command:graph", "Show the service graph"),
+        "quota": Entry("quota:quota", "Show quota usage by consumer"),
         "forget": Entry("forget:forget", "Remove services and proxies that will not return"),
     },
     "Secure a mesh": {
         "token": Entry("token.command:app", "Create, list and revoke join tokens"),
-        "operator": Entry("operator.command:app", "Manage who can use the control plane remotely"),
+        "operator": Entry("operator.command:app", "Manage operator credentials and roles"),
         "login": Entry("login.command:login", "Log in to a control plane on another machine"),
         "logout": Entry("login.command:logout", "Delete the stored credential"),
         "cert": Entry("cert.command:app", "Show, verify, fetch and ban certificates"),
-        "ca": Entry("ca.command:app", "Show and rotate the certificate authority"),
+        "ca": Entry("ca.command:app", "Show and rotate the CA"),
     },
     "Other commands": {
         "compose": Entry("compose:compose", "Add sidecars to a Docker Compose project"),
-        "inject": Entry("inject.command:inject", "Add sidecars to the pods in Kubernetes YAML"),
+        "inject": Entry("inject.command:inject", "Inject sidecars into Kubernetes manifests"),
         "create-remote-secret": Entry(
             "remote_secret:create_remote_secret", "Give other Kubernetes clusters access to this one"
         ),
-        "convert": Entry("convert:convert", "Convert Mixer policies of Istio 1.4"),
-        "eval": Entry("eval.command:evaluate", "Evaluate a Mixer expression of Istio 1.4"),
-        "state": Entry("state:app", "Copy the control planes' state to etcd, or from it"),
-        "bug-report": Entry("bug_report.command:bug_report", "Collect information for the maintainers"),
-        "completion": Entry("completion:completion", "Complete commands and flags in a shell"),
+        "convert": Entry("convert:convert", "Convert Istio 1.4 Mixer policies"),
+        "eval": Entry("eval.command:evaluate", "Evaluate an Istio 1.4 Mixer expression"),
+        "state": Entry("state:app", "Copy shared state to or from etcd or Kubernetes"),
+        "bug-report": Entry("bug_report.command:bug_report", "Collect diagnostics for a bug report"),
+        "completion": Entry("completion:completion", "Print the shell completion script"),
         "version": Entry("version:version", "Print the versions of meshd and its libraries"),
     },
 }
@@ -111,9 +111,9 @@ A service mesh in one program. It uses Istio's configuration.
   meshd demo                   Try a mesh with an example application
   meshd control --store DIR    Run the control plane; DIR has the configuration
   meshd sidecar --upstream :8080 --service NAME
-                               Run the proxy beside one service
+                               Run a sidecar proxy for one service
   meshd status                 List the proxies and their state
-  meshd check                  Find problems of the mesh, and how to fix them
+  meshd check                  Check the mesh's health, and suggest fixes
 
 `meshd --help` lists all commands. `meshd COMMAND --help` explains one.
 """

@@ -74,7 +74,7 @@ def completion(
         ),
     ] = None,
 ) -> None:
-    """Print a script that completes commands, flags and values in a shell.
+    """Print the shell completion script for commands, flags and values.
 
     Example: source <(meshd completion bash)
     """

@@ -31,7 +31,7 @@ class CaFlags(NamedTuple):
         Path | None,
         parsers.file_option(
             "--ca-cert",
-            help="Sign with this CA certificate (PEM) instead of a root that meshd creates; needs --ca-key.",
+            help="Sign with this CA certificate (PEM) instead of a self-signed root; needs --ca-key.",
         ),
     ] = None
     ca_key: Annotated[
@@ -41,14 +41,14 @@ class CaFlags(NamedTuple):
         Path | None,
         parsers.file_option(
             "--ca-chain",
-            help="The certificates above --ca-cert, up to its root (PEM). A root needs none.",
+            help="The certificate chain from --ca-cert to its root (PEM). A root needs none.",
         ),
     ] = None
     ca_crl: Annotated[
         Path | None,
         parsers.file_option(
             "--ca-crl",
-            help="Certificate revocation lists of --ca-cert and the CAs above it (PEM). meshd reads them again when they change.",
+            help="Certificate revocation lists (CRLs) of --ca-cert and its issuers (PEM). meshd reloads them when they change.",
             show_default="ca-crl.pem beside --ca-cert, if it exists",
         ),
     ] = None
@@ -62,7 +62,7 @@ class CaFlags(NamedTuple):
     ] = None
     ca_dir_optional: Annotated[
         bool,
-        typer.Option("--ca-dir-optional", help="Ignore --ca-dir if the directory is empty at the start."),
+        typer.Option("--ca-dir-optional", help="Ignore --ca-dir if the directory is empty at startup."),
     ] = False
 
     def files(self) -> CaFiles | None:
@@ -106,7 +106,8 @@ class VaultFlags(NamedTuple):
             "--vault",
             parser=vault_url,
             metavar="URL",
-            help="Let HashiCorp Vault sign a short-lived CA for the mesh. MOUNT is the path of its PKI engine: https://HOST:8200/MOUNT.",
+            help="Let HashiCorp Vault sign a short-lived intermediate CA for the mesh. MOUNT is the path of its PKI "
+            "engine: https://HOST:8200/MOUNT.",
         ),
     ] = None
     vault_login: Annotated[
@@ -134,7 +135,7 @@ class VaultFlags(NamedTuple):
         float,
         parsers.duration_option(
             "--vault-ttl",
-            help="Lifetime of the CA that Vault signs. meshd renews it after half of this time.",
+            help="Lifetime of the CA that Vault signs. meshd renews it at half of its lifetime.",
             show_default="7d",
         ),
     ] = VaultSettings("").ttl
@@ -194,7 +195,8 @@ class SourceFlags(NamedTuple):
         parsers.directory_option(
             "--store",
             readable=False,
-            help="The source of the configuration: a directory of YAML, kubernetes://[KUBECONFIG], or etcd://HOST:PORT. meshd watches it for changes.",
+            help="The configuration store: a directory of YAML, kubernetes://[KUBECONFIG], or etcd://HOST:PORT. meshd "
+            "watches it for changes.",
         ),
     ]
     registry: Annotated[
@@ -203,8 +205,8 @@ class SourceFlags(NamedTuple):
             "--registry",
             parser=parsers.flag_parser(registries.parse),
             metavar="URL",
-            help="An additional source of services: kubernetes://[KUBECONFIG], "
-            "consul://[HOST:PORT][?dc=DC] or nomad://[HOST:PORT][?namespace=NAMESPACE] (repeatable).",
+            help="An additional service registry: kubernetes://[KUBECONFIG], consul://[HOST:PORT][?dc=DC] or "
+            "nomad://[HOST:PORT][?namespace=NAMESPACE] (repeatable).",
         ),
     ] = None
 
@@ -224,7 +226,7 @@ class ListenFlags(NamedTuple):
         ListenAddress | None,
         parsers.optional_address_option(
             "--console",
-            help="The address of the web console, /ready and /metrics; `off` for none.",
+            help="The address of the web console, /ready and /metrics; `off` to disable.",
             show_default="127.0.0.1:15014, or the next free port",
         ),
     ] = None
@@ -232,7 +234,7 @@ class ListenFlags(NamedTuple):
         bool,
         typer.Option(
             "--private-console",
-            help="Only operators can use the console (see `meshd operator`). /ready and /metrics stay open.",
+            help="Require an operator login for the console (see `meshd operator`). /ready and /metrics stay open.",
         ),
     ] = False
 
@@ -252,7 +254,7 @@ class WebhookFlags(NamedTuple):
         ListenAddress | None,
         parsers.address_option(
             "--webhooks",
-            help="The HTTPS address for Kubernetes admission webhooks: /validate checks resources, /inject adds a sidecar to pods.",
+            help="The HTTPS address for Kubernetes admission webhooks: validation (/validate) and sidecar injection (/inject).",
             show_default="off",
         ),
     ] = None
@@ -268,14 +270,14 @@ class WebhookFlags(NamedTuple):
     ] = ServiceAddress()
     proxy_image: Annotated[
         str,
-        typer.Option("--proxy-image", metavar="IMAGE", help="The container image of the sidecars that /inject adds."),
+        typer.Option("--proxy-image", metavar="IMAGE", help="The container image for injected sidecars."),
     ] = ""
     envoy_image: Annotated[
         str,
         typer.Option(
             "--envoy-image",
             metavar="IMAGE",
-            help="The image from which pods with the annotation meshd.dev/envoy get Envoy.",
+            help="The Envoy image for pods with the annotation meshd.dev/envoy.",
             show_default="Envoy's own image",
         ),
     ] = ""
@@ -285,7 +287,7 @@ class WebhookFlags(NamedTuple):
             "--proxy-resources",
             parser=resources,
             metavar="JSON",
-            help="The requests and limits of proxies in pods, written as in a container.",
+            help="Resource requests and limits for proxy containers, as in a pod spec.",
             show_default="requests 100m and 64Mi, limits 2 and 1Gi",
         ),
     ] = ""
@@ -293,7 +295,7 @@ class WebhookFlags(NamedTuple):
         list[str] | None,
         parsers.name_option(
             "--proxy-pull-secret",
-            help="A Secret for the registry of --proxy-image, in the namespace of each pod (repeatable).",
+            help="An image pull secret for --proxy-image, in each pod's namespace (repeatable).",
         ),
     ] = None
     capture: Annotated[
@@ -301,21 +303,21 @@ class WebhookFlags(NamedTuple):
         parsers.choice_option(
             "--capture",
             choices=("init", "node"),
-            help="What redirects the connections of a pod to its sidecar: an init container, or `meshd capture node`.",
+            help="What installs a pod's iptables rules: an init container, or `meshd capture node`.",
         ),
     ] = "init"
     revision: Annotated[
         str,
         parsers.name_option(
             "--revision",
-            help="The revision of these sidecars. Pods select it with the label istio.io/rev.",
+            help="The control plane revision. Pods select it with the label istio.io/rev.",
         ),
     ] = "default"
     ambient_on_sidecars: Annotated[
         bool,
         typer.Option(
             "--ambient-on-sidecars",
-            help="Let sidecars carry out the policies of Istio's waypoints, as with ambientOnSidecars in MeshConfig.",
+            help="Let sidecars enforce waypoint policies, as with ambientOnSidecars in MeshConfig.",
         ),
     ] = False
     ingress_nginx_class: Annotated[
@@ -336,8 +338,8 @@ class WebhookFlags(NamedTuple):
         bool,
         typer.Option(
             "--deploy-gateways/--no-deploy-gateways",
-            help="Start proxies for each Gateway of the Kubernetes Gateway API whose class belongs to meshd. This needs "
-            "--store kubernetes:// and --proxy-image.",
+            help="Deploy proxies for each Gateway API Gateway whose class belongs to meshd. This needs --store "
+            "kubernetes:// and --proxy-image.",
         ),
     ] = True
 
@@ -349,7 +351,7 @@ class MeshFlags(NamedTuple):
         str,
         parsers.name_option(
             "--cluster",
-            help="The name of the control plane's own Kubernetes cluster, if there are several (Istio's clusterName).",
+            help="The name of the local cluster in a multicluster mesh (Istio's clusterName).",
             show_default="Kubernetes",
         ),
     ] = ""
@@ -384,8 +386,8 @@ class MeshFlags(NamedTuple):
         str,
         parsers.name_option(
             "--state-volume",
-            help="A PodTemplate that runs `meshd state mirror` at the volume of an earlier installation. If its claim exists, the "
-            "state of --state-secret comes from there. The Helm chart sets this.",
+            help="A PodTemplate that runs `meshd state mirror` on the volume of an earlier installation. If its claim "
+            "exists, the state of --state-secret comes from there. The Helm chart sets this.",
         ),
     ] = ""
     abandon_root: Annotated[
@@ -393,7 +395,7 @@ class MeshFlags(NamedTuple):
         typer.Option(
             "--abandon-root",
             metavar="ID",
-            help="Create a new CA although the mesh with this root exists, because its CA is lost. All proxies must then join again.",
+            help="Create a new CA because the one with this root ID is lost. All proxies must then rejoin.",
         ),
     ] = ""
 
@@ -414,7 +416,7 @@ class IdentityFlags(NamedTuple):
         float,
         parsers.duration_option(
             "--certificate-ttl",
-            help="Lifetime of a workload's certificate. Proxies renew it after half of this time.",
+            help="Lifetime of workload certificates. Proxies renew them at half of their lifetime.",
             show_default="24h",
         ),
     ] = 24 * 3600.0
@@ -427,7 +429,7 @@ class NodeFlags(NamedTuple):
         Path | None,
         parsers.file_option(
             "--node-ca",
-            help="Let machines join with certificates of this CA (PEM). The certificate defines the name of the machine.",
+            help="Let machines join with certificates from this CA (PEM). The certificate sets the node name.",
         ),
     ] = None
     node_kubernetes: Annotated[
@@ -484,7 +486,7 @@ def control(
 ) -> None:
     """Run the control plane. It reads the configuration, issues certificates and configures all proxies.
 
-    Example: meshd control --store mesh/
+    Example: meshd control --store ./config
     """
     _check_identity_flags(identities, nodes, ca, vault)
     _check_state_flags(sources.store, mesh)

@@ -39,11 +39,11 @@ def convert(
         parsers.name_option("--root-namespace", help="The root namespace. Its policies apply to the whole mesh."),
     ] = "istio-system",
 ) -> None:
-    """Convert Mixer policies of Istio 1.4 to current resources, and print them.
+    """Convert Istio 1.4 Mixer policies to current resources, and print them.
 
     Standard error lists the differences, with file and line. If current resources cannot express a policy, the output
     contains it unchanged, and it keeps its effect. Exit code 0: every request gets the same status as before; 1: a
-    request may get another status, or a resource was not converted or is lost; 65: a file cannot be read.
+    request may get a different status, or a resource was not converted or is lost; 65: a file cannot be read.
 
     Example: meshd convert mixer-policies.yaml services.yaml > policies.yaml
     """

@@ -30,7 +30,7 @@ def demo(
             "--port",
             parser=parsers.listen_address,
             metavar="[HOST]:PORT",
-            help="The address of the gateway.",
+            help="The gateway's listen address.",
             show_default="127.0.0.1:8080, or the next free port",
         ),
     ] = None,
@@ -38,7 +38,7 @@ def demo(
         float,
         parsers.duration_option(
             "--visits",
-            help="How long the demo requests the page once a second, so that there is traffic to see; 0 for no requests.",
+            help="How long to generate traffic, at one request per second; 0 for none.",
             show_default="3m",
         ),
     ] = DemoSettings().visits,

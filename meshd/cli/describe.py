@@ -49,10 +49,10 @@ def describe(
 ) -> None:
     """Show the configuration of a service or workload on one page.
 
-    The page has its ports and workloads, the routes of its requests with file and line, subsets, mutual TLS,
-    authorization policies in their order, and findings. Important problems come first, such as a policy that denies
-    all requests, or a subset without workloads. A running control plane adds the state of the proxies and the
-    endpoints that they have ejected.
+    It lists its ports and workloads, routes with file and line, subsets, mutual TLS, authorization policies in
+    evaluation order, and findings. Important problems come first, such as a policy that denies all requests, or a
+    subset without workloads. A running control plane adds the state of the proxies and the endpoints that they have
+    ejected.
     """
     if name in KINDS and paths and len(paths) == 1 and not paths[0].exists():
         # istioctl needs the word ``service``: `describe service reviews`.

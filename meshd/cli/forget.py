@@ -28,10 +28,10 @@ def forget(
     """Remove services, silent proxies and lost control planes that will not return.
 
     The mesh remembers each service that used mutual TLS. If its last sidecar has stopped and no resource declares the
-    service, callers get status 503, so that requests never leave the mesh as plain text. After this command the mesh
+    service, callers get status 503, so that requests never leave the mesh in plaintext. After this command the mesh
     treats the name like any unknown host. `meshd proxy-status` shows such services and the silent proxies. It shows a
-    silent proxy for one day, or until this command. You must be an editor, or the control plane's user on its
-    machine. If systemd runs it, write `sudo` before the command.
+    silent proxy for one day, or until this command. You must be an editor, or the control plane's user on its machine.
+    If systemd runs it, use `sudo`.
     """
     unknown: list[str] = []
     for name in dict.fromkeys(names):

@@ -34,7 +34,7 @@ PortsOption = Annotated[
         "-p",
         parser=parsers.port_map,
         metavar="N=ADDR",
-        help="The address to listen at for a port of a Gateway, as in 80=:8080 (repeatable).",
+        help="Map a Gateway port to a listen address, as in 80=:8080 (repeatable).",
     ),
 ]
 IstioMetricsOption = Annotated[
@@ -45,13 +45,13 @@ IstioMetricsOption = Annotated[
         show_default="off",
     ),
 ]
-NameOption = Annotated[str, parsers.name_option("--name", help="The name of the gateway's workload.")]
+NameOption = Annotated[str, parsers.name_option("--name", help="The gateway's workload name.")]
 ProxyConfigOption = Annotated[
     str,
     typer.Option(
         "--proxy-config",
         metavar="YAML",
-        help="Settings of this gateway alone, as in the annotation proxy.istio.io/config: "
+        help="ProxyConfig overrides for this gateway, as in the annotation proxy.istio.io/config: "
         "'gatewayTopology: {numTrustedProxies: 1}'.",
     ),
 ]
@@ -65,8 +65,8 @@ class PublishFlags(NamedTuple):
         typer.Option(
             "--publish",
             metavar="HOST[/PATH]=ADDR",
-            help="Send the requests for a host, or for a path and all below it, to an HTTP server, as in "
-            "example.com/api=:4000 (repeatable). With --acme the host has HTTPS, unless it begins with http://.",
+            help="Route a host or path prefix to an HTTP server, as in example.com/api=:4000 (repeatable). With --acme"
+            " the host uses HTTPS, unless it begins with http://.",
         ),
     ] = None
     print_yaml: Annotated[
@@ -126,13 +126,13 @@ def gateway(
     acme_flags: AcmeFlags,
     proxy_flags: shared.ProxyFlags,
 ) -> None:
-    """Run a gateway at the edge of the mesh.
+    """Run an ingress or egress gateway.
 
-    Gateway and VirtualService resources configure it. The selector of a Gateway must match the labels of this proxy
-    (istio=ingressgateway, unless you set --label). The resources come from the control plane, from --publish, or
-    from files with --config. If the directory of --config is empty, they come from the control plane.
+    Gateway and VirtualService resources configure it. A Gateway's selector must match this proxy's labels
+    (istio=ingressgateway, unless you set --label). The resources come from the control plane, from --publish, or from
+    files with --config. If the directory of --config is empty, they come from the control plane.
 
-    Example: meshd gateway --config ingress.yaml --port 80=:8080
+    Example: meshd gateway --config gw.yaml
 
     Example of a site with HTTPS: meshd gateway --publish example.com=:3000 --acme you@example.com
     """

@@ -29,7 +29,7 @@ def output_format(text: str, others: tuple[str, ...] = ()) -> str:
     return choice("table" if text == "text" else text, (*FORMATS, *others))
 
 
-def output_option(*others: str, help: str = "The format of the output.") -> Any:
+def output_option(*others: str, help: str = "The output format.") -> Any:
     """The flag ``--output``, with the usual formats and ``others``."""
     return typer.Option(
         "--output", "-o", parser=partial(output_format, others=others), metavar="|".join((*FORMATS, *others)), help=help

@@ -37,12 +37,12 @@ def quota(
         ),
     ] = False,
     reset: Annotated[
-        bool, typer.Option("--reset", help="Reset the usage of this consumer to zero. You must be an editor.")
+        bool, typer.Option("--reset", help="Reset this consumer's usage to zero. You must be an editor.")
     ] = False,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Show how much of their quotas the consumers have used, in the whole mesh.
+    """Show mesh-wide quota usage by consumer.
 
     With the name of a quota it shows the 100 consumers with the highest usage. It shows keys and tokens as their
     first four characters and a hash. To find the consumer of a key, give the full key with --consumer. The numbers

@@ -14,15 +14,13 @@ from meshd.errors import StartError
 def reload(
     pid: Annotated[
         int,
-        typer.Argument(
-            metavar="PID", min=1, help="The process id of a gateway, control plane or other program of meshd."
-        ),
+        typer.Argument(metavar="PID", min=1, help="The PID of a gateway, control plane or other meshd process."),
     ],
 ) -> None:
-    """Let a running program read its files again, as SIGHUP does, and wait for the result.
+    """Reload a running process's files, as SIGHUP does, and wait for the result.
 
     Exit code 1: a file has an error, so its last valid content stays in use. In `ExecReload=` of a systemd unit, the
-    command also fails if the variables of the unit have changed, because they need a restart.
+    command also fails if the unit's environment variables have changed, because they need a restart.
     """
     import trio
 

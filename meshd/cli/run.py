@@ -16,19 +16,17 @@ def run_application(
     *,
     command: Annotated[
         list[str],
-        typer.Argument(
-            metavar="-- COMMAND...", help="The application, with the command that starts it without a mesh."
-        ),
+        typer.Argument(metavar="-- COMMAND...", help="The application's command and arguments."),
     ],
     flags: SidecarFlags,
     proxy_flags: shared.ProxyFlags,
 ) -> None:
     """Run an application together with its sidecar.
 
-    The sidecar runs in this process, and the application is its child process. The flags are those of `meshd
-    sidecar`. The application starts when the mesh is ready. It finds the services of the mesh by name, because
-    http_proxy is set. When it ends, this command drains the sidecar and returns the exit code of the application.
-    Standard output is only for the application: the log and the access log of meshd go to standard error.
+    The sidecar runs in this process, and the application is its child process. The flags are those of `meshd sidecar`.
+    The application starts when the mesh is ready. It reaches mesh services by name, because http_proxy is set. When it
+    exits, this command drains the sidecar and returns the application's exit code. Standard output is only for the
+    application: meshd's log and access log go to standard error.
 
     Example: meshd run --upstream :8080 --service reviews -- python app.py 8080
     """

@@ -42,7 +42,7 @@ class ApplicationFlags(NamedTuple):
             "--upstream",
             parser=parsers.address,
             metavar="[HOST]:PORT",
-            help="The address of the application. Without a host it is 127.0.0.1.",
+            help="The application's address. The default host is 127.0.0.1.",
         ),
     ] = None
     upstream_source: Annotated[
@@ -51,24 +51,24 @@ class ApplicationFlags(NamedTuple):
             "--upstream-source",
             parser=source_address,
             metavar="IP",
-            help="The address from which the sidecar connects to --upstream. Use 127.0.0.6 for an application that "
-            "trusts callers from 127.0.0.1, as many databases do.",
+            help="The source IP for connections to --upstream. Use 127.0.0.6 for an application that trusts callers "
+            "from 127.0.0.1, as many databases do.",
             show_default="chosen by the system, 127.0.0.1 for a local application",
         ),
     ] = ""
-    service: Annotated[str, parsers.name_option("--service", help="The name of the service, as callers use it.")] = ""
+    service: Annotated[str, parsers.name_option("--service", help="The service name that callers use.")] = ""
     protocol: Annotated[
         str,
         typer.Option(
             "--protocol",
             parser=parsers.protocol,
             metavar="|".join(parsers.PROTOCOLS),
-            help="The protocol of the application. Set it for gRPC behind a gateway.",
+            help="The application's protocol. Set it for gRPC behind a gateway.",
             show_default="detected: HTTP or TCP",
         ),
     ] = ""
     version: Annotated[
-        str, typer.Option("--version", metavar="V", help="The version of the application. It sets the label `version`.")
+        str, typer.Option("--version", metavar="V", help="The application's version. It sets the label `version`.")
     ] = ""
 
 
@@ -79,8 +79,8 @@ class AddressFlags(NamedTuple):
         ListenAddress | None,
         parsers.address_option(
             "--inbound",
-            help="The address where other proxies send requests for this service. Without a mesh, the default address "
-            "accepts requests only from this machine.",
+            help="The listen address for inbound traffic. Without a mesh, the default address accepts requests only "
+            "from this machine.",
             show_default=":15006, or the next free port",
         ),
     ] = None
@@ -95,7 +95,8 @@ class AddressFlags(NamedTuple):
         ListenAddress | None,
         parsers.address_option(
             "--outbound",
-            help="The address where the application sends its own requests: with the name of a service as the Host header, or with this address as HTTP_PROXY.",
+            help="The listen address for outbound traffic. The application uses it as HTTP_PROXY, or names the service"
+            " in the Host header.",
             show_default="127.0.0.1:15001, or the next free port",
         ),
     ] = None
@@ -106,8 +107,8 @@ class AddressFlags(NamedTuple):
             parser=parsers.service_bind,
             callback=parsers.binds_with_named_variables,
             metavar="SERVICE:PORT=ADDR",
-            help="An additional local port for one service of the mesh (repeatable). Each port can have its own "
-            "variable: add a name to the variable of this flag, for example _DB.",
+            help="Forward a local port to one mesh service (repeatable). For one environment variable per port, add a "
+            "suffix such as _DB.",
         ),
     ] = None
     advertise: Annotated[
@@ -124,7 +125,7 @@ class AddressFlags(NamedTuple):
         ListenAddress | None,
         parsers.address_option(
             "--dns",
-            help="Answer DNS queries at this address. Names outside the mesh are forwarded to the name servers of "
+            help="Run the DNS proxy at this address. Names outside the mesh are forwarded to the name servers of "
             "/etc/resolv.conf. `meshd capture install --dns` redirects queries to port 15053.",
             show_default="off",
         ),
@@ -145,15 +146,15 @@ class IntegrationFlags(NamedTuple):
         bool,
         typer.Option(
             "--exec-probes",
-            help="Allow health checks that run a command on this machine, as this user. The mesh's configuration defines the command.",
+            help="Allow exec probes: health checks that run a command from the mesh's configuration on this machine, "
+            "as this user.",
         ),
     ] = False
     captured: Annotated[
         bool,
         typer.Option(
             "--captured",
-            help="The kernel redirects the connections for all ports of this machine to this sidecar (`meshd capture`), as in a pod. "
-            "Use it instead of --upstream.",
+            help="Run as a transparent proxy for all ports (`meshd capture`), as in a pod. Use it instead of --upstream.",
         ),
     ] = False
     node_capture: Annotated[
@@ -161,8 +162,8 @@ class IntegrationFlags(NamedTuple):
         typer.Option(
             "--node-capture",
             metavar="JSON",
-            help="Wait at the start until `meshd capture node` has installed the rules for this list of flags. "
-            "Injection sets this flag.",
+            help="Wait at startup until `meshd capture node` has installed the rules for this list of flags. Injection"
+            " sets this flag.",
         ),
     ] = ""
     istio_agent: Annotated[
@@ -210,11 +211,10 @@ class SidecarFlags(NamedTuple):
 
 @expand_flag_groups
 def sidecar(*, flags: SidecarFlags, proxy_flags: shared.ProxyFlags) -> None:
-    """Run the proxy beside one service (the sidecar).
+    """Run a sidecar proxy for one service.
 
-    It receives the requests for the service, and it forwards the requests that the service sends to others. It
-    applies mutual TLS, routes and policies of the control plane. Without a control plane and without --config it is a
-    plain proxy, which accepts requests only from this machine.
+    It applies mutual TLS, routes and policies to the service's inbound and outbound traffic. Without a control plane
+    and without --config it is a plain proxy, which accepts requests only from this machine.
 
     Example: meshd sidecar --upstream :8080 --service reviews --version v1
     """

@@ -13,7 +13,7 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.output import print_message
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 
-app = typer.Typer(help="Copy the CA, tokens, bans and operators to an etcd or a cluster, or from it.")
+app = typer.Typer(help="Copy the CA, tokens, bans and operators to or from etcd or Kubernetes.")
 
 StoreOption = Annotated[
     Path,
@@ -27,7 +27,7 @@ KeyOption = Annotated[
     Path | None,
     parsers.file_option(
         "--state-key",
-        help="For etcd: the file with the encryption key of the state, the same as for the control planes.",
+        help="For etcd: the file with the state's encryption key, the same as for the control planes.",
     ),
 ]
 SECRET = typer.Option(
@@ -58,7 +58,7 @@ def load(
     state_key: KeyOption = None,
     state_secret: Annotated[ServiceAddress | None, SECRET] = None,
 ) -> None:
-    """Copy a state directory into a store without a state.
+    """Copy a state directory into a store that has no state yet.
 
     A control plane that starts with both does the same.
 
@@ -105,9 +105,10 @@ def mirror(
     log_format: shared.LogFormatOption = "text",
     log_level: shared.LogLevelOption = "info",
 ) -> None:
-    """Keep a state directory and the state in a Secret equal.
+    """Keep a state directory and a Secret in sync.
 
-    Changes go in both directions, until the command is stopped. An upgrade of the Helm chart runs this at the volume of an earlier release. A control plane may use the directory in the meantime.
+    Changes go in both directions, until the command is stopped. An upgrade of the Helm chart runs this on the volume of
+    an earlier release. A control plane may use the directory in the meantime.
 
     Example: meshd state mirror --state backup/control --store kubernetes:// --state-secret meshd-system/meshd-state
     """

@@ -50,7 +50,7 @@ class TestFlags(NamedTuple):
             metavar="N",
             min=0,
             max=MAX_SEED,
-            help="The seed for all random decisions.",
+            help="The random seed.",
             show_default="the seed in the file",
         ),
     ] = None
@@ -85,7 +85,7 @@ def run_tests(
     are simulated, and random decisions use a fixed seed. Exit code 0: all cases pass; 1: a case fails; 65: cases or
     configuration are not valid.
 
-    Example: meshd test mesh/ --junit results.xml
+    Example: meshd test config/ --junit results.xml
     """
     from meshd.testing.cases.reader import read_suites
     from meshd.testing.cases.runner import Options

@@ -17,7 +17,7 @@ from meshd.internals.status import probe_all
 
 def version(
     output: OutputOption = "table",
-    short: Annotated[bool, typer.Option("--short", help="Print only the number.")] = False,
+    short: Annotated[bool, typer.Option("--short", help="Print only the version number.")] = False,
 ) -> None:
     """Print the versions of meshd, Python and the libraries, the commit, and whether the request path is compiled.
 

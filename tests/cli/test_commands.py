@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,8 +14,9 @@ from typer.testing import CliRunner
 
 from meshd.cli.classes import first_sentence
 from meshd.cli.commands import ALIASES, COMMANDS, GROUPS, build_application
+from meshd.cli.options.sections import COMMON, OTHER, SECTIONS
 from tests.support.system.programs import run_command
-from tools.reference.cli import overview
+from tools.reference.cli import command_tree, overview
 
 runner = CliRunner(env={"COLUMNS": "80", "TERMINAL_WIDTH": "80"})
 
@@ -56,7 +59,7 @@ def options(command: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 
 def test_all_commands_use_the_same_flags() -> None:
     """``tap -f`` follows, as ``tail -f`` does. ``capture install`` has the short flags of istio-iptables."""
-    for path, option in options(typer.main.get_command(build_application())):
+    for path, option in options(command_tree()):
         names = set(option.opts)
         if "--output" in names:
             assert {"--output", "-o"} == names, path
@@ -66,6 +69,16 @@ def test_all_commands_use_the_same_flags() -> None:
         if "-o" in names and path != " capture install":
             assert "--output" in names, path
         assert not names & {"--filename", "--format", "--json", "--server-url"}, path
+
+
+def test_long_commands_group_their_options(capsys: pytest.CaptureFixture[str]) -> None:
+    flags = [(path.strip(), max(option.opts, key=len)) for path, option in options(command_tree())]
+    assert {path for path, count in Counter(path for path, _ in flags).items() if count >= 15} == SECTIONS.keys()
+    for command in SECTIONS:
+        command_tree().main([*command.split(), "--help"], "meshd", standalone_mode=False)
+        text = capsys.readouterr().out.partition(f"\n{COMMON}:\n")[2].partition(f"\n{OTHER}:\n")[0]
+        listed = re.findall(r"^  (?:-\w, )?(--[\w-]+)", text, re.MULTILINE)
+        assert sorted(listed) == sorted(flag for path, flag in flags if path == command), "add the flag to SECTIONS"
 
 
 def test_without_arguments_there_are_five_commands() -> None:

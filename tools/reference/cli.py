@@ -10,6 +10,7 @@ from typing import Any
 import typer
 
 from meshd.cli.commands import ALIASES, COMMANDS, GROUPS, build_application
+from meshd.cli.options.sections import SECTIONS, group_options
 
 app = build_application()
 
@@ -85,7 +86,10 @@ def description(command: Any, name: str, prefix: str) -> str:
     """One command: its purpose and its flags."""
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     usage = " ".join([name, "[OPTIONS]", *(each.metavar or each.name.upper() for each in arguments)])
-    rows = "".join(row(each, prefix) for each in command.params if each.param_type_name == "option" and not each.hidden)
+    options = [each for each in command.params if each.param_type_name == "option" and not each.hidden]
+    path, rows = name.removeprefix("meshd "), ""
+    for heading, group in (group_options(path, options) if path in SECTIONS else {"": options}).items():
+        rows += (f"| **{heading}** | |\n" if heading else "") + "".join(row(each, prefix) for each in group)
     text = f"\n    {usage}\n\n{inspect.cleandoc(command.help or '')}\n"
     return text + (f"\n| flag | meaning |\n|---|---|\n{rows}" if rows else "")
 

@@ -44,16 +44,16 @@ def analyzer_of(text: str) -> str:
 class OutputFlags(NamedTuple):
     """Which findings are shown, and which of them make the command fail."""
 
-    output: Annotated[
-        str, parsers.choice_option("--output", "-o", choices=FORMATS, help="The format of the output.")
-    ] = "table"
+    output: Annotated[str, parsers.choice_option("--output", "-o", choices=FORMATS, help="The output format.")] = (
+        "table"
+    )
     failure_threshold: Annotated[
         str,
         parsers.choice_option(
             "--failure-threshold",
             choices=LEVELS,
             convert=str.capitalize,
-            help="Fail if there is a finding of this level or a higher one.",
+            help="Fail on findings at or above this level.",
         ),
     ] = "Error"
     output_threshold: Annotated[
@@ -62,7 +62,7 @@ class OutputFlags(NamedTuple):
             "--output-threshold",
             choices=LEVELS,
             convert=str.capitalize,
-            help="Show findings of this level and higher ones.",
+            help="Show findings at or above this level.",
         ),
     ] = "Info"
 
@@ -84,7 +84,7 @@ class AnalysisFlags(NamedTuple):
     namespace: Annotated[
         str,
         parsers.namespace_option(
-            help="The namespace of resources that do not name one. Only findings of this namespace are shown.",
+            help="The default namespace for resources. Only its findings are shown.",
             show_default="default, with the findings of all namespaces",
         ),
     ] = ""
@@ -160,11 +160,10 @@ def analyze(
 ) -> None:
     """Validate and analyze configuration files, without a running mesh.
 
-    It uses the finding codes of Istio and some of its own. Without PATH it shows the findings of a running control
-    plane.
+    It uses Istio's message codes and some of its own. Without PATH it shows the findings of a running control plane.
 
-    Exit code 1: there are findings of the failure threshold; 65: a file cannot be read; 69: the control plane does
-    not respond.
+    Exit code 1: a finding reaches the failure threshold; 65: a file cannot be read; 69: the control plane is
+    unreachable.
     """
     if list_analyzers:
         _list_analyzers(output_flags.output)

@@ -22,7 +22,7 @@ def bug_report(
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Collect the information that a maintainer needs to find a bug, in one archive.
+    """Collect diagnostics for a bug report in one archive.
 
     It contains versions and platform, the control plane's proxies and findings, and for each of your proxies on this
     machine its configuration, endpoints, metrics and last log lines. Keys, tokens, passwords and credentials are

@@ -12,7 +12,7 @@ from meshd.cli.options.parsers import choice
 from meshd.cli.options.state import StateOption
 from meshd.cli.output import OutputOption, emit_data, print_message, table, terminal_width
 
-app = typer.Typer(help="Show and rotate the certificate authority of the mesh.")
+app = typer.Typer(help="Show and rotate the mesh's CA.")
 
 STEPS = ("prepare", "activate", "forget")
 
@@ -56,7 +56,7 @@ def rotate(
     what: Annotated[
         str | None,
         typer.Argument(
-            parser=partial(choice, choices=STEPS), metavar="[prepare|activate|forget]", help="The step to take now."
+            parser=partial(choice, choices=STEPS), metavar="[prepare|activate|forget]", help="The step to run."
         ),
     ] = None,
     everything: Annotated[
@@ -64,18 +64,18 @@ def rotate(
         typer.Option(
             "--all",
             envvar="MESHD_CA_ROTATE_ALL",
-            help="Let the control plane take all steps, each one as soon as it is safe.",
+            help="Let the control plane run all steps, each as soon as it is safe.",
         ),
     ] = False,
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="Take the step even if some proxies lose their connections and must join the mesh again."
+            "--force", help="Run the step even if some proxies lose their connections and must rejoin the mesh."
         ),
     ] = False,
     state: StateOption = None,
 ) -> None:
-    """Replace the root certificate without an interruption.
+    """Rotate the root certificate with zero downtime.
 
     prepare: create a new root and make all proxies trust it. activate: sign with the new root. forget: stop trusting
     the old root.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
-    help="Redirect connections to the sidecar with kernel rules (Linux, as root).",
+    help="Redirect traffic to the sidecar with iptables rules (Linux, as root).",
 )
 
 WILDCARD = "*"
@@ -70,7 +70,7 @@ class PortFlags(NamedTuple):
             "--inbound-ports",
             "-b",
             metavar="PORTS|*",
-            help="Capture incoming connections to these ports; * for all, '' for none.",
+            help="Capture inbound connections to these ports; * for all, '' for none.",
         ),
     ] = WILDCARD
     exclude_inbound_ports: Annotated[
@@ -79,7 +79,7 @@ class PortFlags(NamedTuple):
             "--exclude-inbound-ports",
             "-d",
             metavar="PORTS",
-            help="Do not capture incoming connections to these ports. Only with --inbound-ports '*'.",
+            help="Do not capture inbound connections to these ports. Only with --inbound-ports '*'.",
         ),
     ] = SIDECAR_PORTS
     outbound_ranges: Annotated[
@@ -88,7 +88,7 @@ class PortFlags(NamedTuple):
             "--outbound-ranges",
             "-i",
             metavar="CIDRS|*",
-            help="Capture outgoing connections to these addresses; * for all.",
+            help="Capture outbound connections to these addresses; * for all.",
         ),
     ] = WILDCARD
     exclude_outbound_ranges: Annotated[
@@ -97,7 +97,7 @@ class PortFlags(NamedTuple):
             "--exclude-outbound-ranges",
             "-x",
             metavar="CIDRS",
-            help="Do not capture outgoing connections to these addresses.",
+            help="Do not capture outbound connections to these addresses.",
         ),
     ] = ""
     outbound_ports: Annotated[
@@ -106,7 +106,7 @@ class PortFlags(NamedTuple):
             "--outbound-ports",
             "-q",
             metavar="PORTS",
-            help="Always capture outgoing connections to these ports, for any address.",
+            help="Always capture outbound connections to these ports, for any address.",
         ),
     ] = ""
     exclude_outbound_ports: Annotated[
@@ -115,7 +115,7 @@ class PortFlags(NamedTuple):
             "--exclude-outbound-ports",
             "-o",
             metavar="PORTS",
-            help="Do not capture outgoing connections to these ports.",
+            help="Do not capture outbound connections to these ports.",
         ),
     ] = ""
 
@@ -144,19 +144,15 @@ class SidecarFlags(NamedTuple):
     ] = ""
     outbound_port: Annotated[
         int,
-        typer.Option(
-            "--outbound-port", "-p", help="The port where the sidecar accepts outgoing connections.", **PORT_OPTION
-        ),
+        typer.Option("--outbound-port", "-p", help="The sidecar's outbound port.", **PORT_OPTION),
     ] = 15001
     inbound_port: Annotated[
         int,
-        typer.Option(
-            "--inbound-port", "-z", help="The port where the sidecar accepts incoming connections.", **PORT_OPTION
-        ),
+        typer.Option("--inbound-port", "-z", help="The sidecar's inbound port.", **PORT_OPTION),
     ] = 15006
     tunnel_port: Annotated[
         int,
-        typer.Option("--tunnel-port", "-e", help="The port for tunnels (HBONE). It is never captured.", **PORT_OPTION),
+        typer.Option("--tunnel-port", "-e", help="The HBONE tunnel port. It is never captured.", **PORT_OPTION),
     ] = 15008
 
 
@@ -166,9 +162,7 @@ class DnsFlags(NamedTuple):
     dns: Annotated[
         bool, typer.Option("--dns", help="Also redirect DNS queries to the sidecar (`meshd sidecar --dns`).")
     ] = False
-    dns_port: Annotated[
-        int, typer.Option("--dns-port", help="The port where the sidecar answers DNS queries.", **PORT_OPTION)
-    ] = 15053
+    dns_port: Annotated[int, typer.Option("--dns-port", help="The sidecar's DNS port.", **PORT_OPTION)] = 15053
     dns_servers: Annotated[
         str,
         typer.Option(
@@ -184,10 +178,10 @@ class ExclusionFlags(NamedTuple):
     """Programs and network interfaces with other rules."""
 
     groups: Annotated[
-        str, typer.Option("--groups", metavar="GROUPS|*", help="Capture only programs of these groups; * for all.")
+        str, typer.Option("--groups", metavar="GROUPS|*", help="Capture only processes in these groups; * for all.")
     ] = WILDCARD
     exclude_groups: Annotated[
-        str, typer.Option("--exclude-groups", metavar="GROUPS", help="Do not capture programs of these groups.")
+        str, typer.Option("--exclude-groups", metavar="GROUPS", help="Do not capture processes in these groups.")
     ] = ""
     exclude_interfaces: Annotated[
         str,
@@ -195,7 +189,7 @@ class ExclusionFlags(NamedTuple):
             "--exclude-interfaces",
             "-c",
             metavar="NAMES",
-            help="Do not capture connections of these network interfaces.",
+            help="Do not capture traffic on these network interfaces.",
         ),
     ] = ""
     reroute_interfaces: Annotated[
@@ -204,7 +198,7 @@ class ExclusionFlags(NamedTuple):
             "--reroute-interfaces",
             "-k",
             metavar="NAMES",
-            help="Network interfaces of virtual machines on this machine. Their outgoing connections are captured like those of this machine.",
+            help="Network interfaces of local virtual machines. Their traffic is captured as outbound traffic.",
         ),
     ] = ""
 
@@ -219,7 +213,7 @@ class KernelFlags(NamedTuple):
             "-m",
             choices=("REDIRECT", "TPROXY"),
             convert=str.upper,
-            help="With TPROXY, applications see the addresses of their callers. With REDIRECT, they see 127.0.0.6.",
+            help="TPROXY preserves the client's source IP. With REDIRECT, applications see 127.0.0.6.",
         ),
     ] = "REDIRECT"
     tproxy_mark: Annotated[
@@ -237,15 +231,13 @@ class KernelFlags(NamedTuple):
     ] = None
     loopback: Annotated[
         str,
-        typer.Option(
-            "--loopback", metavar="CIDR", help="IPv4 addresses that only this machine uses. They are never captured."
-        ),
+        typer.Option("--loopback", metavar="CIDR", help="The IPv4 loopback range. It is never captured."),
     ] = "127.0.0.1/32"
     drop_invalid: Annotated[
         bool,
         typer.Option(
             "--drop-invalid",
-            help="Drop packets that belong to no known connection. Otherwise the kernel answers them with a reset.",
+            help="Drop packets that conntrack marks as invalid. Otherwise the kernel answers them with a reset.",
         ),
     ] = False
 
@@ -270,10 +262,10 @@ def install(
         ),
     ] = False,
 ) -> None:
-    """Install kernel rules that redirect connections to the sidecar. Earlier rules are replaced.
+    """Install iptables rules that redirect traffic to the sidecar. Earlier rules are replaced.
 
-    The rules stay when the sidecar stops. Connections then fail, so that none of them bypasses the mesh. The sidecar
-    must run as the user of --proxy-uid.
+    The rules stay when the sidecar stops. Connections then fail closed. The sidecar must run as the user of
+    --proxy-uid.
 
     Example: sudo meshd capture install --dns --exclude-outbound-ports 22
     """
@@ -356,7 +348,8 @@ def servers_of(dns_flags: DnsFlags) -> tuple[str, ...] | None:
 def node(log_format: shared.LogFormatOption = "text", log_level: shared.LogLevelOption = "info") -> None:
     """Install the rules in the pods of this Kubernetes node.
 
-    Each pod with a sidecar asks for its rules, and needs no rights. The Helm chart runs this command on each node, in a container that sees the processes of the node.
+    Each pod with a sidecar requests its rules, and needs no privileges. The Helm chart runs this command on each node,
+    in a container in the host's PID namespace.
 
     Example: meshd capture node
     """

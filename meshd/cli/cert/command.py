@@ -26,7 +26,7 @@ IdOption = Annotated[
         "--id",
         metavar="spiffe://...",
         envvar="MESHD_CERT_FETCH_ID",
-        help="The SPIFFE ID, if this program has several identities.",
+        help="The SPIFFE ID, if this workload has several identities.",
         show_default="the first",
     ),
 ]
@@ -52,12 +52,12 @@ def fetch(
     socket: Annotated[
         str,
         typer.Option(
-            "--socket", metavar="PATH", help="The socket of the node agent.", show_default="the local agent's socket"
+            "--socket", metavar="PATH", help="The node agent's socket.", show_default="the local agent's socket"
         ),
     ] = "",
     output: OutputOption = "table",
 ) -> None:
-    """Get your identity from the node agent of this machine. Any program can do this.
+    """Fetch a certificate or JWT (SVID) from the local node agent.
 
     Example: meshd cert fetch --write /etc/nginx/mesh --watch --then "nginx -s reload"
     """
@@ -87,7 +87,7 @@ TargetArgument = Annotated[
     str,
     typer.Argument(
         metavar="FILE|HOST:PORT|-",
-        help="A file (PEM, DER or another usual format), a server as HOST:PORT, or `-` for standard input.",
+        help="A file (PEM, DER or another common format), a server as HOST:PORT, or `-` for standard input.",
     ),
 ]
 SniOption = Annotated[str, parsers.name_option("--sni", help="The server name for TLS (SNI).", show_default="the host")]
@@ -327,17 +327,17 @@ def list_(
         list[str] | None,
         typer.Argument(
             metavar="[GATEWAY...]",
-            help="The names of gateways, or the addresses of their admin interfaces.",
+            help="Gateway names, or their admin addresses.",
             show_default="the control plane, and all gateways of this user on this machine",
         ),
     ] = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """List the certificates that meshd orders itself (`--acme`).
+    """List the certificates that meshd obtains with ACME (`--acme`).
 
-    Shows when each of them expires and is renewed, and the last error with its cause.
-    Exit code 1: a host has no certificate.
+    Shows when each one expires and is renewed, and the last error with its cause. Exit code 1: a host has no
+    certificate.
     """
     from meshd.cli.cert.acme import error_explanation, list_certificates
 

@@ -40,19 +40,19 @@ def check(
             "--failure-threshold",
             choices=LEVELS,
             convert=str.capitalize,
-            help="Fail if there is a problem of this level or a higher one.",
+            help="Fail on problems at or above this level.",
         ),
     ] = "Error",
     output: Annotated[
         str,
         output_option(
             NAGIOS,
-            help="The format of the output. With nagios, the command is a plugin for Nagios, Icinga and similar "
-            "programs: exit code 0 is OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.",
+            help="The output format. With nagios, the command is a plugin for Nagios, Icinga and similar programs: "
+            "exit code 0 is OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.",
         ),
     ] = "table",
 ) -> None:
-    """Check the health of a mesh: its control plane, configuration, certificate authority and proxies.
+    """Check the health of a mesh: its control plane, configuration, CA and proxies.
 
     For each problem it prints how to fix it. Exit code 0: there are no errors, but there may be warnings; 1: there
     are errors, or with --failure-threshold Warning also warnings, for example a certificate that expires soon.

@@ -68,11 +68,10 @@ def get(
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """List the resources of the mesh, and the file or program that each one comes from.
+    """List the mesh's resources and their sources.
 
-    With -o yaml it prints them as they were written. You can change this text and apply it with `meshd apply -f -`.
-    If another person has changed the resource in the meantime, the control plane rejects it. Values of Secrets are
-    never shown.
+    With -o yaml it prints them as they were written. You can change this text and apply it with `meshd apply -f -`. If
+    someone else has changed the resource in the meantime, the control plane rejects it. Secret values are never shown.
     """
     selection, namespace = parse_selection([kind, *(names or ())], "" if all_namespaces else namespace)
     from meshd.cli.config.client import find_resources
@@ -132,18 +131,18 @@ def apply(
         typer.Option(
             "--since",
             metavar="VERSION",
-            help="Apply only if this version of the configuration is still the current one. `meshd diff` prints the version.",
+            help="Apply only if this is still the current configuration version. `meshd diff` prints it.",
         ),
     ] = "",
     traffic: CheckTrafficOption = "",
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Create or change resources of the mesh from files.
+    """Create or update resources from files.
 
-    The control plane validates them together with its current configuration. It applies all of them, or none. You
-    must be an editor, or the control plane's user on its machine. If systemd runs it, write `sudo` before the command.
-    Exit code 1: the control plane rejected them, or --wait found proxies that do not run them; 3: --traffic found calls
-    that would fail; 65: the files have errors.
+    The control plane validates them together with its current configuration. The change is atomic. You must be an
+    editor, or the control plane's user on its machine. If systemd runs it, use `sudo`. Exit code 1: the control plane
+    rejected them, or --wait found proxies that do not run them; 3: --traffic found calls that would fail; 65: the files
+    have errors.
 
     Example: meshd apply -f routes.yaml --wait
     """
@@ -175,10 +174,10 @@ def edit(
     force: ForceOption = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Edit a resource of the mesh in your editor, and apply it.
+    """Edit a resource in your editor, and apply it.
 
     The editor is $VISUAL or $EDITOR, else vi. If you save the file without changes or empty, nothing happens. If the
-    control plane rejects the change, or another person has changed the resource in the meantime, your text stays in a
+    control plane rejects the change, or someone else has changed the resource in the meantime, your text stays in a
     file. Correct it and use `meshd apply`.
 
     Example: meshd edit vs reviews --wait
@@ -236,9 +235,9 @@ def delete(
     force: ForceOption = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Delete resources from the configuration of the mesh.
+    """Delete resources from the mesh's configuration.
 
-    It deletes only resources that were applied with meshd. To delete a resource of a file, edit that file.
+    It deletes only resources that were applied with meshd. To delete a resource that comes from a file, edit that file.
 
     Example: meshd delete vs reviews
     """
@@ -289,15 +288,15 @@ def diff(
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Show the differences between the configuration of the mesh and files.
+    """Compare files with the live configuration.
 
     The control plane checks the files as for `meshd apply`, and the output says whether it would reject them.
 
     Exit code 0: there are no differences; 1: there are some; more than 1: the comparison failed, for example because
-    the files have errors (65) or the control plane does not respond (69).
+    the files have errors (65) or the control plane is unreachable (69).
 
-    With --traffic, the output shows instead which recorded calls would have another result. Exit code 3: calls that
-    succeed now would fail, or the time was too short to evaluate all calls.
+    With --traffic, the output shows instead which recorded calls would have a different result. Exit code 3: calls that
+    succeed now would fail, or the evaluation timed out.
     """
     paths = shared.input_paths(file, more)
     if traffic or current or output != "table":
@@ -336,13 +335,11 @@ MAX_NAME_WIDTH = 16
 
 
 def history(
-    version: Annotated[
-        str, typer.Argument(metavar="[VERSION]", help="Show the changes of this version, line by line.")
-    ] = "",
+    version: Annotated[str, typer.Argument(metavar="[VERSION]", help="Show this version's diff.")] = "",
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Show the changes of the mesh's configuration: when, by whom, and what.
+    """Show the configuration history: who changed what, and when.
 
     The newest change comes first. BY is an operator, or a file that was edited by hand. The control plane keeps the
     last 200 changes.
@@ -415,7 +412,7 @@ def rollback(
     force: ForceOption = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Restore an earlier version of the mesh's configuration. This is a new change.
+    """Roll back to an earlier configuration version. This creates a new version.
 
     Files that were edited by hand since then get their old text back, including comments. You can undo the rollback
     in the same way.

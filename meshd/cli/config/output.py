@@ -27,13 +27,14 @@ MAX_LISTED_PROBLEMS = 5
 """The maximum number of resources or files that one output lists with a problem."""
 COLOURS = {"+": "32", "-": "31", "@": "36"}
 
-NamespaceOption = Annotated[str, parsers.namespace_option(help="The namespace of resources that do not name one.")]
+NamespaceOption = Annotated[str, parsers.namespace_option(help="The default namespace for resources.")]
 DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Show the changes, but do not apply them.")]
 ForceOption = Annotated[
     bool,
     typer.Option(
         "--force",
-        help="Apply even if the resources conflict with others. In a cluster, also overwrite the fields that other programs own.",
+        help="Apply even if the resources conflict with others. In a cluster, also overwrite the fields that other"
+        " field managers own.",
     ),
 ]
 SelectorOption = Annotated[
@@ -42,7 +43,7 @@ SelectorOption = Annotated[
         "--selector",
         "-l",
         metavar="LABELS",
-        help="Select only resources with these labels, as in app=reviews,version!=v1.",
+        help="A label selector, as in app=reviews,version!=v1.",
     ),
 ]
 WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until all connected proxies run the new configuration.")]

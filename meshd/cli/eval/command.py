@@ -29,7 +29,7 @@ def evaluate(
             "-f",
             "--attributes",
             "-a",
-            help="The attributes of the request: a map in YAML or JSON; `-` is standard input.",
+            help="The request attributes: a map in YAML or JSON; `-` is standard input.",
         ),
     ] = None,
     types: Annotated[
@@ -42,7 +42,7 @@ def evaluate(
     ] = None,
     output: OutputOption = "json",
 ) -> None:
-    """Evaluate an expression of Istio 1.4's policy language, and print the result.
+    """Evaluate an Istio 1.4 Mixer expression, and print the result.
 
     It first checks the types, as when a rule is loaded. Exit code 65: the types do not match; 1: the expression has
     no value for these attributes.

@@ -25,7 +25,7 @@ METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS",
 class TargetFlags(NamedTuple):
     """The request to explain."""
 
-    method: Annotated[str, typer.Argument(metavar="METHOD", help="GET, POST, ...; GET if you omit it.")] = ""
+    method: Annotated[str, typer.Argument(metavar="METHOD", help="The HTTP method. The default is GET.")] = ""
     url: Annotated[
         str, typer.Argument(metavar="URL", help="As in http://reviews:9080/reviews/0. Use tcp:// for TCP connections.")
     ] = ""
@@ -52,7 +52,7 @@ class SourceFlags(NamedTuple):
             "--config",
             "-c",
             metavar="PATH",
-            help="Files and directories of configuration; `-` is stdin (repeatable).",
+            help="Configuration files and directories; `-` is standard input (repeatable).",
         ),
     ] = None
     control: Annotated[
@@ -75,8 +75,8 @@ class CallFlags(NamedTuple):
             "--from",
             envvar="MESHD_EXPLAIN_FROM",
             metavar="NAMESPACE/ACCOUNT",
-            help="The caller. First its sidecar decides, then the sidecar of the called service. The names that"
-            " `meshd proxy-status` prints are also possible.",
+            help="The calling workload, or a name from `meshd proxy-status`. The request passes its sidecar, then the "
+            "server's.",
         ),
     ] = ""
     through: Annotated[
@@ -92,12 +92,12 @@ class CallFlags(NamedTuple):
         ),
     ] = ""
     labels: Annotated[
-        list[str] | None, typer.Option("--labels", "-l", metavar="KEY=VALUE", help="Labels of the proxy (repeatable).")
+        list[str] | None, typer.Option("--labels", "-l", metavar="KEY=VALUE", help="The proxy's labels (repeatable).")
     ] = None
-    namespace: Annotated[str, parsers.namespace_option(help="Namespace of the proxy.")] = ""
-    proxy_ip: Annotated[str, typer.Option("--proxy-ip", metavar="IP", help="Address of the proxy's workload.")] = ""
+    namespace: Annotated[str, parsers.namespace_option(help="The proxy's namespace.")] = ""
+    proxy_ip: Annotated[str, typer.Option("--proxy-ip", metavar="IP", help="The workload's IP address.")] = ""
     header: Annotated[
-        list[str] | None, typer.Option("--header", "-H", metavar="'NAME: VALUE'", help="A header (repeatable).")
+        list[str] | None, typer.Option("--header", "-H", metavar="'NAME: VALUE'", help="A request header (repeatable).")
     ] = None
     claims: Annotated[
         str,
@@ -113,14 +113,14 @@ class CallFlags(NamedTuple):
     ] = ""
     protocol: Annotated[
         str,
-        typer.Option("--protocol", metavar="http|http2|tcp", help="The protocol of the client.", show_default="http"),
+        typer.Option("--protocol", metavar="http|http2|tcp", help="The client's protocol.", show_default="http"),
     ] = ""
     tls: Annotated[
         str,
         typer.Option(
             "--tls",
             metavar="plaintext|tls|mtls",
-            help="The encryption of the connection.",
+            help="The connection's TLS mode.",
             show_default="tls for https",
         ),
     ] = ""
@@ -134,9 +134,9 @@ class CallFlags(NamedTuple):
         ),
     ] = ""
     peer: Annotated[
-        str, typer.Option("--peer", metavar="SPIFFE-ID", help="The SPIFFE ID of the client (with --tls mtls).")
+        str, typer.Option("--peer", metavar="SPIFFE-ID", help="The client's SPIFFE ID (with --tls mtls).")
     ] = ""
-    client: Annotated[str, typer.Option("--client", metavar="IP", help="The IP address of the client.")] = ""
+    client: Annotated[str, typer.Option("--client", metavar="IP", help="The client's IP address.")] = ""
 
     def values(self) -> dict[str, Any]:
         """The flags that are set, for ``ExplainRequest.of``."""
@@ -160,7 +160,9 @@ class OutputFlags(NamedTuple):
 
     calls: Annotated[
         Path | None,
-        parsers.file_option("--calls", help="A YAML list of requests, with the names of these flags; `-` is stdin."),
+        parsers.file_option(
+            "--calls", help="A YAML list of requests, with the names of these flags; `-` is standard input."
+        ),
     ] = None
     mesh_config: Annotated[Path | None, parsers.file_option("--mesh-config", help="A file with a MeshConfig.")] = None
     mesh_networks: Annotated[Path | None, parsers.file_option("--mesh-networks", help="A file with MeshNetworks.")] = (
@@ -173,7 +175,7 @@ class OutputFlags(NamedTuple):
             "-o",
             parser=optional_format,
             metavar="table|json|yaml",
-            help="The format of the output.",
+            help="The output format.",
             show_default="table; json for --calls",
         ),
     ] = ""

@@ -56,10 +56,10 @@ def graph(
         str, output_option(*DRAWING_FORMATS, help="The output format. dot is for Graphviz, mermaid for Mermaid.")
     ] = "table",
 ) -> None:
-    """Show which services call each other, with the number of requests, failures, latency, and use of mutual TLS.
+    """Show the service graph, with requests, errors, latency and mutual TLS.
 
-    The control plane collects this from the proxies and keeps it for one hour. Requests appear some seconds after
-    they end.
+    The control plane collects this from the proxies and keeps it for one hour. Requests appear a few seconds after they
+    end.
     """
     from meshd.cli.graph.client import fetch_graph, filter_graph, graph_control_plane, no_calls_message
     from meshd.cli.graph.text import dot_lines, mermaid_lines

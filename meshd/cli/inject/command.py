@@ -26,9 +26,7 @@ FilesOption = Annotated[
 class SidecarFlags(NamedTuple):
     """The sidecar to add."""
 
-    proxy_image: Annotated[
-        str, typer.Option("--proxy-image", metavar="IMAGE", help="The container image of the sidecar.")
-    ] = ""
+    proxy_image: Annotated[str, typer.Option("--proxy-image", metavar="IMAGE", help="The sidecar image.")] = ""
     ca_hash: Annotated[
         str,
         typer.Option(
@@ -51,14 +49,14 @@ class SidecarFlags(NamedTuple):
             "--control",
             parser=control_url,
             metavar="URL",
-            help="The address of the control plane, as pods can reach it.",
+            help="The control plane's address, as seen from pods.",
         ),
     ] = "https://meshd-control.meshd-system.svc:15012"
     native: Annotated[
         bool,
         typer.Option(
             "--native/--no-native",
-            help="Add the sidecar as an init container that keeps running (Kubernetes 1.29 and later), not as a normal container.",
+            help="Inject a native sidecar: an init container that keeps running (Kubernetes 1.29 and later).",
         ),
     ] = True
     ambient_on_sidecars: Annotated[
@@ -72,7 +70,7 @@ class SidecarFlags(NamedTuple):
 
 @expand_flag_groups
 def inject(*, file: FilesOption, flags: SidecarFlags) -> None:
-    """Add a sidecar to the pods in YAML files, if you do not use the webhook. Other resources stay unchanged.
+    """Inject sidecars into Kubernetes manifests (manual injection). Other resources stay unchanged.
 
     Standard error lists the resources that get no sidecar, and the reason.
 

@@ -67,8 +67,8 @@ def join(
             "--upstream",
             parser=upstream_address,
             metavar="[HOST]:PORT",
-            help="The address of the application. Also start its sidecar with systemd, now and at each boot, and wait "
-            "until the service is in the mesh. This needs sudo.",
+            help="The application's address. Also start its sidecar with systemd, now and at each boot, and wait until"
+            " the service is in the mesh. This needs sudo.",
         ),
     ] = None,
     start: Annotated[
@@ -91,7 +91,7 @@ def join(
     """Add this machine to a mesh. Its proxies then need no flags for the control plane.
 
     `meshd token create` prints the complete command on the control plane's machine. Without --upstream, start the
-    proxy of the service yourself: `meshd sidecar --upstream :8080`. Only the current user can read the stored files.
+    sidecar yourself: `meshd sidecar --upstream :8080`. Only the current user can read the stored files.
 
     Example: meshd join https://10.0.0.1:15012#sha256:... meshd1....
     """

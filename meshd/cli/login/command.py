@@ -37,10 +37,10 @@ def login(
 
     `meshd operator add` creates the credential on the control plane's machine. After the login, `proxy-status`,
     `explain`, `analyze`, `forget` and the commands that change the configuration, such as `apply`, use that control
-    plane. A control plane of yours on this machine and the flag --control take precedence. `token` and `cert ban` use
-    it only with --control.
+    plane. Your local control plane and the flag --control take precedence. `token` and `cert ban` use it only with
+    --control.
 
-    On the control plane's machine, you need no login if systemd runs it: write `sudo` before the commands.
+    On the control plane's machine, you need no login if systemd runs it: use `sudo`.
     """
     from meshd.app.pem import read_pem
     from meshd.cli.login.verify import log_in

@@ -11,7 +11,7 @@ from meshd.cli.options import parsers
 from meshd.cli.options.state import StateOption, warn_if_local
 from meshd.cli.output import OutputOption, emit, emit_data, print_message
 
-app = typer.Typer(help="Manage who can use the control plane from other machines, and with which role.")
+app = typer.Typer(help="Manage operators: credentials and roles for remote access to the control plane.")
 
 ROLES = ("viewer", "editor", "admin")
 DEFAULT_TTL = 90 * 86400.0
@@ -19,7 +19,7 @@ DEFAULT_TTL = 90 * 86400.0
 
 @app.command("add")
 def add(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the operator, as the audit log shows it.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The operator's name, as shown in the audit log.")],
     role: Annotated[
         str,
         parsers.choice_option(
@@ -37,7 +37,7 @@ def add(
     """Create a credential for an operator, or replace it and the role.
 
     The operator uses it with `meshd login` on another machine. On the control plane's machine, its own user needs no
-    credential: a user who can read the state directory has all rights. If systemd runs the control plane, a user with
+    credential: a user who can read the state directory has full access. If systemd runs the control plane, a user with
     `sudo` also needs none.
     """
     from meshd.cli.operator.credentials import add_operator
@@ -74,7 +74,7 @@ def remove(
     name: Annotated[str, typer.Argument(metavar="NAME", help="The name, as in `meshd operator list`.")],
     state: StateOption = None,
 ) -> None:
-    """Remove an operator. The credential becomes invalid at once."""
+    """Remove an operator. This revokes the credential immediately."""
     from meshd.cli.operator.credentials import remove_operator
 
     remove_operator(state, name)

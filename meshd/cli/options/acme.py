@@ -51,9 +51,8 @@ class AcmeFlags(NamedTuple):
             "--acme",
             parser=email,
             metavar="EMAIL",
-            help="Order a certificate for each host of a Gateway whose tls names none. The address is the contact "
-            "of your account; Let's Encrypt sends no warning before a certificate expires. You accept the terms of "
-            "service of the authority.",
+            help="Get a certificate with ACME for each Gateway host whose tls names none. EMAIL is your account's "
+            "contact; Let's Encrypt sends no expiry warnings. You accept the CA's terms of service.",
         ),
     ] = ""
     acme_directory: Annotated[
@@ -62,7 +61,7 @@ class AcmeFlags(NamedTuple):
             "--acme-directory",
             parser=directory,
             metavar="URL",
-            help="The ACME directory of the authority.",
+            help="The CA's ACME directory URL.",
             show_default="Let's Encrypt",
         ),
     ] = LETS_ENCRYPT
@@ -70,7 +69,7 @@ class AcmeFlags(NamedTuple):
         Path | None,
         parsers.file_option(
             "--acme-ca-file",
-            help="The root certificates (PEM) for connections to a private authority.",
+            help="The root certificates (PEM) for connections to a private ACME server.",
             show_default="those of the system",
         ),
     ] = None
@@ -79,14 +78,14 @@ class AcmeFlags(NamedTuple):
         typer.Option(
             "--acme-eab-kid",
             metavar="ID",
-            help="The key ID of your existing account, if the authority needs one (external account binding).",
+            help="The key ID for external account binding (EAB), if the CA requires it.",
         ),
     ] = ""
     acme_eab_key_file: Annotated[
         Path | None,
         parsers.file_option(
             EAB_KEY_FLAG,
-            help="A file with the HMAC key of this account, in the form in which the authority shows it (base64url).",
+            help="A file with the EAB HMAC key (base64url).",
         ),
     ] = None
 
@@ -95,7 +94,7 @@ class AcmeFlags(NamedTuple):
         typer.Option(
             DNS_FLAG,
             metavar="PROVIDER",
-            help="Prove the control over hosts with TXT records (DNS-01), for wildcards and private hosts: cloudflare, "
+            help="Use the DNS-01 challenge with this provider, for wildcards and private hosts: cloudflare, "
             "rfc2136://HOST[:PORT] or command:PROGRAM.",
         ),
     ] = ""
@@ -104,8 +103,8 @@ class AcmeFlags(NamedTuple):
         typer.Option(
             "--acme-dns-credentials",
             metavar="TEXT",
-            help="The API token or TSIG key of the provider. Use the variable or a file, because other users can see "
-            "a command line.",
+            help="The DNS provider's API token or TSIG key. Prefer the environment variable or a file: other users can"
+            " see a command line.",
         ),
     ] = ""
     acme_dns_credentials_file: Annotated[
@@ -124,7 +123,7 @@ class AcmeFlags(NamedTuple):
         typer.Option(
             "--acme-dns-domains",
             metavar="DOMAIN,...",
-            help="Use DNS only for the hosts in these domains.",
+            help="Use DNS-01 only for hosts in these domains.",
             show_default="all hosts",
         ),
     ] = ""
@@ -133,7 +132,7 @@ class AcmeFlags(NamedTuple):
         typer.Option(
             "--acme-dns-resolver",
             metavar="IP[:PORT]",
-            help="The resolver that finds the zones. Name a public one if yours has a private copy of a zone.",
+            help="The resolver for zone lookups. With split-horizon DNS, use a public one.",
             show_default="that of the system",
         ),
     ] = ""
@@ -160,7 +159,7 @@ class AcmeFlags(NamedTuple):
         typer.Option(
             "--acme-dns-wait",
             metavar="DURATION",
-            help="A fixed wait for the TXT record, at most 1h. It replaces the check, unless you set --acme-dns-check.",
+            help="A fixed DNS propagation delay, at most 1h. It replaces the check, unless you set --acme-dns-check.",
         ),
     ] = ""
 

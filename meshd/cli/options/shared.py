@@ -31,7 +31,7 @@ AdminOption = Annotated[
     ListenAddress | None,
     parsers.optional_address_option(
         "--admin",
-        help="The address of the admin interface; `off` for none.",
+        help="The admin address; `off` to disable.",
         show_default="127.0.0.1:15000, or the next free port",
     ),
 ]
@@ -39,7 +39,8 @@ HealthOption = Annotated[
     ListenAddress | None,
     parsers.optional_address_option(
         "--health",
-        help="The address for readiness checks at /healthz/ready, or with the application at /healthz/application; `off` for none.",
+        help="The address for readiness probes: /healthz/ready, or /healthz/application to include the "
+        "application; `off` to disable.",
         show_default=":15021, or the next free port",
     ),
 ]
@@ -47,7 +48,7 @@ StatsOption = Annotated[
     ListenAddress | None,
     parsers.optional_address_option(
         "--stats",
-        help="The address for metrics at /stats/prometheus; `off` for none.",
+        help="The address for Prometheus metrics (/stats/prometheus); `off` to disable.",
         show_default=":15090, or the next free port",
     ),
 ]
@@ -57,9 +58,8 @@ PortOffsetOption = Annotated[
         "--port-offset",
         parser=parsers.port_offset,
         metavar="N",
-        help="Add N to each default port of this proxy: with 1000, port 15090 becomes 16090. Use 1000 for the second "
-        "proxy on a machine, and 2000 for the third. If one of these ports is in use, the proxy does not start. "
-        "An address that you set stays the same.",
+        help="Add N to all default ports: with 1000, port 15090 becomes 16090. Use 1000 for a machine's second "
+        "proxy, 2000 for the third. A port in use is then an error. Explicit addresses do not change.",
         show_default="none",
     ),
 ]
@@ -68,18 +68,18 @@ LogFormatOption = Annotated[
     parsers.choice_option(
         "--log-format",
         choices=parsers.FORMATS,
-        help="The format of the log on stderr. With json the access log is JSON, too.",
+        help="The log format on standard error. `json` also applies to the access log.",
     ),
 ]
 LogLevelOption = Annotated[
-    str, parsers.choice_option("--log-level", choices=parsers.LEVELS, help="The lowest level that is logged.")
+    str, parsers.choice_option("--log-level", choices=parsers.LEVELS, help="The minimum log level.")
 ]
 AccessLogOption = Annotated[
     str,
     typer.Option(
         "--access-log",
         metavar="PATH|-|off",
-        help="Where to write the access log, one line per request: a file, `-` for stdout, or `off`.",
+        help="Where to write the access log: a file, `-` for standard output, or `off`.",
     ),
 ]
 LimitOption = Annotated[
@@ -89,7 +89,7 @@ LimitOption = Annotated[
         parser=parsers.limit,
         callback=parsers.limits_with_variable,
         metavar="NAME=VALUE",
-        help="Change a limit for connections, sizes or times, as in connections-per-source=100 (repeatable).",
+        help="Override a connection limit, size limit or timeout, as in connections-per-source=100 (repeatable).",
     ),
 ]
 ListsOption = Annotated[
@@ -98,7 +98,7 @@ ListsOption = Annotated[
         "--lists",
         exists=True,
         file_okay=False,
-        help="A directory of text files. AccessList resources can read only files in it.",
+        help="The only directory from which AccessList resources may read files.",
         show_default="none",
     ),
 ]
@@ -108,7 +108,7 @@ AdaptersOption = Annotated[
         "--adapters",
         exists=True,
         file_okay=False,
-        help="A directory of Python files. Adapter resources can run only files in it.",
+        help="The only directory from which Adapter resources may run Python files.",
         show_default="none",
     ),
 ]
@@ -128,7 +128,7 @@ WorkersOption = Annotated[
         "--workers",
         parser=parsers.workers,
         metavar="N|auto",
-        help="Number of worker processes for traffic. `auto` uses ProxyConfig's concurrency, or else the number of processors.",
+        help="The number of worker processes. `auto` uses ProxyConfig's concurrency, or else the number of CPUs.",
         show_default="1",
     ),
 ]
@@ -137,8 +137,8 @@ EnvoyOption = Annotated[
     typer.Option(
         "--envoy",
         metavar="PROGRAM",
-        help="Use Envoy for the traffic: the name or path of its program. --workers then sets its threads (default "
-        "`auto`).",
+        help="Use Envoy as the data plane: the name or path of its binary. --workers then sets its threads "
+        "(default `auto`).",
         show_default="none",
     ),
 ]
@@ -148,7 +148,7 @@ DrainTimeoutOption = Annotated[
         "--drain-timeout",
         parser=parsers.seconds,
         metavar="SECONDS",
-        help="When the proxy stops, how long active requests may take to finish.",
+        help="How long active requests may take to finish during a graceful shutdown.",
         show_default="the mesh's terminationDrainDuration, or 5",
     ),
 ]
@@ -156,14 +156,15 @@ TakeoverOption = Annotated[
     bool,
     typer.Option(
         "--takeover",
-        help="Replace the running process of this proxy without an interruption: take over its ports, then let it drain.",
+        help="Hot restart with zero downtime: take over the running proxy's ports, then let it drain.",
     ),
 ]
 DetachOption = Annotated[
     bool,
     typer.Option(
         "--detach",
-        help="With --takeover: continue in the background. The command ends when the new process serves, and fails if it cannot replace a running one.",
+        help="With --takeover: continue in the background. The command exits when the new process is ready, and "
+        "fails if it cannot replace a running one.",
     ),
 ]
 ControlOption = Annotated[
@@ -172,8 +173,8 @@ ControlOption = Annotated[
         "--control",
         parser=parsers.control_urls,
         metavar="URL",
-        help="The control plane, as https://HOST:15012; several replicas separated by commas. "
-        "Without this flag: your own control plane on this machine.",
+        help="The control plane, as https://HOST:15012; separate replicas with commas. The default is your local "
+        "control plane.",
     ),
 ]
 TokenOption = Annotated[
@@ -182,7 +183,7 @@ TokenOption = Annotated[
 TokenFileOption = Annotated[Path | None, parsers.file_option("--token-file", help="A file that holds the join token.")]
 TrustBundleOption = Annotated[
     Path | None,
-    parsers.file_option("--trust-bundle", help="A file with the root certificates of the mesh (PEM)."),
+    parsers.file_option("--trust-bundle", help="A file with the mesh's root certificates (PEM)."),
 ]
 CaHashOption = Annotated[
     str,
@@ -209,8 +210,8 @@ ControlOrConsoleOption = Annotated[
         show_default="your control plane on this machine, else the one of the last `meshd login`",
     ),
 ]
-NamespaceOption = Annotated[str, parsers.namespace_option(help="Namespace of the workload.")]
-ProxyNamespaceOption = Annotated[str | None, parsers.namespace_option(help="Only proxies of this namespace.")]
+NamespaceOption = Annotated[str, parsers.namespace_option(help="The workload's namespace.")]
+ProxyNamespaceOption = Annotated[str | None, parsers.namespace_option(help="Only proxies in this namespace.")]
 FilesOption = Annotated[
     list[Path] | None,
     typer.Option(
@@ -223,15 +224,13 @@ ServiceAccountOption = Annotated[
     str,
     parsers.name_option(
         "--service-account",
-        help="The workload's service account. It is the workload's identity in authorization policies.",
+        help="The workload's service account: its identity in authorization policies.",
         show_default="the service's name",
     ),
 ]
 LabelsOption = Annotated[
     list[parsers.Label] | None,
-    typer.Option(
-        "--label", "-l", parser=parsers.label, metavar="KEY=VALUE", help="A label of the workload (repeatable)."
-    ),
+    typer.Option("--label", "-l", parser=parsers.label, metavar="KEY=VALUE", help="A workload label (repeatable)."),
 ]
 ConfigOption = Annotated[
     list[Path] | None,
@@ -239,7 +238,7 @@ ConfigOption = Annotated[
         "--config",
         "-c",
         metavar="FILE_OR_DIR",
-        help="Configuration from files, without a control plane. Changes are loaded automatically (repeatable).",
+        help="Run standalone from these files, without a control plane. Changes are reloaded automatically (repeatable).",
     ),
 ]
 MeshConfigOption = Annotated[

@@ -44,13 +44,13 @@ TrafficOption = Annotated[
     typer.Option(
         "--traffic",
         metavar="DURATION|FILE",
-        help="Show what the change would do to the recorded calls: those of the last hours, as in 1h, or in a file.",
+        help="Show how the change would affect recorded calls: a time range such as 1h, or a file.",
     ),
 ]
 CurrentOption = Annotated[
     list[Path] | None,
     typer.Option(
-        "--current", metavar="PATH", help="With --traffic FILE: the files of the present configuration (repeatable)."
+        "--current", metavar="PATH", help="With --traffic FILE: the current configuration files (repeatable)."
     ),
 ]
 
@@ -60,8 +60,7 @@ CheckTrafficOption = Annotated[
     typer.Option(
         "--traffic",
         metavar="DURATION",
-        help="First show what the change would do to the calls of the last hours, as in 1h. Apply it only if no call that"
-        " succeeds now would fail.",
+        help="First replay the recorded calls of a time range such as 1h. Apply the change only if it breaks none of them.",
     ),
 ]
 

@@ -23,7 +23,7 @@ from meshd.text import printable
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ChangeResponse
 
-app = typer.Typer(help="Propose configuration that fits the recorded traffic.")
+app = typer.Typer(help="Generate configuration from recorded traffic.")
 
 NameArgument = Annotated[
     str,
@@ -38,7 +38,7 @@ TrafficOption = Annotated[
     typer.Option(
         "--traffic",
         metavar="DURATION|FILE",
-        help="The recorded calls to use: those of the last days, as in 7d, or in a file.",
+        help="The recorded calls: a time range such as 7d, or a file.",
         show_default="all calls that the control plane has recorded",
     ),
 ]
@@ -46,7 +46,7 @@ FromLogOption = Annotated[
     list[Path] | None,
     parsers.file_option(
         "--from-log",
-        help="An access log of Istio or Envoy, also a compressed one; `-` is standard input (repeatable).",
+        help="An Istio or Envoy access log, plain or compressed; `-` is standard input (repeatable).",
     ),
 ]
 
@@ -77,15 +77,16 @@ def policies(
         bool,
         typer.Option(
             "--dry-run",
-            help="Also apply the policies in dry run: they refuse nothing. `meshd propose status` shows what they would refuse.",
+            help="Also apply the policies in dry-run mode, where they deny nothing. `meshd propose status` shows what "
+            "they would deny.",
         ),
     ] = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
     """Print the smallest set of AuthorizationPolicies that allows the recorded calls and nothing else.
 
-    With a file or a log, -f must name the files with the services and workloads. For an existing Istio, these are the
-    results of `kubectl get services,pods -A -o yaml`. meshd tests the policies with the calls before it prints them.
+    With a file or a log, -f must name the files with the services and workloads. For an existing Istio mesh, use the
+    output of `kubectl get services,pods -A -o yaml`. meshd tests the policies with the calls before it prints them.
     Read the messages on standard error: they name the lines and calls that the policies do not cover.
 
     Example: meshd propose policies -f mesh.yaml --from-log access.log > policies.yaml
@@ -104,7 +105,7 @@ def policies(
 def sidecars(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "") -> None:
     """Print a Sidecar for each namespace, with the services that its workloads call.
 
-    The proxies of a large mesh then need less memory, and get fewer updates. Namespaces with a Sidecar are left out.
+    The proxies of a large mesh then need less memory, and get fewer updates. Namespaces with a Sidecar are skipped.
     """
     print_proposal("sidecars", flags, control)
 
@@ -112,9 +113,9 @@ def sidecars(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "
 @app.command()
 @expand_flag_groups
 def timeouts(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "") -> None:
-    """Print a VirtualService with a timeout for each service: three times the duration of 99.9 % of its requests.
+    """Print a VirtualService with a timeout for each service: three times its p99.9 latency.
 
-    Services with fewer than 1,000 requests or with a VirtualService are left out.
+    Services with fewer than 1,000 requests or with a VirtualService are skipped.
     """
     print_proposal("timeouts", flags, control)
 
@@ -122,9 +123,9 @@ def timeouts(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "
 @app.command()
 @expand_flag_groups
 def outlier_detection(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "") -> None:
-    """Print a DestinationRule for each service with failed requests, so that callers avoid failing endpoints.
+    """Print a DestinationRule with outlier detection for each service with failed requests.
 
-    Services with a DestinationRule are left out.
+    Services with a DestinationRule are skipped.
     """
     print_proposal("outlier-detection", flags, control)
 
@@ -175,7 +176,7 @@ def record(
     traffic: Annotated[
         str,
         typer.Option(
-            "--traffic", metavar="DURATION", help="Only the calls of this time, as in 1h.", show_default="all calls"
+            "--traffic", metavar="DURATION", help="Only calls in this time range, as in 1h.", show_default="all calls"
         ),
     ] = "",
     control: shared.ControlOrConsoleOption = "",
@@ -198,9 +199,9 @@ def record(
 
 @app.command()
 def status(output: OutputOption = "table", control: shared.ControlOrConsoleOption = "") -> None:
-    """Show the calls that the policies in dry run would have refused since they were applied.
+    """Show the calls that the dry-run policies would have denied since they were applied.
 
-    Exit code 3: there are such calls, or the time was too short to evaluate all calls.
+    Exit code 3: there are such calls, or the evaluation timed out.
     """
     from meshd.cli.propose.rollout import evaluate_dry_run
 
@@ -212,7 +213,7 @@ def status(output: OutputOption = "table", control: shared.ControlOrConsoleOptio
 
 @app.command()
 def enforce(control: shared.ControlOrConsoleOption = "") -> None:
-    """Enforce the policies in dry run: from now on they refuse calls. `meshd rollback` undoes it."""
+    """Enforce the dry-run policies. `meshd rollback` undoes it."""
     from meshd.cli.propose.rollout import enforce_policies
 
     print_changes(enforce_policies(control))

@@ -36,7 +36,7 @@ class Filters(NamedTuple):
         str, typer.Option("--direction", metavar="WORD", help="Only `inbound` or `outbound` clusters or listeners.")
     ] = ""
     cluster: Annotated[str, typer.Option("--cluster", metavar="NAME", help="Only endpoints of this cluster.")] = ""
-    name: Annotated[str, typer.Option("--name", metavar="NAME", help="Only routes of this table.")] = ""
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="Only routes of this route configuration.")] = ""
 
 
 LevelOption = Annotated[
@@ -52,23 +52,25 @@ def proxy_config(
     proxy: Annotated[
         str,
         typer.Argument(
-            metavar="PROXY", help="POD, POD.NAMESPACE, deploy/NAME, or the beginning of a name in `meshd proxy-status`."
+            metavar="PROXY", help="POD, POD.NAMESPACE, deploy/NAME, or a prefix of a name in `meshd proxy-status`."
         ),
     ],
     namespace: shared.ProxyNamespaceOption = None,
     level: LevelOption = "",
-    reset: Annotated[bool, typer.Option("--reset", "-r", help="With `log`: return to the level of the start.")] = False,
+    reset: Annotated[
+        bool, typer.Option("--reset", "-r", help="With `log`: reset the levels to their startup values.")
+    ] = False,
     filters: Filters,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Show the configuration, the counters or the log levels of a proxy.
+    """Show a proxy's configuration, stats or log levels.
 
     Example: meshd proxy-config routes reviews-v1.default
 
-    `meshd pc` is a short form. `all` prints the configuration as JSON, or as YAML with --output yaml. The kinds after
-    it and the table of `secrets` ask the running proxy, and need the role editor. To see how a proxy handles one
-    request, and which line of which file is the reason, use `meshd explain`.
+    `meshd pc` is an alias. `all` prints the configuration as JSON, or as YAML with --output yaml. The kinds after it
+    and the table of `secrets` ask the running proxy, and need the editor role. To see how a proxy handles one request,
+    and which line of which file is the reason, use `meshd explain`.
     """
     from meshd.cli.proxy_config.pages import print_page, print_secrets, scraping_rows
     from meshd.cli.proxy_config.tables import FILTERS, KINDS, fetch_configuration

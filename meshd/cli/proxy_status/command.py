@@ -30,15 +30,15 @@ def proxy_status(
 ) -> None:
     """List the proxies and node agents of the mesh, and whether they run the current configuration.
 
-    `meshd status` is a short form.
+    `meshd status` is an alias.
 
     SYNCED: the proxy runs the newest configuration. STALE: it does not run it yet. NEVER: it has not applied any
     configuration. REFUSED: it could not apply it and keeps the old one; the table shows the reason. UNHEALTHY: the
     service does not respond, or its health check fails. UNKNOWN: the proxy is not connected now. It may be restarting;
-    after at most 30 seconds it is SILENT. SILENT: the proxy has ended without signing off, or cannot be reached.
-    Callers avoid unhealthy and silent proxies if there are others. The table shows a silent proxy for one day, or
-    until `meshd forget PROXY`. A proxy of an older release ignores settings that it does not know. If this would not
-    be safe, it keeps its old configuration. The table shows both cases.
+    after at most 30 seconds it is SILENT. SILENT: the proxy exited without deregistering, or is unreachable. Callers
+    avoid unhealthy and silent proxies if there are others. The table shows a silent proxy for one day, or until `meshd
+    forget PROXY`. A proxy of an older release ignores settings that it does not know. If this would not be safe, it
+    keeps its old configuration. The table shows both cases.
     """
     control = shared.control_of(console, control)
     from meshd.cli.proxy_status.rows import proxy_rows

@@ -23,23 +23,23 @@ class FilterFlags(NamedTuple):
     since: Annotated[
         float,
         parsers.duration_option(
-            "--since", help="Show the requests of this time, as in 10m, then exit.", show_default="new requests only"
+            "--since",
+            help="Show the requests in this time range, as in 10m, then exit.",
+            show_default="new requests only",
         ),
     ] = 0.0
     follow: Annotated[bool, typer.Option("--follow", "-f", help="With --since: continue with new requests.")] = False
     status: Annotated[
-        str, typer.Option("--status", metavar="CODE", help="Show only these status codes: 503, or a class as 5xx.")
+        str, typer.Option("--status", metavar="CODE", help="Show only these status codes: 503, or a class such as 5xx.")
     ] = ""
-    path: Annotated[
-        str, typer.Option("--path", metavar="PREFIX", help="Show only paths that begin with this text.")
-    ] = ""
+    path: Annotated[str, typer.Option("--path", metavar="PREFIX", help="Show only paths with this prefix.")] = ""
     request: Annotated[
         str,
         typer.Option(
             "--id",
             envvar="MESHD_TAP_ID",
             metavar="ID",
-            help="Show only the request or trace whose ID begins with this text.",
+            help="Show only the request or trace with this ID prefix.",
         ),
     ] = ""
 
@@ -83,11 +83,11 @@ def tap(
     filter_flags: FilterFlags,
     output: OutputOption = "table",
 ) -> None:
-    """Show requests and connections as soon as they finish.
+    """Watch live requests and connections as they finish.
 
-    A request through two sidecars has two lines: "out" from the sidecar of the caller, and "in" from the sidecar of
-    the called service. `meshd why ID` explains what the proxies did with it. Tokens, cookies and other credentials
-    are shown as ***. With `--output json`, each request is one line.
+    A request through two sidecars has two lines: "out" from the client's sidecar, and "in" from the server's. `meshd
+    why ID` explains what the proxies did with it. Tokens, cookies and other credentials are shown as ***. With
+    `--output json`, each request is one line.
     """
     from meshd.cli.clients.runner import run_async
     from meshd.cli.tap.positions import ResourcePositions

@@ -43,8 +43,8 @@ def create(
             "--upstream",
             parser=upstream_address,
             metavar="[HOST]:PORT",
-            help="The address of the application on the new machine. The printed command then also starts its "
-            "sidecar, and ends when the service is in the mesh.",
+            help="The application's address on the new machine. The printed command then also starts its sidecar, and "
+            "exits when the service is in the mesh.",
         ),
     ] = None,
     namespace: shared.NamespaceOption = "default",
@@ -55,7 +55,7 @@ def create(
     control: ControlOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Create a join token for one proxy or one machine. It works only once.
+    """Create a single-use join token for a proxy or a machine.
 
     For a machine (--node) the token is for its node agent.
 

@@ -22,7 +22,9 @@ def top(
     sort: Annotated[
         str,
         parsers.choice_option(
-            "--sort", choices=ORDERS, help="The order: rate (most requests), errors (most failures), or time (slowest)."
+            "--sort",
+            choices=ORDERS,
+            help="The sort order: rate (most requests), errors (most failures), or time (slowest).",
         ),
     ] = "rate",
     since: SinceOption = 60.0,
@@ -32,8 +34,8 @@ def top(
 ) -> None:
     """Show the workloads and connections with the most requests, failures or latency.
 
-    On a terminal the table is updated until you press q or Ctrl-C. Press r, e or t to change the order. In a pipe or
-    file it is printed once. OWN is the approximate time that a workload itself needs, without the services that it
+    On a terminal the table refreshes until you press q or Ctrl-C. Press r, e or t to change the sort order. In a pipe
+    or file it is printed once. OWN is the approximate time spent in the workload itself, excluding the services that it
     calls.
     """
     import trio

@@ -20,7 +20,7 @@ RequestArgument = Annotated[
     str,
     typer.Argument(
         metavar="REQUEST-ID",
-        help="The x-request-id or trace ID of the request, or the beginning of it. `meshd tap` shows them.",
+        help="The request's x-request-id or trace ID, or a prefix of it. `meshd tap` shows them.",
     ),
 ]
 WhyMeshOption = Annotated[
