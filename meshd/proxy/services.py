@@ -41,6 +41,7 @@ from meshd.proxy.compiler import compile_listener, compile_virtual_host, filter_
 from meshd.proxy.config import CompiledListener
 from meshd.proxy.dependencies import UNLOADED, ProxyDependencies
 from meshd.proxy.http.router import CompiledVirtualHost, HostFinder, Selector, not_found
+from meshd.proxy.isolation import isolate_routes
 from meshd.proxy.upstream.clusters import ClusterEndpoints
 from meshd.request.exchange import Reply
 from meshd.request.filter_state import FilterStateClaim, FilterStateStore
@@ -120,8 +121,6 @@ class LoadedRoutes:
         return compiled
 
     def _isolate(self, host: VirtualHost, before: CompiledVirtualHost | None) -> CompiledVirtualHost:
-        from meshd.proxy.isolation import isolate_routes
-
         isolated, errors = isolate_routes(host, partial(compile_virtual_host, context=self.context))
         for error in errors:
             self.report(error)

@@ -33,6 +33,7 @@ from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog, error_lines
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.acme.snapshot import OrderedCertificates
+from meshd.config.compiler.origins import resource_of
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
 from meshd.config.documents.version import Change, changes_only_endpoints
@@ -262,7 +263,9 @@ class ConfigPipeline:
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
         mesh = self._components.publisher.mesh
-        named = ((node.full_name, named_problems(node, mesh)) for node in nodes)
+        named = (
+            (node.full_name, named_problems(node, lambda part, scope: resource_of(part, mesh, scope))) for node in nodes
+        )
         deviations = map(self._components.api_context.deviation, nodes)
         return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))
 

@@ -270,15 +270,15 @@ class Worker:
             snapshot = decoder.decode(manifest, get_part, self._memo)
             snapshot = self._open_spool().attach(snapshot) if snapshot.packs else snapshot
             snapshot = attrs.evolve(snapshot, version=message.version)
-            prepared = self._engine.prepare(snapshot, isolate=True)
+            # The supervisor has already replaced the parts that fail.
+            prepared = self._engine.prepare(snapshot)
             logs.set_config_version(message.version)
             self._engine.commit(prepared)
             self._counts.watch(self._engine, dict(message.slots))
         except ConfigError as error:
             self._config_error = str(error)
             return
-        # The supervisor sends only listeners that it has bound, so a missing socket is a fault of this worker.
-        self._config_error = str(next(iter(self._engine.unbound.values()), ""))
+        self._config_error = ""
         for each in snapshot.secrets:
             if each.name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
                 # A worker can continue with the last valid files only if it has read them.

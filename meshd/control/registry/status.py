@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import attrs
 
 from meshd.certs.spiffe.svid import utc_text
-from meshd.config.compiler.origins import resource_of
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import matches_workload_name, service_host
-from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
@@ -331,10 +329,10 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
     )
 
 
-def named_problems(node: Node, mesh: Mesh | None) -> ProblemReport:
+def named_problems(node: Node, resource_of: Callable[[str, ProxyAttributes], str]) -> ProblemReport:
     """Return the problems of a proxy, with Gateways in the place of their listeners."""
     rows = node.problems.rows
-    names = (one_line(resource_of(each.resource, mesh, node.scope)) for each in rows)
+    names = (one_line(resource_of(each.resource, node.scope)) for each in rows)
     return ProblemReport(tuple(attrs.evolve(each, resource=name) for each, name in zip(rows, names, strict=True)))
 
 

@@ -116,6 +116,10 @@ async def test_a_server_that_envoy_rejects_is_closed_alone(nursery, tmp_path):
     team = await Team().start(nursery, GATEWAY)
     mutation = Mutation(0, ("spec", "servers", 1, "tls", "verifyCertificateSpki", 0), "é")
     snapshot = await team.change(mutation.documents())
+    (listener,) = (each for each in snapshot.listeners if each.port == 443)
+    first, second = (each for each in listener.chains if each.match.server_names in {("a.test",), ("files.a.test",)})
+    invalid = attrs.evolve(first, tls=attrs.evolve(first.tls, certificate_hashes=("short",)))
+    snapshot = attrs.evolve(snapshot, listeners=(attrs.evolve(listener, chains=(invalid, second)),))
     repaired = await team.repaired_bootstrap(snapshot, tmp_path)
     assert EnvoyJudge(repaired, tmp_path).rejections() == {}
     chains = [each for listener in repaired["static_resources"]["listeners"] for each in listener["filter_chains"]]
