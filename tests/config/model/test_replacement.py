@@ -5,13 +5,13 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.analysis.analyzers.istio.gateways import check_workload_ports
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.registry import run
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.replacement import REPLACES, with_default_labels
 from meshd.config.model.secrets import find_secret
 from meshd.config.yaml.document import Origin
-from tests.analysis.analyzers.cases import sorted_findings
 from tests.support.builders.analysis import explained, fresh_findings
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
@@ -164,8 +164,7 @@ def test_explain_applies_the_policy():
     ids=["complete", "target port", "other port", "policy in another namespace", "policy for a target port"],
 )
 def test_analyze_reports_what_does_not_carry_over(text, codes):
-    found = {each.code for each in fresh_findings(documents(INSTALLED + text))}
-    found |= {each.code for each in sorted_findings(check_workload_ports, INSTALLED + text)}
+    found = {each.code for each in run(AnalyzerContext.of(documents(INSTALLED + text), complete=True))}
     assert found & {"IST0101", "IST0127", "IST0162", "MD0181"} == codes
 
 

@@ -18,10 +18,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.model.replacement import (
-    replaced_namespace,
-    selects_labels,
-)
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.ambient import dns_settings, is_ambient_pod, without_sidecar_settings
 from meshd.control.kubernetes.injection.annotations import (
@@ -199,8 +195,7 @@ def _concurrency(sidecar: Sidecar, namespace: str, labels: Mapping[str, str]) ->
     matching = (
         value
         for config_namespace, selector, value in sidecar.concurrency
-        if config_namespace in ("", namespace, replaced_namespace(namespace, labels))
-        and selects_labels(selector.items(), labels)
+        if config_namespace in ("", namespace) and selector.items() <= labels.items()
     )
     return next(matching, 1)
 
