@@ -45,7 +45,10 @@ class Sidecar:
     @classmethod
     async def start(cls, nursery: trio.Nursery, snapshot: Snapshot) -> Sidecar:
         problems: list[str] = []
-        more = {"limits": ProxyLimits(connect=True), "on_problem": lambda *problem: problems.append(problem[2])}
+        more = {
+            "limits": ProxyLimits(connect=True),
+            "on_problem": lambda resource, _, text: problems.append(text and f"{resource}: {text}"),
+        }
         proxy = await RunningProxy.start(nursery, snapshot, backends=HTTP_SERVERS, **more)
 
         async def serve(address: str, listener) -> None:
