@@ -14,7 +14,7 @@ logger = logging.getLogger(__name__)
 
 LEVELS = {Level.ERROR: logging.ERROR, Level.WARNING: logging.WARNING, Level.INFO: logging.INFO}
 IGNORED_FILE_CODES = frozenset({IRRELEVANT_KIND, NO_OBJECT})
-"""Codes for files that are not mesh configuration. They share one line."""
+"""Codes for files that are not mesh configuration. They share one line, unless they are errors."""
 MAX_LOGGED_FILES = 3
 """Maximum number of file names in that line."""
 MAX_LINES_PER_CHANGE = 100
@@ -30,7 +30,8 @@ class FindingLog:
     def update(self, findings: Iterable[Finding]) -> None:
         """Log new findings. Log once when there are no errors any more."""
         everything = tuple(findings)
-        ignored = {str(finding) for finding in everything if finding.code in IGNORED_FILE_CODES}
+        skipped = [each for each in everything if each.code in IGNORED_FILE_CODES and each.level is not Level.ERROR]
+        ignored = set(map(str, skipped))
         levels = {str(finding): finding.level for finding in everything}
         new = [text for text in levels if text not in self._logged and text not in ignored]
         for text in new[:MAX_LINES_PER_CHANGE]:
@@ -38,7 +39,7 @@ class FindingLog:
         if len(new) > MAX_LINES_PER_CHANGE:
             logger.warning("and %d more findings", len(new) - MAX_LINES_PER_CHANGE)
         if not ignored <= self._logged.keys():
-            files = sorted({finding.origin.file for finding in everything if finding.code in IGNORED_FILE_CODES})
+            files = sorted({finding.origin.file for finding in skipped})
             logger.info(
                 "%s no proxy, in %s%s",
                 "1 document configures" if len(ignored) == 1 else f"{len(ignored)} documents configure",

@@ -33,6 +33,7 @@ class Entry(NamedTuple):
 GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Run a mesh": {
         "demo": Entry("demo:demo", "Try a mesh with an example application"),
+        "init": Entry("init:init", "Write a starter configuration"),
         "control": Entry("control:control", "Run the control plane"),
         "join": Entry("join.command:join", "Add this machine to a mesh"),
         "sidecar": Entry("sidecar:sidecar", "Run a sidecar proxy for one service"),
@@ -56,6 +57,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),
         "propose": Entry("propose.command:app", "Generate policies from recorded traffic"),
         "test": Entry("test:run_tests", "Test a configuration with simulated requests"),
+        "schema": Entry("schema:schema", "Print a JSON Schema of all kinds, for editors"),
     },
     "Observe a mesh": {
         "check": Entry("check.command:check", "Check the mesh's health, and suggest fixes"),
@@ -96,7 +98,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
 COMMANDS: Final[Mapping[str, Entry]] = {name: entry for group in GROUPS.values() for name, entry in group.items()}
 OPERATOR_COMMANDS: Final = frozenset(
     {*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"], *GROUPS["Secure a mesh"], "join", "state", "bug-report"}
-    - {"test", "login", "logout"}
+    - {"test", "schema", "login", "logout"}
 )
 """The commands that use a running mesh or its state. The others run proxies, or need no mesh."""
 CONTEXT_SETTINGS: Final[Mapping[str, dict[str, Any]]] = {
@@ -115,6 +117,7 @@ A service mesh in one program. It uses Istio's configuration.
   meshd status                 List the proxies and their state
   meshd check                  Check the mesh's health, and suggest fixes
 
+`meshd init` writes a starter configuration.
 `meshd --help` lists all commands. `meshd COMMAND --help` explains one.
 """
 """What ``meshd`` prints without arguments: the commands that a new user needs."""

@@ -33,6 +33,8 @@ spec:
               config: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               sessionBased: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               session_based: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              description: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              name: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

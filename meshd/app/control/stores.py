@@ -238,7 +238,9 @@ def check_store(store: Path) -> None:
         ) from None
     except FileNotFoundError:
         typed = as_typed(store)
-        hint = "a URL must begin with etcd:// or kubernetes://" if "://" in typed else "create it; it can be empty"
+        hint = "create it (it can be empty), or run `meshd init` for a starter config/"
+        if "://" in typed:
+            hint = "a URL must begin with etcd:// or kubernetes://"
         raise StartError(f"--store {typed}: no such directory; {hint}") from None
     except PermissionError as error:
         raise StartError(f"--store {store}: {permission_problem(store)}") from error

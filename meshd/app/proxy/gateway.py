@@ -36,7 +36,8 @@ logger = logging.getLogger(__name__)
 CONTROL_TIMEOUT = 10.0
 """Seconds to wait for a control plane that the same script may have started."""
 NO_SOURCE_MESSAGE = (
-    "a gateway needs --config FILE_OR_DIR, --publish HOST=ADDR, --control URL, or a control plane on this machine"
+    "a gateway needs --config FILE_OR_DIR, --publish HOST=ADDR, --control URL, or a control plane on this machine; "
+    "`meshd init` writes a starter gw.yaml"
 )
 
 

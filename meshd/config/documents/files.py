@@ -66,14 +66,14 @@ def _looks_like_resources(file: Path) -> bool:
     try:
         if not file.is_file():
             return False
-        start = _peek(file).lstrip(_BYTE_ORDER_MARKS)
+        start = peek(file).lstrip(_BYTE_ORDER_MARKS)
     except OSError:
         return any(suffix in SUFFIXES for suffix in map(str.lower, file.suffixes))
     first = _FIRST_LINE.search(start)
     return bool(first and _MAPPING_START.match(first[1])) and all(field.search(start) for field in _RESOURCE_FIELDS)
 
 
-def _peek(file: Path) -> bytes:
+def peek(file: Path) -> bytes:
     """The beginning of a file, without the zeros of UTF-16."""
     with file.open("rb") as stream:
         return stream.read(PEEK_SIZE).replace(b"\0", b"")
@@ -83,7 +83,7 @@ def begins_with_an_object(path: Path | str) -> bool:
     """Whether a large file is probably configuration. Schemas have the marker, too, but later and with indentation."""
     marker = b"\n%b:" % _OBJECT_MARKER
     try:
-        if _OBJECT_MARKER in _peek(Path(path)):
+        if _OBJECT_MARKER in peek(Path(path)):
             return True
         with Path(path).open("rb") as stream:
             end = b""

@@ -22,6 +22,7 @@ from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.app.findings import FindingLog, error_lines
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.proxy.sources.abc import Apply, NoIdentity
+from meshd.app.proxy.sources.errors import start_error
 from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
@@ -43,7 +44,7 @@ from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher, wait_until
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import Supervisor
-from meshd.errors import UNUSABLE, ConfigError, StartError
+from meshd.errors import ConfigError
 from meshd.net.owners import run_job
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.protocol.snapshot.listener import FilterChain, Listener
@@ -51,7 +52,7 @@ from meshd.protocol.snapshot.matches import WORKLOAD
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.isolation import NOT_APPLIED
-from meshd.text import first_names, format_count
+from meshd.text import first_names
 
 if TYPE_CHECKING:
     from meshd.app.proxy.certs.acme import SnapshotCertificates
@@ -213,10 +214,8 @@ class StaticFeed:
         documents, findings = merged.documents, merged.findings
         errors = [finding for finding in findings if finding.level is Level.ERROR]
         self._findings.update(findings)
-        if errors:
-            raise StartError(f"{format_count(len(errors), 'error')} in the configuration", exit_code=UNUSABLE)
-        if not documents:
-            raise StartError(f"no configuration in {', '.join(self.paths)}", exit_code=UNUSABLE)
+        if errors or not documents:
+            raise start_error(self.paths, sources, errors, is_gateway=self.scope.kind == "gateway")
         self._update(MergeResult(documents, findings), Change.CONTENT)
 
     async def run(self) -> None:

@@ -107,7 +107,8 @@ def _names(kind: Kind) -> dict[str, Any]:
     }
 
 
-def _spec_schema(kind: Kind) -> Schema:
+def spec_schema(kind: Kind) -> Schema:
+    """The schema of a kind's own fields."""
     if kind.name in SHAPES:
         return schema_of_shape(SHAPES[kind.name])
     if kind.name == "UDPRoute":
@@ -118,7 +119,7 @@ def _spec_schema(kind: Kind) -> Schema:
 
 def _version(kind: Kind) -> dict[str, Any]:
     """The part of a definition that all its versions share."""
-    spec, status = _spec_schema(kind), dict(OPEN_OBJECT)
+    spec, status = spec_schema(kind), dict(OPEN_OBJECT)
     columns = dict(COLUMNS.get((kind.group, kind.name), {}))
     if kind.group == GATEWAY_API and (conditions := CONDITIONS.get(kind.name)):
         pending = {"status": "Unknown", "reason": "Pending", "message": "No controller has written the status"}

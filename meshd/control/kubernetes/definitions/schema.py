@@ -105,6 +105,7 @@ def _class_schema(cls: type[Any], *, defaults: bool) -> Schema:
         return schema
     properties = {name: _field_schema(cls, name, field, defaults=defaults) for name, field in fields(cls)}
     properties |= {old: dict(properties[name]) for old, name in getattr(cls, "OLD_NAMES", {}).items()}
+    properties |= {name: ANY | {"nullable": True} for name in sorted(getattr(cls, "BOOKKEEPING", ()))}
     for group, note in _NOTES.items():
         for name in sorted(getattr(cls, group, ())):
             known = properties.get(name, ANY | {"nullable": True})
@@ -115,7 +116,7 @@ def _class_schema(cls: type[Any], *, defaults: bool) -> Schema:
 
 def _field_schema(cls: type[Any], name: str, field: Any, *, defaults: bool) -> Schema:
     schema = schema_of(field.type, defaults=defaults)
-    if name in getattr(cls, "NULL_ITEMS", ()):
+    if name in getattr(cls, "NULL_ITEMS", ()) and "items" in schema:
         schema["items"] |= {"nullable": True}
     if not defaults:
         return schema if field.default is attrs.NOTHING else _make_nullable(schema)
