@@ -36,10 +36,14 @@ TEAM = """---
  resolution: STATIC, ports: [{number: PORT, name: http, protocol: HTTP}], endpoints: [{address: 127.0.0.1}]}}
 """
 HEAD = b"POST /hang HTTP/1.1\r\nhost: a.test\r\n"
+STREAMS = 200
+"""Requests on each HTTP/2 connection."""
 WAVES = {
     "requests": HEAD + b"\r\n",
     "uploads": HEAD + b"content-length: 900000\r\n\r\n" + bytes(900_000),
     "unread-responses": HEAD.replace(b"POST", b"PUT") + b"\r\n",
+    "http2": b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+    + b"".join(b"\0\0\x0b\1\5%b\x83\x86\x84\1\6a.test" % (2 * each + 1).to_bytes(4) for each in range(STREAMS)),
     "large-heads": HEAD + b"cookie: " + b"x" * 50_000 + b"\r\n\r\n",
     "unfinished-heads": HEAD + b"cookie: " + b"x" * 50_000,
 }
@@ -100,11 +104,13 @@ def wait_served(port: int, host: bytes) -> float:
 def run_wave(name: str, port: int, pid: int, limit: int) -> bool:
     """Print the result of a wave, and return whether it is good."""
     count, polls = min(MAX_CLIENTS, 3 * limit // 2 // (20_000 + len(WAVES[name]))), select.poll()
+    if name == "http2":
+        count = min(MAX_CLIENTS, 2 * count) // STREAMS
     with ExitStack() as bystanders:
         with ExitStack() as clients:
             for number in range(count):
                 clients.enter_context(send(port, WAVES[name], number))
-                if number % (count // LONG_POLLS) == 0:
+                if number % max(1, count // LONG_POLLS) == 0:
                     poll = send(port, WAVES["requests"].replace(b"a.test", b"b.test"))
                     polls.register(bystanders.enter_context(poll), select.POLLIN)
             time.sleep(2)

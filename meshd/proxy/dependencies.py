@@ -21,7 +21,7 @@ from meshd.policy.outages import Outages
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.downstream.speakers import FirstSpeakers
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
-from meshd.proxy.overload import spare_memory
+from meshd.proxy.overload import is_memory_full, spare_memory
 from meshd.proxy.tasks import BackgroundTasks
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.telemetry.logs.writer import LogWriter
@@ -70,7 +70,9 @@ class ProxyDependencies:
         init=False,
         default=attrs.Factory(
             lambda self: WindowBudget(
-                self.limits.h2_window_budget, partial(spare_memory, self.limits.memory, self.memory)
+                self.limits.h2_window_budget,
+                partial(spare_memory, self.limits.memory, self.memory),
+                partial(is_memory_full, self.limits.memory, self.memory),
             ),
             takes_self=True,
         ),

@@ -52,6 +52,8 @@ GROWTH_STEP = 0.01
 """Share of the limit by which resident memory must grow to count as growing."""
 NEW_WORK_SIZE = 32 * KIB
 """The expected bytes of a new connection or request."""
+LATE_WORK_SIZE = 8 * KIB
+"""The bytes that a request takes only some rounds after its admission, for its connection to the server."""
 MIN_CREDIT, MAX_CREDIT = 256 * KIB, 4 * MIB
 """Bytes of new work between two checks."""
 PAUSE_FACTOR = 10
@@ -76,6 +78,11 @@ EXCHANGE_SIZE = 256 * KIB
 def spare_memory(limit: int, memory: Memory) -> int:
     """The bytes that buffers may take before paused exchanges are in danger. ``limit`` is 0 if there is none."""
     return int(WATCH_PAUSED_THRESHOLD * limit) - memory.used() if limit else sys.maxsize
+
+
+def is_memory_full(limit: int, memory: Memory) -> bool:
+    """Whether running work is in danger."""
+    return limit > 0 and memory.used() > EVICT_THRESHOLD * limit
 
 
 def work_budget(resident: int, limit: int) -> float:
@@ -205,6 +212,8 @@ class Overload:
         self._timer: Timer | None = None
         self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
         self._full_at = self._ended_at = -math.inf
+        self._recent_counts = deque((0,), maxlen=4)
+        """The size of ``running`` at the last ticks."""
         self._level = 0
         """The resident bytes from which growth is measured."""
         self._peak_size = 0
@@ -231,12 +240,14 @@ class Overload:
 
     def _tick(self) -> None:
         self._timer = None
+        self._recent_counts.append(len(self._running))
         self._check()
 
     def _check(self) -> None:
         now, limit, state = trio.current_time(), self._limit, self._state
         used, growth = self._read_memory(now) if limit else (0, 0)
-        state.is_memory_low = used > REFUSE_THRESHOLD * limit
+        expected = used + max(0, len(self._running) - min(self._recent_counts)) * LATE_WORK_SIZE
+        state.is_memory_low = limit > 0 and expected > REFUSE_THRESHOLD * limit
         room, max_connections = self._connections.room()
         free_sockets = self._max_sockets - self._connections.open - len(self._running)
         is_crowded = _is_crowded(room, max_connections) or _is_crowded(free_sockets, self._max_sockets)
@@ -247,7 +258,7 @@ class Overload:
             state.lingering.clear()
         elif growth or now >= self._next_search:
             began, work = trio.current_time(), list(self._list_work())
-            refused = self._share_memory(work, used, growth)
+            refused = self._share_memory(work, work_budget(expected, limit), used, growth)
             if (
                 growth
                 and used >= limit
@@ -288,11 +299,10 @@ class Overload:
         self._level = used if growth else min(self._level, used)
         return used, growth
 
-    def _share_memory(self, work: list[Work], used: int, growth: int) -> frozenset[str]:
+    def _share_memory(self, work: list[Work], budget: float, used: int, growth: int) -> frozenset[str]:
         size, limit = sum(each.size for each in work), self._limit
         self._peak_size = max(self._peak_size, size)
         self._has_freed |= self._peak_size - size > MIN_BUDGET * limit
-        budget = work_budget(used, limit)
         if growth and used >= (1 + MIN_BUDGET) * limit:
             # The estimates may be too low.
             budget = max(budget / 2, min(budget, size - growth))

@@ -53,7 +53,7 @@ async def hold(proxy, target, count):
     connections = []
     for _ in range(count):
         connections.append(await proxy.connect(b"GET %b HTTP/1.1\r\nhost: x\r\n\r\n" % target if target else b"GET"))
-        await trio.sleep(0.001)
+        await trio.sleep(0.02)
     return connections
 
 
@@ -99,6 +99,15 @@ async def test_a_hung_backend_harms_no_other_host(nursery, autojump_clock, monke
         connection.abort(ConnectionLost("the client leaves"))
     await trio.sleep(1)
     assert (await proxy.get("/a")).status == 200
+
+
+@pytest.mark.parametrize(("used", "served"), [(94, 40), (96, 32)])
+async def test_a_burst_of_streams_is_cut_when_memory_is_full(nursery, autojump_clock, used, served):
+    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=FakeMemory(used * MIB).memory)
+    heads = (b"\0\0\6\1\5%b\x82\x86\x84\1\1a" % (2 * each + 1).to_bytes(4) for each in range(40))
+    await proxy.connect(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0" + b"".join(heads))
+    await trio.sleep(1)
+    assert len(await proxy.logs()) == served
 
 
 async def test_unfinished_heads_make_room(nursery, autojump_clock):

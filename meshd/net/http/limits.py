@@ -102,9 +102,13 @@ class WindowBudget:
     Args:
         size: The bytes for all streams together.
         spare_memory: Returns how many more bytes the process may use.
+        is_memory_full: Returns whether the process cannot afford a burst of new streams.
     """
 
-    def __init__(self, size: int, spare_memory: Callable[[], int]) -> None:
+    def __init__(
+        self, size: int, spare_memory: Callable[[], int], is_memory_full: Callable[[], bool] = lambda: False
+    ) -> None:
+        self.is_memory_full = is_memory_full
         self.size = size
         self.taken = 0
         self._spare_memory = spare_memory

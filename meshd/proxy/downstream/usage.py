@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from meshd.net.abc import Connection
+from meshd.net.tcp import CHUNK
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.http.replies import Overloaded
 from meshd.proxy.http.request import ProxyExchange
@@ -35,9 +36,10 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
             busy.add(id(info))
             size += is_first * _connection_size(info) + (id(exchange.stream) in blocked) * EXCHANGE_SIZE
             if not isinstance(exchange.failure, Overloaded):
-                has_socket = exchange.lease is not None and exchange.lease.pooled.link[0] != "HTTP/2"
                 end = partial(_end_request, context, exchange)
-                yield Work(exchange.destination(), size, int(is_first), int(has_socket), exchange.started, end)
+                yield Work(
+                    exchange.destination(), size, int(is_first), int(_has_socket(exchange)), exchange.started, end
+                )
     for admitted in reversed(context.admitted.values()):
         if (tcp := admitted.tcp) is not None and tcp.scope is not None:
             busy.add(id(admitted.info))
@@ -55,6 +57,14 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
             yield Work(NO_DESTINATION, size, 0, 0, 0.0, partial(_end_connection, context, connection))
 
 
+def _has_socket(exchange: ProxyExchange) -> bool:
+    """Whether a request has a connection to a server for itself, or waits for one."""
+    if exchange.lease is not None:
+        return not exchange.lease.pooled.multiplexed
+    upstream = exchange.config.upstreams.get(exchange.cluster)
+    return upstream is not None and not upstream.cluster.http2
+
+
 def _connection_size(info: ConnectionInfo) -> int:
     return TLS_CONNECTION_SIZE if info.tls else CONNECTION_SIZE
 
@@ -62,7 +72,8 @@ def _connection_size(info: ConnectionInfo) -> int:
 def _request_size(exchange: ProxyExchange) -> int:
     head, body = exchange.request, exchange.request_body
     kept = 0 if body.sender is None else len(body.sender.kept)
-    # The connection also keeps the head as it has arrived.
+    # The connection also keeps its first read, with the head and the beginning of the body.
+    kept += min(exchange.stream.bytes_received, CHUNK)
     return REQUEST_SIZE + 2 * (len(head.target) + sum(map(len, head.headers.lines))) + len(body.unsent) + kept
 
 

@@ -231,6 +231,7 @@ class H2ServerStream(H2StreamBase):
                 callback(self._error)
 
 
+STREAMS_PER_MEMORY_CHECK: Final = 32
 DISCARD_IDLE_TIMEOUT: Final = 0.1
 """Seconds without data. This is longer than a client needs to read the response."""
 DISCARD_TIMEOUT: Final = 30.0
@@ -317,6 +318,7 @@ class H2ServerConnection(Side):
         self._pool: TaskPool[H2ServerStream] | None = None
         self._running_streams = 0
         self._head_bytes = 0
+        self._burst_at, self._burst_size = 0.0, 0
         """Bytes of the heads of running streams. Because of the compression, a thousand large heads may arrive in a few
         packets."""
         self._max_head_bytes = service.limits.h2_connection_window * 7 // 8
@@ -414,6 +416,7 @@ class H2ServerConnection(Side):
         full = (
             self._running_streams + len(self._discarded) >= limits.h2_max_streams
             or self._head_bytes >= limits.h2_connection_window
+            or self._is_burst_too_large()
         )
         if self._goaway_stage == _FINAL or full:
             engine.reset(event.stream_id, REFUSED_STREAM)
@@ -447,6 +450,18 @@ class H2ServerConnection(Side):
         self._pool.begin(stream)
         if 0 < limits.max_requests <= self._served or self._service.drain.active:
             self.go_away()
+
+    def _is_burst_too_large(self) -> bool:
+        """All streams of one read get their memory before the handler can refuse the first."""
+        budget = self._service.window_budget
+        if self._burst_at != self.engine.received_at:
+            self._burst_at, self._burst_size = self.engine.received_at, 0
+        if self._burst_size == STREAMS_PER_MEMORY_CHECK:
+            if budget is not None and budget.is_memory_full():
+                return True
+            self._burst_size = 0
+        self._burst_size += 1
+        return False
 
     def _refuse(self, event: HeadReceived, error: ProtocolError) -> None:
         """Respond to an invalid request, as far as the windows allow this without waiting."""
