@@ -71,7 +71,7 @@ def unsupported_waypoint_targets(document: Document, targets: Targets) -> Iterat
 def selected_gateway(document: Document) -> str:
     """The name of the Gateway whose proxies a valid policy selects by their label, or ""."""
     labels = selector_labels(document.resource)
-    return labels.get(GATEWAY_NAME) or labels.get(OLD_NAME_LABEL, "")
+    return labels.get(GATEWAY_NAME) or labels.get(OLD_NAME_LABEL) or ""
 
 
 def gateway_refusals(document: Document, targets: Targets) -> Iterator[TrafficRefusal]:
