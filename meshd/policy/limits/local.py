@@ -20,7 +20,7 @@ from meshd.policy.headers.edits import compile_request, compile_response
 from meshd.policy.headers.mutations import compile_mutations, mutated_headers
 from meshd.policy.limits.actions import ActionDescriptor, Entries, describe_entries
 from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
-from meshd.policy.limits.metrics import policy_name, rate_limited_requests_counter
+from meshd.policy.limits.metrics import local_limit_counters, policy_name, rate_limited_requests_counter
 from meshd.policy.limits.rules import LimitCounter, counter_for, seconds_to_wait
 from meshd.protocol.snapshot.filters import LocalRateLimit, RateLimit, TokenBucket
 from meshd.protocol.snapshot.matches import Recorder
@@ -71,11 +71,13 @@ class LocalLimiter:
         self._mark_request = compile_mutations(specification.unenforced_headers, compile_request)
         self._mark_refusal = compile_mutations(specification.refusal_headers, compile_response)
         self._refused = rate_limited_requests_counter(context.registry)
+        self._counters = local_limit_counters(context.registry)
 
     def request(self, exchange: Exchange) -> Reply | None:
         """Take the tokens for a request, and refuse it if a bucket is empty."""
         if not self._enabled():
             return None
+        self._counters["enabled"].labels().inc()
         for position, (bucket, key) in enumerate(self._buckets_for(exchange)):
             left = bucket.counter.left(key, exchange)
             if left < 1.0:
@@ -84,6 +86,7 @@ class LocalLimiter:
             bucket.counter.take(key, exchange)
             if position == 0:
                 self._remember(exchange, bucket, left - 1.0)
+        self._counters["ok"].labels().inc()
         return None
 
     def _buckets_for(self, exchange: Exchange) -> list[tuple[_Bucket, bytes]]:
@@ -110,10 +113,12 @@ class LocalLimiter:
 
     def _refuse(self, exchange: Exchange, bucket: _Bucket) -> Reply | None:
         specification = self._specification
+        self._counters["rate_limited"].labels().inc()
         if not self._enforced():
             self._mark_request(exchange, exchange.request)
             return None
         self._refused.labels(policy_name(specification.resource)).inc()
+        self._counters["enforced"].labels().inc()
         reply = Reply(
             specification.status,
             b"local_rate_limited",
