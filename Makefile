@@ -16,7 +16,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "%-17s %s\n", $$1, $$2}'
@@ -66,6 +66,9 @@ test-docker: $(VENV)/.dev ## the image and compose.yaml of `make release` on a r
 
 test-server: $(VENV)/.dev ## the package and the Compose example in a virtual machine with Debian 13, outside CI (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/server $(ARGS)
+
+test-tutorials: $(VENV)/.dev ## Istio's task pages on a real Kubernetes node, outside CI (needs root and MESHD_CORPUS)
+	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose -rsfE tests/tutorials $(ARGS)
 
 test-applications: $(VENV)/.dev ## real applications on a real Docker engine, without and with the mesh (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)

@@ -99,6 +99,9 @@ recompilation.install()
 # Failed assertions in helpers show their values, too.
 pytest.register_assert_rewrite("tests.support.mesh", "tests.support.servers")
 
+# Only `make test-tutorials` names this folder.
+collect_ignore = ["tutorials"]
+
 # The collector would look at all tests again and again while their number grows.
 gc.disable()
 _finished = itertools.count(1)

@@ -322,7 +322,8 @@ def test_module_names_are_short() -> None:
 def test_the_folders_of_tests_are_those_of_the_code() -> None:
     tests = PACKAGE.parent / "tests"
     folders = {path.parent.relative_to(tests) for path in tests.rglob("test_*.py")}
-    own = {"journeys", "kubernetes", "docker", "server", "applications", "interop", "robustness", "security", "project"}
+    own = {"journeys", "kubernetes", "docker", "server", "applications", "tutorials"}
+    own |= {"interop", "robustness", "security", "project"}
     assert [each for each in folders if not (PACKAGE / each).is_dir() and each.parts[0] not in own] == []
 
 
