@@ -149,7 +149,10 @@ class CertificateAuthority:
             name = _unknown_signer(block, [*self._path, *self._former_roots])
             if name:
                 raise IdentityError(f"the revocation list of {name!r} is signed neither by this CA nor by one above it")
-        # The CA's own chain must not be revoked, because all new certificates depend on it.
+        self.check_unrevoked(pem)
+
+    def check_unrevoked(self, pem: str) -> None:
+        """Raises IdentityError if the lists revoke the CA's own chain, on which all new certificates depend."""
         chain = [each.public_bytes(serialization.Encoding.DER) for each in self._path]
         Revocations(read_lists(pem), strict=False).check(chain, self._wall_clock())
 

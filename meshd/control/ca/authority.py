@@ -117,6 +117,11 @@ class RevocationLists:
             )
         return self._text
 
+    def follow_signer(self) -> None:
+        """Let ``read`` try a rejected file again, because it may belong to the CA that signs from now on."""
+        if self.problem:
+            self._last_stamp = ()
+
     def follow_removal(self, roots: str) -> None:
         """Accept an empty file if these trusted roots (PEM) have issued none of the lists, as after a root rotation."""
         if self.needed or not self._text or files.stamp(self.path)[1:2] != (0,):
@@ -198,9 +203,11 @@ class Authority:
         """Let the previous CA sign again, if an earlier process has waited for the proxies to trust the new root."""
         material = load_json(self.state / PREVIOUS_CA, CaMaterial)
         if material is not None and self._roots.last_expiry(self.root) is None and not self.source.distributes_root:
-            # The previous CA may have expired.
+            # The previous CA may have expired, or be revoked.
             with contextlib.suppress(IdentityError):
                 previous = self._make(material)
+                if self._lists is not None and (revocations := self._lists.read(self.signer)):
+                    previous.check_unrevoked(revocations)
                 if (name := root_id(previous.bundle.roots[0])) != self.root and name in self._roots.remembered():
                     self._roots.remember(self.signer.bundle.roots[0])
                     self.signer, self.root, self.next_signer = previous, name, self.signer
@@ -353,6 +360,8 @@ class Authority:
         self._store_root(ca)
         files.remove(self.state / PREVIOUS_CA)
         self.signer, self.root, self.next_signer = ca, root_id(root), None
+        if self._lists is not None:
+            self._lists.follow_signer()
         log.info(
             "the signing CA has changed", extra={"root": _root_pin(ca.bundle), "not_after": utc_text(ca.not_after)}
         )
@@ -495,6 +504,9 @@ def _cross_sign_from_own(own_ca: OwnCa, authority: Authority, roots: Roots) -> N
 
 def _record_former_roots(roots: Roots, state: Path) -> None:
     """Older releases did not store when the certificates of a former root end. Find it in the audit log."""
+    if (state / PREVIOUS_CA).exists():
+        # The writer of this file has recorded them, and the next root has not signed yet.
+        return
     unknown = [name for name in roots.remembered() if roots.last_expiry(name) is None]
     if unknown and (latest := latest_expiry(state / AUDIT_LOG)):
         for name in unknown:

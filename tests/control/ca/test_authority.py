@@ -18,7 +18,7 @@ from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject, veri
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
-from meshd.control.ca.authority import SIGNING_ROOT, Authority, RevocationLists, open_authority
+from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT, Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -292,3 +292,34 @@ def test_a_restart_while_a_new_root_waits_locks_no_proxy_out(tmp_path: Path) -> 
     assert authority.next_signer is not None
     identity = open_at(tmp_path / "s", plugin=StaticSource(new)).make_identity(ME)
     verify_mtls_handshake(attrs.evolve(identity, bundle_pem=old.certificate_pem), time.time)
+
+
+NEXT_CA = make_ca("next company").intermediate("next mesh")
+NEXT_MATERIAL = CaMaterial(NEXT_CA.pem, NEXT_CA.key_pem, NEXT_CA.root_pem)
+
+
+@pytest.fixture
+def waiting(tmp_path):
+    """The CA of a mesh that has issued a certificate, and waits until the proxies trust a new root."""
+    authority = open_with(tmp_path, None)
+    end = authority.make_identity(ME).not_after
+    (authority.state / AUDIT_LOG).write_text(f'{{"event": "certificate_issued", "not_after": {end}}}\n')
+    authority.offer(CertificateAuthority(NEXT_MATERIAL, "cluster.local", time.time))
+    return authority
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_the_previous_ca_signs_after_a_restart_unless_it_is_revoked(tmp_path, waiting, is_revoked):
+    revoked = [attrs.evolve(SOMEBODY, serial=f"{CA.certificate.serial_number:x}")] if is_revoked else []
+    lists = RevocationLists(tmp_path / "ca-crl.pem", time.time)
+    lists.path.write_text(make_crl(ROOT, *revoked) + make_crl(NEXT_CA))
+    restarted = open_at(waiting.state, plugin=StaticSource(NEXT_MATERIAL), lists=lists)
+    assert restarted.bundle.roots[0] == (NEXT_CA if is_revoked else CA).root_pem
+
+
+def test_the_list_of_the_next_ca_is_in_force_as_soon_as_it_signs(tmp_path, waiting):
+    text = make_crl(NEXT_CA, SOMEBODY)
+    (tmp_path / "ca-crl.pem").write_text(text)
+    waiting.reload()
+    waiting.activate()
+    assert (waiting.bundle.revocations, waiting.unsent) == (text, ("", ""))
