@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -41,7 +41,7 @@ MAX_LISTED_NAMES: Final = 5
 class RestoreOptions:
     """What a restore may do, and where its results go."""
 
-    report: Callable[[str], None]
+    _report: Callable[[str], None]
     keep: Callable[[Backup], None]
     """Stores the present data before a part of it is replaced."""
     suffix: str
@@ -50,6 +50,11 @@ class RestoreOptions:
     proxies: bool = True
     dry_run: bool = False
     keep_tokens: bool = False
+
+    def report(self, text: str) -> None:
+        """A closed or full output is no failed write. After the last write, an undo would remove the CA's policies."""
+        with suppress(OSError):
+            self._report(text)
 
 
 @attrs.define(eq=False)

@@ -210,8 +210,10 @@ class RemoteState:
             await store.write_keys({name: None for name in before if name.startswith(RECORD_PREFIXES)})
             await store.put_lines(unexpired_lines(copy.log_path, self.deps.wall_clock()))
             await Checkpoint.of(copy.folder.state, store, self.deps.work).save()
+            # With a lower number, control planes would assume a loss, and write their own CA and bans back.
+            number = replaced.newest.number + 1 if replaced is not None and replaced.mesh == mesh else 1
             try:
-                is_written = await store.initialize(copy.folder.contents(), mesh, 1, replaced)
+                is_written = await store.initialize(copy.folder.contents(), mesh, number, replaced)
             except MeshdError:
                 # Perhaps only the response is lost, or the removal of the old files has failed.
                 change_log, _ = await store.read_change_log()

@@ -368,3 +368,11 @@ def test_the_deleted_state_of_a_running_control_plane_is_not_restored(backup, tm
     with pytest.raises(StartError, match="stop it first"):
         restore(backup, installation)
     use.end()
+
+
+@pytest.mark.parametrize("printed_lines", range(4))
+def test_a_closed_output_does_not_interrupt_a_restore(backup, tmp_path, printed_lines):
+    new = install(tmp_path / "new")
+    report = Mock(side_effect=[None] * printed_lines + [BrokenPipeError] * 9)
+    run_command(lambda deps: Restore(backup, new, RestoreOptions(report, Mock(), "old"), deps).run())
+    assert attrs.evolve(backup_of(new), time=backup.time, location=backup.location) == backup

@@ -245,3 +245,19 @@ async def test_etcd_is_not_restored_while_a_control_plane_reports(autojump_clock
         etcd.put(f"{folder}/control-planes/a", store.encryption.encrypt("control-planes/a", b""))
     with refused("stop all of them"):
         await restore(in_etcd, "state")
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_a_control_plane_writes_its_bans_back_only_after_a_loss(autojump_clock, etcd, in_etcd, tmp_path, is_lost):
+    async def bans_after_start():
+        location, directory = in_etcd.location, tmp_path / "copy"
+        with closing(await open_shared_state(location.store, location.key, directory, DEPS)) as shared:
+            await shared.replica.copy.catch_up()
+        return {path.stem for path in directory.glob("bans/*")}
+
+    await restore(in_etcd, state=STATE | {"bans/later.json": b"{}"})
+    assert await bans_after_start() == {"stolen", "later"}
+    if is_lost:
+        etcd.items.clear()
+    await restore(in_etcd, "state")
+    assert await bans_after_start() == ({"stolen", "later"} if is_lost else {"stolen"})
