@@ -65,7 +65,7 @@ class Backup:
     permissions: Mapping[str, Permissions] = attrs.field(factory=dict)
     """For the settings and their directories."""
     mesh: str = ""
-    """The ID of a shared state. With the same ID, control planes write their later bans back after a restore."""
+    """The ID of a shared state. With the same ID, control planes write their later bans back if it was lost."""
 
 
 @attrs.frozen
