@@ -57,7 +57,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),
         "propose": Entry("propose.command:app", "Generate policies from recorded traffic"),
         "test": Entry("test:run_tests", "Test a configuration with simulated requests"),
-        "schema": Entry("schema:schema", "Print a JSON Schema of all kinds, for editors"),
+        "schema": Entry("schema.command:schema", "Print a JSON Schema of all kinds, for editors"),
     },
     "Observe a mesh": {
         "check": Entry("check.command:check", "Check the mesh's health, and suggest fixes"),

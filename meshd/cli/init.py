@@ -47,7 +47,7 @@ def init(
     It creates config/ for the control plane, with a case for `meshd test`, gw.yaml for a standalone gateway, and
     meshd.schema.json for editors. It overwrites nothing, and adds nothing to a config/ that already has files.
     """
-    from meshd.app.schema import schema_text
+    from meshd.cli.schema.document import schema_text
 
     files = starter_files() | {SCHEMA_FILE: schema_text()}
     kept = sorted(name for name in {Path(each).parts[0] for each in files} if _is_in_use(directory / name))

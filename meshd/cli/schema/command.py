@@ -10,6 +10,6 @@ def schema() -> None:
 
     Example: meshd schema > meshd.schema.json
     """
-    from meshd.app.schema import schema_text
+    from meshd.cli.schema.document import schema_text
 
     print(schema_text(), end="")

@@ -9,7 +9,7 @@ import pytest
 import yaml
 from jsonschema import Draft7Validator
 
-from meshd.app.schema import schema_text
+from meshd.cli.schema.document import schema_text
 from meshd.config.documents.source import read_entries
 from meshd.config.documents.starter import starter_files
 from meshd.config.kinds.problems import Level

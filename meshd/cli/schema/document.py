@@ -88,7 +88,7 @@ def _document_schema(kind: Kind) -> Schema:
 
 
 def _convert(openapi: Schema) -> Schema:
-    schema = {name: openapi[name] for name in _SHARED_KEYWORDS if name in openapi}
+    schema: Schema = {name: openapi[name] for name in _SHARED_KEYWORDS if name in openapi}
     if openapi.get("x-kubernetes-int-or-string"):
         schema["type"] = ["integer", "string"]
     for name in ("items", "additionalProperties"):
