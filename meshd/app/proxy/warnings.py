@@ -48,7 +48,7 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
     exposure = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
     if not mesh:
         return f"{exposure}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
-    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT_POLICY}"
+    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, set `mode: STRICT` in your PeerAuthentication; if you have none, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT_POLICY}"
 
 
 def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> str:
