@@ -42,10 +42,9 @@ class HandshakeLimit:
 
     def check(self, now: float, running: int) -> None:
         """Called at ``next_check``, with the number of running handshakes."""
-        is_busy = now - self.next_check > MAX_TIMER_LAG
+        is_busy = now - self.next_check > MAX_TIMER_LAG and now - self._last_progress <= MAX_STALL
         if not self.finished:
-            is_stalled = not is_busy or now - self._last_progress > MAX_STALL
-            self.size = max(self.size, 2 * running if is_stalled else running + 1)
+            self.size = max(self.size, running + 1 if is_busy else 2 * running)
         elif self.reused >= self.finished:
             self.size = max(MIN_HANDSHAKES, self.size // 2)
         else:
