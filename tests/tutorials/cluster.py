@@ -39,6 +39,11 @@ VERSIONS = {
 }
 CURL = f"""
 apiVersion: v1
+kind: Service
+metadata: {{name: curl}}
+spec: {{selector: {{app: curl}}, ports: [{{name: http, port: 80}}]}}
+---
+apiVersion: v1
 kind: ServiceAccount
 metadata: {{name: curl}}
 ---

@@ -44,7 +44,9 @@ def trace(cluster, protocol, **fields):
         roots = [span["parent"] for span in spans if span["parent"] not in {each["id"] for each in spans}]
         return roots == [""] and {span["service"] for span in spans} >= SERVICES
 
-    return next(filter(is_whole, eventually(read, lambda traces: any(map(is_whole, traces)))))
+    spans = next(filter(is_whole, eventually(read, lambda traces: any(map(is_whole, traces)))))
+    # The spans for the attempts of a gateway have no custom tags.
+    return [span for span in spans if not span["name"].startswith("router ")]
 
 
 def test_zipkin(cluster):

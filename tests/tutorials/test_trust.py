@@ -55,4 +55,6 @@ def test_trust_domain_migration(cluster):
     cluster.install("--set meshConfig.trustDomain=new-td --set 'meshConfig.trustDomainAliases={old-td}'")
     results(200)
     cluster.run("kubectl delete authorizationpolicy httpbin")
+    # A new gateway may have got its certificate from the old control plane.
+    cluster.patch_gateway({"metadata": {"annotations": {"restarted": "true"}}})
     cluster.publish("httpbin")
