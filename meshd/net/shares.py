@@ -42,10 +42,12 @@ class Slots:
             del self._held[user]
 
 
-def largest_users(sizes: Mapping[str, int]) -> frozenset[str]:
-    """The users that have more than half as much as the largest one."""
+def largest_users(sizes: Mapping[str, int], budget: float = 0) -> frozenset[str]:
+    """The largest user, and those with more than half as much, unless they are within their equal share of ``budget``."""
     largest = max(sizes.values(), default=0)
-    return frozenset(user for user, size in sizes.items() if 2 * size > largest)
+    large = {user: size for user, size in sizes.items() if 2 * size > largest}
+    left = budget - sum(sizes.values()) + sum(large.values())
+    return frozenset(user for user, size in large.items() if size == largest or size * len(large) > left)
 
 
 def count_evictions(sizes: Mapping[str, Sequence[int]], excess: float) -> dict[str, int]:

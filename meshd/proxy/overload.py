@@ -324,7 +324,7 @@ class Overload:
             # Twice the growth, because only a part of the freed memory suits the next allocations.
             excess = min(excess, 2 * growth, 2 * (used - EVICT_THRESHOLD * limit))
         self._has_freed |= excess > 0
-        return self._evict("memory", work, lambda each: each.size, excess)
+        return self._evict("memory", work, lambda each: each.size, excess, budget)
 
     def _share_connections(self, work: list[Work], room: int, max_connections: int) -> frozenset[str]:
         """Idle connections and short requests make room by themselves (``downstream/eviction.py``)."""
@@ -342,7 +342,9 @@ class Overload:
             return self._evict("file descriptors", work, _count_sockets, excess)
         return frozenset()
 
-    def _evict(self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float) -> frozenset[str]:
+    def _evict(
+        self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float, budget: float = 0
+    ) -> frozenset[str]:
         """End work of the largest users until ``excess`` is free, and return these users."""
         self._full_at = trio.current_time()
         by_user = defaultdict[str, list[Work]](list)
@@ -353,7 +355,7 @@ class Overload:
             self._ended_at = trio.current_time()
             for each in by_user[user][:count]:
                 each.end()
-        largest = largest_users({user: sum(items) for user, items in sizes.items()})
+        largest = largest_users({user: sum(items) for user, items in sizes.items()}, budget)
         self._report(pool, largest)
         return largest
 

@@ -44,3 +44,8 @@ def test_evictions_against_a_model(sizes, excess):
 def test_users_of_similar_size_are_refused_together():
     assert largest_users({"a": 10, "b": 6, "c": 5}) == {"a", "b"}
     assert not largest_users({})
+
+
+def test_a_user_within_its_share_of_the_budget_is_not_refused():
+    assert largest_users({"a": 10, "b": 6, "c": 2}, budget=14) == {"a"}
+    assert largest_users({"a": 10, "b": 6, "c": 2}, budget=13) == {"a", "b"}

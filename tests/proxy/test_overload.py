@@ -110,6 +110,30 @@ async def test_a_burst_of_streams_is_cut_when_memory_is_full(nursery, autojump_c
     assert len(await proxy.logs()) == served
 
 
+async def test_a_host_within_its_share_of_the_memory_is_served(nursery, autojump_clock):
+    machine = FakeMemory(used=0)
+    proxy = await RunningProxy.start(nursery, two_teams(), limits=ProxyLimits(memory=10 * MIB), memory=machine.memory)
+    await proxy.upstream(A, behaviour=hang)
+    await hold(proxy, b"/a/hang", 16)
+    await hold(proxy, b"/b/hang", 9)
+    machine.used = 10 * MIB
+    await trio.sleep_until(1.01)
+    assert [(await proxy.get(path)).status for path in ("/a", "/b")] == [503, 200]
+
+
+async def test_memory_and_file_descriptors_run_out_together(nursery, autojump_clock):
+    machine, limits = FakeMemory(used=0), ProxyLimits(memory=10 * MIB)
+    proxy = await RunningProxy.start(nursery, two_teams(), limits=limits, memory=machine.memory, max_sockets=128)
+    await proxy.upstream(A, behaviour=hang)
+    await hold(proxy, b"/a/hang", 1)
+    for _ in range(126):
+        await proxy.connect(b"GET")
+    await trio.sleep_until(1.95)
+    machine.used = 10 * MIB
+    await trio.sleep(2)
+    assert (await proxy.get("/b")).status == 200
+
+
 async def test_unfinished_heads_make_room(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, HELLO, **kept_memory(lambda: proxy))
     await hold(proxy, b"", 150)

@@ -48,6 +48,9 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
                 yield Work(tcp.destination(), size, 1, 1, tcp.started(), tcp.scope.cancel)
     for connection in context.connections:
         found = context.admitted.get(connection)
+        if found is not None:
+            # A TLS connection that has changed from HTTP to TCP has a second entry.
+            found = context.admitted.get(found.connection, found)
         if found is None or id(found.info) not in busy:
             size = (
                 TLS_CONNECTION_SIZE
@@ -89,6 +92,9 @@ def _end_request(context: DownstreamContext, exchange: ProxyExchange) -> None:
 
 
 def _end_connection(context: DownstreamContext, connection: Connection) -> None:
+    if connection not in context.connections:
+        # The same check has ended it for another pool.
+        return
     context.counters.evicted.inc()
     del context.connections[connection]
     admitted = context.admitted.get(connection)

@@ -14,6 +14,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.configurations import authorization
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import manager, patch
@@ -21,7 +22,7 @@ from tests.support.builders.envoy_filters import envoy_filter, security, within
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.builders.resources import resource, route_to, static_service
 from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import MIB, FakeMemory, RunningProxy
 
 SERVER, SERVICE, ELSEWHERE = Address("10.0.0.2", 3128), Address("10.9.0.1", 3128), Address("10.0.0.3", 3128)
 CALLER = ProxyAttributes(labels=(("app", "caller"),), address="10.0.0.1")
@@ -59,12 +60,16 @@ def from_source(action, **source):
 class Sidecars:
     """The application records its bytes, and responds to each piece that ends a head."""
 
-    async def start(self, nursery, text):
+    async def start(self, nursery, text, **settings):
         self.network, self.received = MemoryNetwork(), b""
         bindings = Bindings(), Bindings(names=(("virtualInbound", Binding(SERVER)),))
         self.proxies = [
             await RunningProxy.start(
-                nursery, network=self.network.machine(each.address), tls=proxy_tls(IdentityHolder(own)), bindings=bound
+                nursery,
+                network=self.network.machine(each.address),
+                tls=proxy_tls(IdentityHolder(own)),
+                bindings=bound,
+                **settings,
             )
             for each, own, bound in zip((CALLER, RECEIVER), IDENTITIES, bindings, strict=True)
         ]
@@ -109,6 +114,19 @@ async def test_the_application_gets_the_bytes_of_its_client(nursery, autojump_cl
     assert (await sidecars.send(USUAL.replace(b"/ ", b"/%00 "))).startswith(b"GET /%00 ")
     offer = await sidecars.send(USUAL[:-2] + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
     assert (b"x-request-id" in offer, b"h2c" in offer) == (True, False)
+
+
+async def test_low_memory_does_not_end_a_tunnel_as_an_idle_connection(nursery, autojump_clock):
+    machine = FakeMemory(used=0)
+    sidecars = await Sidecars().start(nursery, service(), limits=ProxyLimits(memory=20 * MIB), memory=machine.memory)
+    tunnel = await sidecars.connect()
+    assert await sidecars.send(CONNECT, tunnel) == CONNECT
+    for _ in range(110):
+        await (await sidecars.connect(SERVER)).send(USUAL[:-2])
+    machine.used = 20 * MIB
+    await trio.sleep(2)
+    assert sidecars.proxies[1].engine.open_connections() < 50
+    assert await sidecars.send(b"more", tunnel) == b"more"
 
 
 @pytest.mark.parametrize(
