@@ -111,6 +111,7 @@ class Engine:
             list_work=partial(list_work, context),
             running=deps.backlog.running,
             max_sockets=deps.max_sockets,
+            limit_idle=self._upstreams.limit_idle,
             set_gauge=counters.overload.set,
             paused=PausedExchanges(
                 lambda: [each for acceptor in self.acceptors for each in acceptor.drain_signal.blocked()]

@@ -182,6 +182,7 @@ class Overload:
         list_work: Returns the running work, for each user in the order of eviction.
         running: The running requests and TCP connections.
         max_sockets: The file descriptors for connections to clients and servers.
+        limit_idle: Closes idle connections to servers above a number.
         set_gauge: Gets 1 while work is refused, otherwise 0.
     """
 
@@ -197,6 +198,7 @@ class Overload:
         list_work: Callable[[], Iterable[Work]],
         running: Sized,
         max_sockets: int,
+        limit_idle: Callable[[int], None],
         set_gauge: Callable[[int], None],
     ) -> None:
         self._limit = limit
@@ -208,6 +210,7 @@ class Overload:
         self._list_work = list_work
         self._running = running
         self._max_sockets = max_sockets
+        self._limit_idle = limit_idle
         self._set_gauge = set_gauge
         self._timer: Timer | None = None
         self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
@@ -250,6 +253,8 @@ class Overload:
         state.is_memory_low = limit > 0 and expected > REFUSE_THRESHOLD * limit
         room, max_connections = self._connections.room()
         free_sockets = self._max_sockets - self._connections.open - len(self._running)
+        # The other half is for new work until the next check.
+        self._limit_idle(max(0, free_sockets // 2))
         is_crowded = _is_crowded(room, max_connections) or _is_crowded(free_sockets, self._max_sockets)
         spare = (limit - used) // 16 if limit else MAX_CREDIT
         state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, min(room, free_sockets) // 2 * NEW_WORK_SIZE))

@@ -134,6 +134,26 @@ async def test_memory_and_file_descriptors_run_out_together(nursery, autojump_cl
     assert (await proxy.get("/b")).status == 200
 
 
+@pytest.mark.parametrize(("max_sockets", "kept"), [(64, 0), (256, 30)])
+async def test_idle_server_connections_give_up_their_file_descriptors(nursery, autojump_clock, max_sockets, kept):
+    async def slow(stream, received):
+        await trio.sleep(1)
+        await stream.respond(ResponseHead(200, length=0), end=True)
+
+    proxy = await RunningProxy.start(nursery, two_teams(), max_sockets=max_sockets)
+    await proxy.upstream(A, behaviour=slow)
+    a, b = (proxy.engine.upstreams[name].usage for name in "ab")
+    for target in (b"/a", b"/b"):
+        clients = []
+        for _ in range(30):
+            clients += await hold(proxy, target, 1)
+            assert proxy.engine.open_connections() + a.connections + b.connections <= max_sockets
+        for client in clients:
+            assert (await client.receive()).startswith(b"HTTP/1.1 200")
+            client.close()
+    assert a.connections == kept
+
+
 async def test_unfinished_heads_make_room(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, HELLO, **kept_memory(lambda: proxy))
     await hold(proxy, b"", 150)

@@ -97,7 +97,7 @@ Readiness checks and metrics still work.
 | pool | counted by | rule |
 |---|---|---|
 | memory, including requests that wait for an authorizer | destination | From 90 % of `memory`, running work has a budget, which falls to 5 % at the limit. Above the budget, the largest users are refused, and from 95 % they lose their newest requests, and an HTTP/2 connection starts at most 32 at once. Connections without a request get a quarter of it. Service is back when the work has gone, even if resident memory stays high. |
-| client connections, file descriptors | destination | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. |
+| client connections, file descriptors | destination | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. Idle connections to servers get half of the free descriptors. |
 | CPU for new TLS clients (Linux; also the control plane) | server name | If a tenth of the clients give up in the accept queue, others are reset before the handshake: those of the most requested names after 0.1 s in the queue, the rest after 0.5 s. Until then, all wait. |
 | resolver threads | DNS zone | 8 for a zone, 24 for a domain, 24 for all names that have timed out, 64 in total. Further queries wait. |
 | `dns-questions` | domain | A user may hold eight times as much as is still free, so at most 89 %. |

@@ -35,6 +35,10 @@ class Upstreams:
         self._activity: dict[str, int] = {}
         """Their numbers of attempts at the last sweep."""
 
+    def limit_idle(self, max_idle: int) -> None:
+        """See ``Connector.limit_idle``."""
+        self._connector.limit_idle(max_idle)
+
     def adopt(
         self,
         snapshot: Snapshot,

@@ -93,25 +93,35 @@ class Connector:
         self.turns = trio.Lock()
         """Shared by the tasks that build hash tables: see ``hosts.py``."""
         self.pooled: dict[PooledConnection, Callable[[], None]] = {}
-        """All connections of the pools, with the function to call when the host no longer responds."""
+        """All connections of the pools, with the function that closes the idle ones of their host."""
         self._checking = False
 
-    def watch(self, pooled: PooledConnection, on_unresponsive: Callable[[], None]) -> None:
+    def watch(self, pooled: PooledConnection, drop_free: Callable[[], None]) -> None:
         """Monitor a connection until it is removed from ``pooled``."""
-        self.pooled[pooled] = on_unresponsive
+        self.pooled[pooled] = drop_free
         if not self._checking:
             self._checking = True
             self.timers.at(next_tick(CHECK_INTERVAL), self._check)
 
+    def limit_idle(self, max_idle: int) -> None:
+        """Close idle connections until at most so many are left, host by host, beginning with the oldest."""
+        if len(self.pooled) <= max_idle:
+            return
+        idle = [each for each in self.pooled if each.client.is_idle()]
+        max_pooled = len(self.pooled) - len(idle) + max_idle
+        for pooled in idle:
+            if len(self.pooled) > max_pooled and not pooled.dropped:
+                self.pooled[pooled]()
+
     def _check(self) -> None:
-        for pooled, on_unresponsive in tuple(self.pooled.items()):
+        for pooled, drop_free in tuple(self.pooled.items()):
             connection = pooled.client.connection
             if (
                 not pooled.client.is_idle()
                 and isinstance(connection, AcknowledgedConnection)
                 and connection.unresponsive()
             ):
-                on_unresponsive()
+                drop_free()
                 connection.abort(ConnectionLost("the machine no longer acknowledges data"))
         self._checking = bool(self.pooled)
         if self._checking:
