@@ -116,7 +116,7 @@ class PageServer:
         self._routes = routes
         self._timers = timers
         self._names = names
-        self._open_connections = 0
+        self._connections: list[net.Connection] = []
 
     def restrict_metrics(self) -> None:
         """Refuse the pages with metrics to clients on other hosts."""
@@ -136,10 +136,13 @@ class PageServer:
             try:
                 while True:
                     connection = await accept_next(listener.accept)
-                    if self._open_connections >= MAX_CONNECTIONS:
-                        connection.close()
-                        continue
-                    self._open_connections += 1
+                    if len(self._connections) >= MAX_CONNECTIONS:
+                        if self._names is not None:
+                            connection.close()
+                            continue
+                        # A load balancer may publish this port, and its idle clients must not make probes fail.
+                        self._connections.pop(0).abort(ConnectionLost("a newer connection replaces this one"))
+                    self._connections.append(connection)
                     connections.start_soon(
                         run_owned,
                         Contained(Owner.CONNECTION, "admin", connection.abort),
@@ -153,7 +156,8 @@ class PageServer:
                 drain.begin()
                 listener.close()
 
-    async def _serve_connection(self, connection: net.Connection, drain: Drain) -> None:
+    async def _serve_connection(self, accepted: net.Connection, drain: Drain) -> None:
+        connection = accepted
         try:
             handler = self.handle if is_loopback(connection.peer.host) else self._remote_handler
             if self._handshake is not None:
@@ -165,7 +169,7 @@ class PageServer:
             _log.debug("connection ended", extra={"reason": str(error)})
         finally:
             connection.close()
-            self._open_connections -= 1
+            self._connections = [each for each in self._connections if each is not accepted]
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+from contextlib import suppress
 
 import attrs
 import pytest
@@ -262,6 +263,19 @@ async def test_help_and_the_unknown(autojump_clock, console):
     assert got.status == 200
     assert b"POST /drain\n" in got.body
     assert (await console.get("/nothing")).status == 404
+
+
+@pytest.mark.parametrize(("port", "path"), [(15021, "/healthz/ready"), (15090, "/stats/prometheus")])
+async def test_idle_connections_do_not_block_probes(autojump_clock, console, port, path):
+    address = Address("127.0.0.1", port)
+    held = [await console.proxy.network.connect(address) for _ in range(110)]
+    await trio.sleep(0.1)
+    assert (await console.proxy.client.request(address, "GET", path)).status == 200
+    for connection in held[:11]:
+        with trio.fail_after(0.1), suppress(ConnectionLost):
+            assert await connection.receive() == b""
+    for connection in held:
+        connection.close()
 
 
 async def test_connections_are_bounded(autojump_clock, console):
