@@ -7,11 +7,14 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
+from meshd.config.model.gateway_api.infrastructure import MANAGED, MANAGED_BY
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.replacement import REPLACES, with_default_labels
 from meshd.config.model.secrets import find_secret
 from meshd.config.yaml.document import Origin
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.proxy import Registration
 from tests.support.builders.analysis import explained, fresh_findings
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
@@ -195,6 +198,24 @@ def test_in_a_cluster_the_shared_gateway_serves_no_foreign_class(text, is_shared
     assert compiled(text, proxy).listeners
     assert bool(compiled(in_cluster, proxy).listeners) == is_shared
     assert any("starts no proxy" in each.message for each in fresh_findings(in_cluster)) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_selected"),
+    [
+        ({MANAGED: MANAGED_BY}, False),
+        ({MANAGED: MANAGED_BY, **APP}, True),
+        ({MANAGED: MANAGED_BY, **INGRESS}, True),
+        ({}, True),
+    ],
+    ids=["deployed", "with the label", "replacement", "started by an operator"],
+)
+def test_the_default_name_does_not_select_the_deployed_proxies_of_a_gateway(labels, is_selected):
+    labels = {"gateway.networking.k8s.io/gateway-name": "staff", **labels}
+    registration = Registration(kind="gateway", service="istio-ingressgateway", labels=tuple(labels.items()))
+    proxy = gateway("default", dict(Workload("default", "staff-istio", "node", registration).labels))
+    text = api_gateway("istio")
+    assert (compiled(text + policy("AuthorizationPolicy", APP), proxy) != compiled(text, proxy)) == is_selected
 
 
 def test_a_shared_gateway_refuses_routes_whose_policy_selects_the_name_of_their_gateway():

@@ -36,6 +36,7 @@ from meshd.config.model.discovery.workloads import (
     TLS_MODE,
 )
 from meshd.config.model.findings import Finding
+from meshd.config.model.gateway_api.infrastructure import MANAGED, MANAGED_BY
 from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in_group
@@ -83,7 +84,9 @@ class Workload(RegisteredWorkload):
         # Its group may set another value.
         labels = {"app": registration.service} if registration.service and not registration.group else {}
         if labels and registration.kind == "gateway":
-            labels = with_default_labels(registration.service, dict(registration.labels))
+            # The deployed proxies of all Gateways have the default name, which is that of Istio's shared gateway.
+            own = dict(registration.labels)
+            labels = own if own.get(MANAGED) == MANAGED_BY else with_default_labels(registration.service, own)
         labels |= dict(registration.labels)
         if registration.kind == "sidecar":
             labels[TLS_MODE] = "istio"
