@@ -19,7 +19,7 @@ ONLY_CHECKED: Final = ("config/kinds", "config/yaml", "config/validation", "anal
 WITHOUT_EFFECT: Final = {
     # A resource with one of these is rejected, because more requests would be allowed without the field.
     "refused": {"Instance": "attributeBindings", "Rule": "sampling"},
-    "in part": {"GRPCRouteFilter": "extensionRef", "HTTPRouteFilter": "extensionRef"},
+    "in part": {"GRPCRouteFilter": "extensionRef", "HTTPRouteFilter": "extensionRef", "MeshConfig": "trustDomain"},
     # Analysis warns about these.
     "warned": {
         "AdapterTls": "authHeader customHeader oauth tokenPath",
@@ -29,8 +29,7 @@ WITHOUT_EFFECT: Final = {
         "httpRequestTimeout listenerConnectionLimit listenerPerConnectionBufferLimitBytes profile",
         "ExtensionProvider": "datadog lightstep opencensus sds skywalking stackdriver",
         "MeshConfig": "disableEnvoyListenerLog discoverySelectors enableEnvoyAccessLogService inboundClusterStatName "
-        "inboundTrafficPolicy outboundClusterStatName proxyInboundListenPort proxyListenPort serviceEntryVisibility "
-        "trustDomain",
+        "inboundTrafficPolicy outboundClusterStatName proxyInboundListenPort proxyListenPort serviceEntryVisibility",
         "OpenTelemetryTracingProvider": "dynatraceSampler",
         "ProxyConfig": "caCertificatesPem envoyAccessLogService envoyMetricsService "
         "extraStatTags privateKeyProvider proxyAdminPort "

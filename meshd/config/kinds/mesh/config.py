@@ -399,8 +399,10 @@ class MeshConfig:
             "proxyInboundListenPort",
             "proxyListenPort",
             "serviceEntryVisibility",
-            "trustDomain",
         }
+    )
+    PARTLY: ClassVar[Map[str, str]] = Map(
+        {"trustDomain": "it applies only as a value of the Helm chart; otherwise use `meshd control --trust-domain`"}
     )
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {

@@ -161,6 +161,12 @@ def test_what_is_given_anyway_is_not_spoken_of() -> None:
     assert Loader().load_settings(usual, "mesh.yaml", "mesh").problems == ()
 
 
+def test_the_finding_for_a_trust_domain_says_what_applies_it() -> None:
+    (problem,) = Loader().load_settings("trustDomain: a.example", "mesh.yaml", "mesh").problems
+    assert problem.code == "MD0002"
+    assert "--trust-domain" in problem.message
+
+
 def test_built_in_providers() -> None:
     assert all_providers(()) == BUILT_IN_PROVIDERS
     own = ExtensionProvider("envoy")
