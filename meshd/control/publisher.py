@@ -19,7 +19,8 @@ import attrs
 import trio
 
 from meshd.control.registry.status import NO_DEVIATION, Deviation
-from meshd.errors import ConfigError
+from meshd.errors import BUG, ConfigError
+from meshd.net.owners import Owner, report_bug
 from meshd.protocol.snapshot.encoder import Joined, OwnPlace, SnapshotHalf
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.packer import Packed, PackedHalf
@@ -31,6 +32,8 @@ necessary."""
 MAX_VERSIONS_PER_SCOPE = 3
 """Versions of a scope whose parts can still be fetched. A proxy may still fetch parts while the next version is
 published."""
+BUG_RETRY_DELAY = 5.0
+"""Seconds for which a scope is not compiled again for the same mesh after a bug. The cause may be a lack of memory."""
 
 _NOTHING: Final[Mapping[str, bytes]] = {}
 
@@ -101,6 +104,8 @@ class _Entry:
     deviation: Deviation = NO_DEVIATION
     versions: list[PublishedConfig] = attrs.field(factory=list)
     """The newest version is last."""
+    retry_at: float | None = None
+    """Set if a bug has ended the last compilation."""
 
 
 class Publisher(Generic[M, S]):
@@ -150,8 +155,12 @@ class Publisher(Generic[M, S]):
                 self._entries.popitem(last=False)
         else:
             self._entries.move_to_end(scope)
-        if entry.generation != self.generation:
+        if entry.generation != self.generation or (
+            entry.retry_at is not None and entry.retry_at <= trio.current_time()
+        ):
             self._refresh(scope, entry, self.mesh)
+        if not entry.versions:
+            raise ConfigError(entry.deviation.held_back)
         return entry.versions[-1]
 
     def usable(self, scope: S) -> PublishedConfig | None:
@@ -250,7 +259,12 @@ class Publisher(Generic[M, S]):
                     return published
                 if scope is None:
                     return None
-                await changed.wait()
+                entry = self._entries.get(scope)
+                if entry is None or entry.retry_at is None:
+                    await changed.wait()
+                else:
+                    with trio.move_on_at(entry.retry_at):
+                        await changed.wait()
         return None
 
     def forget(self, scope: S) -> None:
@@ -276,9 +290,13 @@ class Publisher(Generic[M, S]):
 
     def _refresh(self, scope: S, entry: _Entry, mesh: M) -> None:
         self._compiled += 1
+        entry.retry_at = None
         try:
             proxy_half, shared = self._compile(mesh, scope)
             joined = self._write(proxy_half, shared, scope)
+            if not entry.versions or entry.versions[-1].version != joined.version:
+                entry.versions.append(PublishedConfig.of(proxy_half, shared, joined))
+                del entry.versions[:-MAX_VERSIONS_PER_SCOPE]
         except ConfigError as error:
             self._failed += 1
             self._set_deviation(entry, Deviation(held_back=str(error)))
@@ -286,9 +304,14 @@ class Publisher(Generic[M, S]):
                 raise
             entry.generation = self.generation
             return
+        except Exception as bug:  # noqa: BLE001
+            # Callers that visit all proxies must still reach the others.
+            report_bug(bug, Owner.JOB, "compilation for a proxy")
+            self._failed += 1
+            reason = f"{BUG} ({type(bug).__name__}): undo the last change, and report the control plane's traceback"
+            self._set_deviation(entry, Deviation(held_back=reason))
+            entry.generation, entry.retry_at = self.generation, trio.current_time() + BUG_RETRY_DELAY
+            return
         deviation = Deviation(joined.left_out, oversized=joined.oversized)
         self._set_deviation(entry, NO_DEVIATION if deviation == NO_DEVIATION else deviation)
         entry.generation = self.generation
-        if not entry.versions or entry.versions[-1].version != joined.version:
-            entry.versions.append(PublishedConfig.of(proxy_half, shared, joined))
-            del entry.versions[:-MAX_VERSIONS_PER_SCOPE]

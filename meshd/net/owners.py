@@ -154,6 +154,11 @@ def report_bug(error: BaseException, owner: Owner = Owner.REQUEST, name: str = "
             file.write(f"process {os.getpid()}, {subject}: {''.join(traceback.format_exception(error))}")
 
 
+def report_resource_bug(error: Exception, name: str) -> None:
+    """The same as the ``on_bug`` of a ``Loader``."""
+    report_bug(error, Owner.RESOURCE, name)
+
+
 def report_lost_lines(log: str, count: int) -> None:
     """Count the lines that a log has dropped, and show this in ``meshd check``."""
     problems = process_problems()

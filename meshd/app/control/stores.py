@@ -34,6 +34,7 @@ from meshd.net.address import Address, is_loopback
 from meshd.net.clients.etcd import EtcdClient
 from meshd.net.clients.service import Limits, Service, Trust
 from meshd.net.linux import is_local_directory
+from meshd.net.owners import report_resource_bug
 
 SCHEME: Final = "etcd:"
 """The beginning of the URL after its conversion to a path, which cannot have two slashes in a row."""
@@ -81,7 +82,7 @@ def _etcd_store(settings: ControlSettings, state: Path, deps: ProcessDependencie
         etcd.prefix,
         deps.wall_clock,
         lambda store: with_settings_of(store, settings.mesh),
-        Loader(without_certificate=settings.without_certificate),
+        Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug),
         state / ETCD_MARK,
     )
 
@@ -195,7 +196,7 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
     folder = WritableDirectory(settings.store, state, deps.work)
     history = History(state / "history", "--mesh-config")
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), folder.name_of, history.keep_texts)
-    loader = Loader(without_certificate=settings.without_certificate)
+    loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug)
     store = DirectoryStore([settings.store], loader, wall_clock=deps.wall_clock, name=FILES, last_good=memory)
     files = FileSource(
         with_settings_of(folder.reading(store), settings.mesh),

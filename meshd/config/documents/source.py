@@ -156,8 +156,11 @@ def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) ->
     findings = load_findings(loaded)
     document, invalid = loaded.document, loaded.without_resource
     if document is not None:
-        problems = limit_problems(validate_written(document, loaded.value, loader.without_certificate))
-        findings += tuple(problem_finding(problem, document) for problem in problems)
+        try:
+            problems = validate_written(document, loaded.value, loader.without_certificate)
+        except Exception as bug:  # noqa: BLE001
+            problems, loaded = (loader.report_bug(bug, document.key),), attrs.evolve(loaded, document=None)
+        findings += tuple(problem_finding(problem, document) for problem in limit_problems(problems))
         if any(finding.level is Level.ERROR for finding in findings):
             document, invalid = None, document
     substitute = None if document else restrictive_policy(loader, loaded) or reduced_resource(loader, loaded)

@@ -87,9 +87,28 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
         return None
     if kind not in _SUBSTITUTES:
         return _untyped_substitute(loaded, spec) if _protects(key, spec, annotations) else None
-    _, error_paths = _load_substitute(loader, loaded, spec)
-    substitutes = (_load_substitute(loader, loaded, each)[0] for each in _SUBSTITUTES[kind](spec, error_paths))
-    return next(filter(None, substitutes), None)
+    return _typed_substitute(loader, loaded, key, spec)
+
+
+def _typed_substitute(loader: Loader, loaded: LoadResult, key: Key, spec: Spec) -> Document | None:
+    """The first valid substitute. A bug that prevents all of them is raised, because access would be open."""
+    bugs: list[Exception] = []
+
+    def load(content: Spec) -> tuple[Document | None, set[Path]]:
+        try:
+            return _load_substitute(loader, loaded, content)
+        except Exception as bug:  # noqa: BLE001
+            loader.report_bug(bug, key)
+            bugs.append(bug)
+            return None, {("spec",)}
+
+    _, error_paths = load(spec)
+    bugs.clear()
+    substitutes = (load(each)[0] for each in _SUBSTITUTES[key.group, key.kind](spec, error_paths))
+    substitute = next(filter(None, substitutes), None)
+    if substitute is None and bugs:
+        raise bugs[-1]
+    return substitute
 
 
 def reduced_resource(loader: Loader, loaded: LoadResult) -> Document | None:

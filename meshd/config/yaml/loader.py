@@ -10,7 +10,7 @@ object, and findings name the path of the field.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any
@@ -57,6 +57,7 @@ from meshd.config.yaml import hints
 from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
 from meshd.config.yaml.positions import Node, Positions, pack_mark
+from meshd.errors import BUG
 from meshd.text import printable, read_text
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
@@ -207,6 +208,7 @@ class Loader:
         namespace: The namespace of documents that name none.
         without_certificate: The level of the finding for a server of a Gateway that names no certificate. None if the
             process orders such certificates itself (``--acme``).
+        on_bug: Gets an unexpected exception and the name of its resource, which is then invalid. None: it is raised.
     """
 
     def __init__(
@@ -215,7 +217,9 @@ class Loader:
         *,
         namespace: str = DEFAULT_NAMESPACE,
         without_certificate: Level | None = Level.ERROR,
+        on_bug: Callable[[Exception, str], None] | None = None,
     ) -> None:
+        self._on_bug = on_bug
         self.limits = limits
         self.without_certificate = without_certificate
         self.namespace = namespace
@@ -256,7 +260,28 @@ class Loader:
         usable = None if any_error(problems) else document
         return LoadResult(origin, usable, document.key, str(document.key), tuple(condense_problems(problems)), marks)
 
+    def report_bug(self, bug: Exception, key: Key) -> Problem:
+        """Pass an unexpected exception to ``on_bug``, and return the error that makes its resource invalid."""
+        if self._on_bug is None:
+            raise bug
+        self._on_bug(bug, str(key))
+        # The message of the exception may contain a secret.
+        message = f"{BUG} ({type(bug).__name__}) prevents the use of this resource: report the traceback in the log"
+        return error((), message, at_value=False)
+
     def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
+        try:
+            return self._load_object(value, marks, origin, text)
+        except Exception as bug:
+            fields = value if isinstance(value, dict) else {}
+            kind = self._kinds.get((str(fields.get("apiVersion")).rpartition("/")[0], str(fields.get("kind"))))
+            key = None if kind is None else key_of(kind, fields, self.namespace)
+            if key is None:
+                # It may be a protection, and could get no substitute.
+                raise
+            return LoadResult(origin, None, key, str(key), (self.report_bug(bug, key),), marks, value=fields)
+
+    def _load_object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         def rejected(*problems: Problem, named: str = "") -> LoadResult:
             return LoadResult(origin, named=named, problems=problems, marks=marks)
 

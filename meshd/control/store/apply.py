@@ -44,6 +44,7 @@ from meshd.control.store.plan import (
 from meshd.errors import DirectoryError, MeshdError, describe_os_error
 from meshd.incremental.persistent import changed_keys
 from meshd.net.abc import Work
+from meshd.net.owners import report_resource_bug
 from meshd.protocol.messages.operator import SentText
 from meshd.units import SECONDS
 
@@ -366,7 +367,7 @@ class ConfigurationChanger:
             place_of,
             self.deps.name_of,
             store.read_text,
-            loader=Loader(without_certificate=self.deps.without_certificate),
+            loader=Loader(without_certificate=self.deps.without_certificate, on_bug=report_resource_bug),
             in_force=in_force,
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
             was_deleted=lambda key: str(key) in deleted or place_of(key) in removed,

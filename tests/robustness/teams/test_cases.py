@@ -6,13 +6,11 @@ import trio
 from meshd.net.address import Address
 from meshd.protocol.snapshot import encoder
 from tests.robustness.failed_parts.mesh import open_failing_mesh
-from tests.support.builders.resources import gateway, http_gateway, ingress_policy, resource, route_to
+from tests.robustness.teams.team_b import DENY, TEAM_B, errors, statuses
+from tests.support.builders.resources import gateway, http_gateway, resource
 
 pytestmark = pytest.mark.slow
 
-WEB = "web.default.svc.cluster.local"
-TEAM_B = http_gateway("shared") + route_to("b", "b.test", WEB, gateway="shared", port=9080)
-DENY = ingress_policy("AuthorizationPolicy", "b", "action: DENY, rules: [{to: [{operation: {paths: [/closed]}}]}]")
 OWN_PORT = http_gateway("a", port=8081, namespace="team-a")
 SECRET_NAME = gateway(
     r'{port: {number: 443, name: a, protocol: HTTPS}, hosts: [a.test], tls: {mode: SIMPLE, credentialName: "a\n"}}',
@@ -27,15 +25,6 @@ def page(name, size, paths):
     rule = {"match": matches, "directResponse": {"status": 200, "body": {"string": "x" * size}}}
     spec = {"hosts": ["b.test"], "gateways": ["default/shared"], "http": [rule]}
     return resource("VirtualService", name, spec, namespace="team-a")
-
-
-async def statuses(edge, *paths, port=80):
-    return [(await edge.call(f"GET http://b.test:{port}{each}")).status for each in paths]
-
-
-async def errors(control):
-    found = await control.components.api_context.current_findings()
-    return "\n".join(f"{each.resource}: {each.message}" for each in found if each.level.value == "Error")
 
 
 @pytest.mark.parametrize(

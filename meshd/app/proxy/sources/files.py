@@ -45,7 +45,7 @@ from meshd.control.sources.files import FileSource, Store, make_watcher, wait_un
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import Supervisor
 from meshd.errors import ConfigError
-from meshd.net.owners import run_job
+from meshd.net.owners import report_resource_bug, run_job
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
@@ -246,7 +246,7 @@ class StaticFeed:
         self._on_change(self._running, Change.CONTENT)
 
     def _store(self, wall_clock: Callable[[], float]) -> Store:
-        loader = Loader(without_certificate=Level.ERROR if self.acme is None else None)
+        loader = Loader(without_certificate=Level.ERROR if self.acme is None else None, on_bug=report_resource_bug)
         store: Store = DirectoryStore(self.paths, loader, wall_clock=wall_clock)
         if self.published:
             store = PublishedStore(store, read_entries(loader, self.published, "--publish"))

@@ -34,6 +34,7 @@ from meshd.control.sources.kubernetes.conversion import (
 from meshd.control.sources.kubernetes.kinds import Family, Resource
 from meshd.control.store.plan import digest_of
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
+from meshd.net.owners import report_resource_bug
 
 NAME: Final = "kubernetes"
 MAX_OBJECTS_PER_TYPE: Final = 100_000
@@ -130,7 +131,7 @@ class Objects:
     """The cluster's name, if it is not the control plane's own."""
     _last_good: LastGoodStore | None = None
     """Stores the last valid version of mesh resources; None: they are not stored."""
-    _loader: ObjectLoader = attrs.field(factory=ObjectLoader, init=False)
+    _loader: ObjectLoader = attrs.field(factory=lambda: ObjectLoader(on_bug=report_resource_bug), init=False)
     _objects: dict[Family, dict[str, ObjectVersion]] = attrs.field(factory=dict, init=False)
     _frozen: dict[Family, dict[str, ObjectVersion]] = attrs.field(factory=dict, init=False)
     resources: dict[Family, Resource] = attrs.field(factory=dict, init=False)

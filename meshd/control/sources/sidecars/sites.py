@@ -27,6 +27,7 @@ from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.net.owners import report_resource_bug
 from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line, report
 
 ORIGIN: Final = "the label meshd.dev/host"
@@ -175,7 +176,7 @@ class PublishedSites:
 
     @cached_property
     def _loader(self) -> Loader:
-        return Loader(without_certificate=None)
+        return Loader(without_certificate=None, on_bug=report_resource_bug)
 
 
 def _service_of(workload: Workload) -> str:
