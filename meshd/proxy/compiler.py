@@ -307,7 +307,9 @@ def compile_listener(
                 raise ConfigError(error.message, origin=origin, path=error.path, code=error.code) from error
         filters = _connection_filters(chain.filters, context)
         chains_by_id[id(chain)] = CompiledFilterChain(chain, filters, manager, chain.tcp)
-        chains.setdefault(chain.kind, chains_by_id[id(chain)])
+        # Open connections must not find a refusal as the new version of their chain: it has no filter that ends them.
+        if chain.tcp is None or not chain.tcp.is_refusal:
+            chains.setdefault(chain.kind, chains_by_id[id(chain)])
     selects_by_first_bytes = needs_inspection(listener, listener.default_destination_port or listener.port)
     return CompiledListener(
         listener,

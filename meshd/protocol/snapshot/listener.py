@@ -186,6 +186,11 @@ class TcpProxy:
         return cls((("denied", 1),), missing=(("denied", refusal),)) if refusal else cls(((cluster, 1),))
 
     @property
+    def is_refusal(self) -> bool:
+        """Whether it closes each connection."""
+        return self.clusters == (("denied", 1),)
+
+    @property
     def leads_to_services(self) -> bool:
         """Whether all clusters are the application or a service, and none is the client's original destination."""
         return all(name.startswith(_SERVICES) for name, _ in self.clusters)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import attrs
 import pytest
 import trio
 
@@ -132,3 +133,20 @@ async def test_other_changes_neither_shorten_nor_extend_the_time(nursery, autoju
     with trio.fail_after(10), pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() == pytest.approx(2 + DRAIN, abs=0.1)
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_a_chain_that_cannot_be_applied_ends_its_connections(nursery, autojump_clock, client):
+    proxy, connection, received = await connect(nursery)
+    before, soon, late = CLIENTS[client]
+    await connection.send(before + soon)
+    await trio.sleep(0.2)
+    snapshot = proxy.running.engine.config.snapshot
+    closed = tuple(each.map_chains(lambda chain: chain.closed("too large")) for each in snapshot.listeners)
+    proxy.running.apply(attrs.evolve(snapshot, listeners=closed))
+    await trio.sleep(DRAIN + 2)
+    received.clear()
+    with suppress(ConnectionLost):
+        await connection.send(late)
+    await trio.sleep(1)
+    assert not received
