@@ -42,3 +42,21 @@ def test_tls_stays_required():
 def test_a_deny_rule_matches_more():
     entry = read("AuthorizationPolicy", r'{action: DENY, rules: [{to: [{operation: {paths: ["/a\n"]}}]}]}')
     assert not entry.stand_in.resource.rules[0].to
+
+
+@pytest.mark.parametrize("character", [r"\u3000", r"\u00a0", r"\u200c", r"\U0001fae9"])
+def test_spaces_joiners_and_new_characters_are_text(character):
+    spec = '{hosts: [a], http: [{name: "a%sb", directResponse: {status: 200}}]}'
+    assert read("VirtualService", spec % character).document
+
+
+def test_a_tag_with_the_name_path_has_an_expression():
+    spec = r'{metrics: [{overrides: [{tagOverrides: {path: {value: "request.url_path\n"}}}]}]}'
+    assert read("Telemetry", spec).document
+
+
+def test_the_volumes_of_a_pod_do_not_concern_the_mesh():
+    volume = r'{name: a, csi: {driver: a, volumeAttributes: {dns-names: "a,\nb"}}}'
+    text = f"{{apiVersion: v1, kind: Pod, metadata: {{name: a}}, spec: {{volumes: [{volume}]}}}}"
+    (entry,) = read_entries(LOADER, text, "a.yaml")
+    assert entry.document
