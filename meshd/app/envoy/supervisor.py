@@ -81,6 +81,8 @@ COUNT_PAUSE_FACTOR = 20
 """The pause after a read is at least this many times as long as the read."""
 APPLY_TIMEOUT = 10 * SECONDS
 """Seconds to wait until Envoy runs a new configuration."""
+SEARCH_RETRY_DELAY = 5 * SECONDS
+"""Seconds after a failed search for rejected parts. Envoy keeps their older versions meanwhile."""
 MAX_COMMANDS: Final = 16
 """Maximum number of commands that wait to be sent to Envoy's admin interface."""
 MAX_REQUESTS: Final = 1_000_000
@@ -189,9 +191,12 @@ class EnvoyDataPlane:
 
     async def _replace_rejected(self) -> None:
         """Replace the parts that Envoy rejects even without patches, so that it accepts the others."""
+        # A bug may have interrupted a search.
+        is_unfinished = True
         while True:
-            await self._needs_search.wait()
-            self._needs_search = trio.Event()
+            if not (is_unfinished and self._rejections):
+                await self._needs_search.wait()
+            self._needs_search, is_unfinished = trio.Event(), False
             assert self._snapshot is not None
             assert self._unpatched is not None
             sent = self._isolation.apply(self._snapshot)
@@ -204,6 +209,8 @@ class EnvoyDataPlane:
                     self._set_resources(self._snapshot, self._translate(self._snapshot, self._engine.addresses))
             except (OSError, ConfigError) as error:
                 logger.warning("cannot find the part that Envoy rejects: %s", error)
+                if is_unfinished := isinstance(error, OSError):
+                    await trio.sleep(SEARCH_RETRY_DELAY)
 
     def _record_rejection(self, kind: str, reason: str) -> None:
         before = self._rejections.pop(kind, "")
