@@ -110,12 +110,18 @@ class Keystore:
 
         Cancellation: is delayed, or the next start could use older policies than those in force.
         """
-        failures = self.failures
+        failures, has_returned = self.failures, False
+
+        def run() -> None:
+            nonlocal has_returned
+            function()
+            has_returned = True
+
         with trio.move_on_after(2 * DISK_TIMEOUT, shield=True):
             if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
-                STATE_WRITES.submit("configuration", function)
+                STATE_WRITES.submit("configuration", run)
                 if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
-                    return self.failures == failures
+                    return has_returned and self.failures == failures
         self._record_failure("configuration", "the disk does not respond")
         return False
 

@@ -19,6 +19,8 @@ from meshd.units import MIB
 
 MAX_OUTPUT_BUFFER: Final = 1 * MIB
 """Bytes that wait for the reader of one stream, as in Docker's non-blocking log mode. Further lines are dropped."""
+LAST_LINE_TIMEOUT: Final = 0.5
+"""Seconds. On a busy machine, the thread may have to wait for a CPU."""
 
 
 class Output(io.RawIOBase):
@@ -54,6 +56,10 @@ class Output(io.RawIOBase):
         self._thread.submit("", self._drain)
         return len(data)
 
+    def join(self, timeout: float) -> None:
+        """Block until the buffer is written, at most for this time."""
+        self._thread.join(timeout)
+
     def _drain(self) -> None:
         while piece := self._take():
             # A closed pipe or a full disk leaves no place for a message.
@@ -72,6 +78,12 @@ class Output(io.RawIOBase):
             piece = buffer[:size]
             del buffer[:size]
         return piece
+
+
+def flush_log() -> None:
+    """Wait a moment for the last lines of standard error, before an exit that skips ``atexit``."""
+    if isinstance(output := getattr(sys.stderr, "buffer", None), Output):
+        output.join(LAST_LINE_TIMEOUT)
 
 
 def unblock_output() -> None:

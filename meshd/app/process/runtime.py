@@ -23,7 +23,7 @@ import attrs
 import trio
 
 from meshd.app.process import logs
-from meshd.app.process.output import unblock_output
+from meshd.app.process.output import flush_log, unblock_output
 from meshd.app.process.reload import ReloadCheck, serve_reloads, variable_digests
 from meshd.app.process.signals import (
     Effect,
@@ -267,8 +267,9 @@ async def _watch_signals(
                     logger.info("stopping", extra=extra)
                     stop.set()
                 case Effect.STOP | Effect.END:
-                    # After a second signal, the process must not wait for anything.
+                    # After a second signal, the process waits only for this line.
                     logger.warning("stopping at once", extra=extra)
+                    flush_log()
                     os._exit(128 + number)
 
 

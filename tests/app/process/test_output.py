@@ -94,3 +94,20 @@ async def test_a_stalled_state_directory_is_reported_and_recovers(threads, tmp_p
     assert await keystore.write(lambda: keystore.save_manifest(b"{}"))
     assert (keystore.problem, keystore.load_manifest()) == ("", b"{}")
     keystore.close()
+
+
+async def test_a_write_with_a_bug_has_failed(threads, tmp_path, expected_bugs):
+    """After a success, the poller would delete the parts of the stored configuration."""
+    keystore = Keystore.open(tmp_path / "state")
+    assert not await keystore.write(lambda: 1 / 0)
+    keystore.close()
+    await trio.testing.wait_all_tasks_blocked()
+    assert "ZeroDivisionError" in expected_bugs()
+
+
+@pytest.mark.slow
+def test_the_last_line_is_written_when_a_signal_ends_the_process():
+    without_waits = "from meshd.net import writes; writes.MAX_WRITE_WAIT = 0.0"
+    program = without_waits + PROGRAM.replace("range(300)", "range(0)").replace("SIGHUP", "SIGTRAP")
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=PATIENCE, check=False)
+    assert b"stopping at once" in result.stderr
