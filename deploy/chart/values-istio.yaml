@@ -8,6 +8,7 @@ meshConfig:
 control:
   caSecret: cacerts
   caSecretOptional: true
+  secretRbac: true
 
 gateway:
   name: istio-ingressgateway

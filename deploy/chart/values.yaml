@@ -98,6 +98,9 @@ control:
   caSecret: ""
   # Whether the control plane creates a root if that Secret does not exist at its start.
   caSecretOptional: false
+  # Whether a proxy gets the key of a credentialName only if its service account may list Secrets, as in Istio. The
+  # gateways of this chart need no Role.
+  secretRbac: false
   replicas: 2
   # The ID of a root whose key is lost. The control plane then creates a new CA (docs/kubernetes/state.md).
   abandonRoot: ""

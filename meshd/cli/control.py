@@ -342,6 +342,22 @@ class WebhookFlags(NamedTuple):
             "kubernetes:// and --proxy-image.",
         ),
     ] = True
+    secret_rbac: Annotated[
+        bool,
+        typer.Option(
+            "--secret-rbac",
+            help="As in Istio, give a proxy the keys in Secrets only if its service account may list the Secrets of its "
+            "namespace. This needs --store kubernetes://.",
+        ),
+    ] = False
+    secret_reader: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--secret-reader",
+            metavar="NAMESPACE/NAME",
+            help="A service account that needs no Role with --secret-rbac (repeatable).",
+        ),
+    ] = None
 
 
 class MeshFlags(NamedTuple):
@@ -494,7 +510,8 @@ def control(
         store=sources.store,
         registries=tuple(sources.registry or ()),
         **shared.other_flags(listeners),
-        **shared.other_flags(admission, "proxy_pull_secret"),
+        **shared.other_flags(admission, "proxy_pull_secret", "secret_reader"),
+        secret_readers=tuple(admission.secret_reader or ()),
         proxy_pull_secrets=tuple(admission.proxy_pull_secret or ()),
         **shared.other_flags(mesh, "mesh_config", "mesh_networks"),
         mesh=MeshFiles(mesh.mesh_config, mesh.mesh_networks),
@@ -508,6 +525,12 @@ def control(
         acme=acme.settings(),
         logging=shared.logging_of(log_format, log_level),
     )
+    if settings.secret_rbac and not str(settings.store).startswith("kubernetes:"):
+        raise typer.BadParameter("it needs --store kubernetes://", param_hint="--secret-rbac")
+    if settings.secret_readers and not settings.secret_rbac:
+        raise typer.BadParameter("it needs --secret-rbac", param_hint="--secret-reader")
+    if any(each.count("/") != 1 for each in settings.secret_readers):
+        raise typer.BadParameter("write NAMESPACE/NAME", param_hint="--secret-reader")
     if settings.acme is not None and str(settings.store).startswith("kubernetes:"):
         message = "a Kubernetes cluster has cert-manager for this: use its certificates with credentialName"
         raise typer.BadParameter(message, param_hint="--acme")

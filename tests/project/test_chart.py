@@ -413,9 +413,12 @@ def test_the_values_for_istio_give_its_names_in_its_namespace(monkeypatch, capfd
     monkeypatch.setattr(chart, "NAMESPACE", "istio-system")
     found = rendered(**values | {"meshConfig": {"trustDomain": "old"}})
     assert found["ConfigMap", "istio"]["data"] == {"mesh": "trustDomain: old\n"}
-    assert {"--trust-domain=old", "--ca-dir-optional"} <= set(pod_of(found, "meshd-control")["containers"][0]["args"])
+    flags = set(pod_of(found, "meshd-control")["containers"][0]["args"])
+    assert {"--trust-domain=old", "--ca-dir-optional", "--secret-rbac"} <= flags
+    assert "subjectaccessreviews" in str(found["ClusterRole", "meshd-control"])
     for name in ("istio-ingressgateway", "istio-egressgateway"):
         assert pod_of(found, name)["serviceAccountName"] == f"{name}-service-account"
+        assert f"--secret-reader=istio-system/{name}-service-account" in flags
         assert {"name": "http2", "port": 80, "targetPort": 8080} in found["Service", name]["spec"]["ports"]
         assert name in str(found["Role", "meshd-control"])
 

@@ -30,7 +30,10 @@ class Recompilation:
             published = self._publisher.mesh
             mesh = Mesh.of(self._pipeline.documents, jwks=published.jwks, home=published.home)
             self._mesh = attrs.evolve(mesh, ordered_certificates=published.ordered_certificates)
-        fresh = self._compiler.write(*self._compiler.compile(self._mesh, scope), scope)
+        halves = self._compiler.compile(self._mesh, scope)
+        if (access := self._pipeline._components.secret_access) is not None:
+            halves = [half and access._restrict(half, self._mesh, scope) for half in halves]
+        fresh = self._compiler.write(*halves, scope)
         if fresh.version != joined.version:
             only_published, only_fresh = _other_parts(joined, fresh), _other_parts(fresh, joined)
             raise AssertionError(f"{scope} gets {only_published}, but a new compiler gives {only_fresh}")

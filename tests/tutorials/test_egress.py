@@ -37,6 +37,11 @@ def originate(cluster, host, port, tls, **fields):
     cluster.put("DestinationRule", "originate", {"host": host, "trafficPolicy": policy, **fields})
 
 
+def allow_secrets(cluster, account):
+    cluster.create("create role secrets --resource=secret --verb=list")
+    cluster.create(f"create rolebinding secrets --role=secrets --serviceaccount=default:{account}")
+
+
 def through_gateway(cluster, gateway_api, mode, host, target):
     """Sends requests for a host through an egress gateway to ``target``. Returns its selector and namespace.
 
@@ -121,8 +126,7 @@ def test_tls_origination(cluster, gateway_api):
         return
     cluster.outside_service("outside/vault", "tcp", 443, MUTUAL_TLS_PORT)
     cluster.secret("client-credential", "client", ca="ca")
-    cluster.create("create role secrets --resource=secret --verb=list")
-    cluster.create("create rolebinding secrets --role=secrets --serviceaccount=default:curl")
+    allow_secrets(cluster, "curl")
     entry(cluster, VAULT, target=443)
     tls = {"mode": "MUTUAL", "credentialName": "client-credential", "sni": VAULT}
     originate(cluster, VAULT, 80, tls, workloadSelector={"matchLabels": {"app": "curl"}})
@@ -155,6 +159,8 @@ def test_tls_origination_at_a_gateway(cluster, gateway_api):
     passes(cluster, gateway, f"{SITE}/news", "200 OK", f"outbound|443||{SITE}")
 
     cluster.outside_service("outside/vault", "tcp", 443, MUTUAL_TLS_PORT)
+    if gateway_api:
+        allow_secrets(cluster, "out-istio")
     cluster.secret(f"{gateway[1]}/client-credential", "client", ca="ca")
     tls = {"mode": "MUTUAL", "credentialName": "client-credential", "sni": VAULT}
     cluster.put("DestinationRule", f"{gateway[1]}/vault", {"host": VAULT, "trafficPolicy": {"tls": tls}})

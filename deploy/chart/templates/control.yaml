@@ -96,6 +96,16 @@ spec:
         {{- with .Values.ingressNginxInternalClass }}
         - {{ printf "--ingress-nginx-internal-class=%s" . | quote }}
         {{- end }}
+        {{- if .Values.control.secretRbac }}
+        - --secret-rbac
+        {{- /* A Role in this namespace would also let the gateways read the key of the CA. */}}
+        {{- range $name, $values := include "meshd.gateways" . | fromJson }}
+        - --secret-reader={{ $.Release.Namespace }}/{{ $values.serviceAccount | default $name }}
+        {{- end }}
+        {{- if .Values.network }}
+        - --secret-reader={{ .Release.Namespace }}/meshd-eastwest
+        {{- end }}
+        {{- end }}
         {{- if .Values.ambientOnSidecars }}
         - --ambient-on-sidecars
         {{- end }}

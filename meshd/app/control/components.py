@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
@@ -14,8 +15,9 @@ import attrs
 
 from meshd.analysis.traffic.fields import ComparedParts, comparing_rules
 from meshd.app.control.ca import open_signing_authority, register_ca_metrics, rotation_steps
-from meshd.app.control.kubernetes.store import is_kubernetes
-from meshd.app.control.kubernetes.tokens import TokenReviewer
+from meshd.app.control.kubernetes.secret_access import SecretAccess
+from meshd.app.control.kubernetes.store import SCHEME, find_access, is_kubernetes
+from meshd.app.control.kubernetes.tokens import TokenReviewer, may_list_secrets
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
 from meshd.app.kubeconfig import read_kubeconfig
@@ -33,7 +35,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.secrets import acme_grants, find_secret, may_have_key
+from meshd.config.model.secrets import KeyAccess, acme_grants, find_secret, may_have_key
 from meshd.control import discovery
 from meshd.control.api.context import ApiContext, HealthChecks
 from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, OperatorAuthenticator, OperatorStore
@@ -100,6 +102,7 @@ class Components:
     services: ServiceMemory
     publisher: Publisher[Any, ProxyAttributes]
     api: ControlApi
+    secret_access: SecretAccess | None
     api_context: ApiContext
     secret: str = attrs.field(repr=False)
     """The join secret of this user's own proxies on this machine."""
@@ -220,7 +223,8 @@ def open_components(
     """
     ca = _open_ca(settings, state, deps, agreement)
     compiler = IncrementalCompiler()
-    publisher = Publisher(compiler.compile, compiler.write)
+    access = _open_secret_access(settings, deps, compiler) if settings.secret_rbac else None
+    publisher = Publisher(compiler.compile if access is None else access.compile, compiler.write)
     nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
     node_agents = _open_node_agents(settings, deps, ca, publisher, nodes)
     services = _open_services(nodes, node_agents.docker, publisher, callbacks, deps.wall_clock)
@@ -236,6 +240,10 @@ def open_components(
         services=services,
         registry=registry,
     )
+    if access is not None:
+        context = attrs.evolve(
+            context, secrets=_SecretFinder(publisher, access), check_secrets=partial(access.require, publisher)
+        )
     register_ca_metrics(registry, ca.authority, ca.issuer)
     on_trust = [ca.identity.renew, publisher.wake, callbacks.on_trust_changed]
 
@@ -270,7 +278,16 @@ def open_components(
         rotation=rotation,
         domains=_open_domains(settings, deps, ca.authority, notify),
         on_trust=on_trust,
+        secret_access=access,
     )
+
+
+def _open_secret_access(
+    settings: ControlSettings, deps: ProcessDependencies, compiler: IncrementalCompiler
+) -> SecretAccess:
+    cluster = partial(find_access, str(settings.store).removeprefix(SCHEME), os.environ)
+    review = partial(may_list_secrets, cluster, client_context(deps))
+    return SecretAccess(review, frozenset(settings.secret_readers), compiler.compile)
 
 
 def _whole_mesh(context: ApiContext, identity: ControlIdentity, deps: ProcessDependencies) -> WholeMesh:
@@ -392,6 +409,7 @@ class _SecretFinder:
     """A ``SecretLookup`` in the published mesh. A proxy may still run a configuration from before it lost a right."""
 
     publisher: Publisher[Any, ProxyAttributes]
+    access: SecretAccess | None = None
     _generation: int = attrs.field(default=0, init=False)
     _acme_grants: frozenset[tuple[str, str]] = attrs.field(default=frozenset(), init=False)
 
@@ -400,7 +418,8 @@ class _SecretFinder:
         if mesh is None:
             return None
         if mesh.ordered_certificates is None or not (secret := mesh.ordered_certificates.secrets.get(name)):
-            return find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
+            access = KeyAccess.ALL if self.access is None else self.access.of(mesh, scope)
+            return find_secret(mesh.secrets, scope, name, mesh.gateway_secrets, access)
         if self._generation != self.publisher.generation:
             self._generation = self.publisher.generation
             self._acme_grants = acme_grants(mesh.gateways, mesh.root_namespace, mesh.ordered_certificates.owners)

@@ -235,6 +235,7 @@ class ControlPlane:
         members = open_etcd_members(etcd_of(self.settings.store), deps) if is_etcd(self.settings.store) else None
         health = self._health = self._create_health(listeners.console, members)
         self._check_metrics = CheckMetrics(health, components)
+        access = components.secret_access
         tasks = (
             *self.extra_tasks,
             *components.tasks,
@@ -245,6 +246,7 @@ class ControlPlane:
             health.capture.run,
             *([members.run] if members is not None else ()),
             *([health.watch_shared_state] if self._shared is not None else ()),
+            *([partial(access.run, components.publisher, components.nodes)] if access is not None else ()),
             self._report_ready,
         )
         servers = tuple(self._servers(listeners, health))

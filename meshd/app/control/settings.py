@@ -97,6 +97,10 @@ class ControlSettings:
     """The revision of these sidecars."""
     deploy_gateways: bool = True
     """Whether the Gateways of a cluster get their own proxies. This also needs ``proxy_image``."""
+    secret_rbac: bool = False
+    """Whether a proxy gets private keys only if its service account may list Secrets."""
+    secret_readers: tuple[str, ...] = ()
+    """The service accounts, ``NAMESPACE/NAME``, that need no such right."""
     ambient_on_sidecars: bool = False
     """Whether to set the field of this name in MeshConfig."""
     ingress_nginx_class: str = ""

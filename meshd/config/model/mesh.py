@@ -39,6 +39,7 @@ from meshd.config.model.discovery.networks import Networks
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backend, Backends
 from meshd.config.model.gateway_api.conversion import translate
+from meshd.config.model.gateway_api.infrastructure import account, is_deployed
 from meshd.config.model.hosts import is_visible
 from meshd.config.model.mixer.rules import MIXER_POLICY_KINDS, Mixer
 from meshd.config.model.nginx.result import Conversion, NginxIngresses
@@ -173,6 +174,8 @@ class Mesh:
     """The Secrets by namespace and name, including ConfigMaps with CA certificates (``secrets.CONFIG_MAP_PREFIX``)."""
     gateway_secrets: frozenset[tuple[str, str]] = frozenset()
     """The namespaces of proxies, each with the name of a certificate in another namespace that they may use."""
+    gateway_accounts: frozenset[tuple[str, str]] = frozenset()
+    """The namespaces and service accounts of the proxies that are deployed for the Gateway API."""
     health_problems: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
     """The reason why a service has no endpoints although its workloads exist, by host and namespace."""
     workload_groups: Groups = attrs.field(factory=dict, repr=False)
@@ -252,6 +255,9 @@ class Mesh:
             proxy_configs=resources("ProxyConfig"),
             telemetries=resources("Telemetry"),
             gateway_secrets=translated.secrets | nginx.secrets,
+            gateway_accounts=frozenset(
+                (each.namespace, account(each)) for each in gateway_api.get("Gateway", ()) if is_deployed(each)
+            ),
             nginx=nginx.additions,
             secrets=ca_config_maps(kinds.get("ConfigMap", ()))
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},

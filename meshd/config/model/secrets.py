@@ -10,6 +10,7 @@ import base64
 import hashlib
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from enum import Enum
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -45,12 +46,29 @@ _SIGNATURE_SIZE: Final = 16
 """The first bytes of a binary value, from which ``pem_problem`` recognizes its format."""
 
 
-def may_have_key(namespace: str, service_account: str, name: str, granted: Collection[tuple[str, str]]) -> bool:
+class KeyAccess(Enum):
+    """Which of the keys for its namespace Kubernetes RBAC leaves to an identity."""
+
+    ALL = "all"
+    GATEWAY_API = "gateway-api"
+    """Those that Gateways of the Gateway API refer to."""
+    NONE = "none"
+
+
+def may_have_key(
+    namespace: str,
+    service_account: str,
+    name: str,
+    granted: Collection[tuple[str, str]],
+    access: KeyAccess = KeyAccess.ALL,
+) -> bool:
     """Whether an identity may have the private key or the password hashes of a secret.
 
     This is the only such decision. It takes only what a certificate proves, because a proxy declares its own kind,
     labels and name. ``granted`` is ``Mesh.gateway_secrets``, or ``acme_grants`` for an automatic certificate.
     """
+    if access is KeyAccess.NONE or (access is KeyAccess.GATEWAY_API and not name.startswith(CREDENTIAL)):
+        return False
     if name.startswith((ACME_CERTIFICATE, ACME_CHALLENGE)):
         host = name.removeprefix(ACME_CHALLENGE).removeprefix(ACME_CERTIFICATE)
         # Every Gateway and workload that names no namespace is in this one, so it does not show a common owner.
@@ -87,6 +105,7 @@ def find_secret(
     scope: ProxyAttributes,
     name: str,
     granted: Collection[tuple[str, str]] = (),
+    access: KeyAccess = KeyAccess.ALL,
 ) -> SecretResponse | None:
     """A secret by its name in a snapshot; None if it does not exist, or if the proxy may not have it.
 
@@ -97,8 +116,9 @@ def find_secret(
             ``kubernetes-gateway://NAMESPACE/NAME``, or ``configmap://NAMESPACE/NAME``, which all proxies may have.
             Names of files on the proxy's machine have no result here.
         granted: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
+        access: What Kubernetes RBAC allows.
     """
-    has_key = may_have_key(scope.namespace, scope.service_account, name, granted)
+    has_key = may_have_key(scope.namespace, scope.service_account, name, granted, access)
     if name.startswith(PASSWORD_PREFIXES):
         secret = secret_at(secrets, name, "") if has_key else None
         return None if secret is None else SecretResponse(name, version(secret), key=_password_file(secret, name))

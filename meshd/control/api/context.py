@@ -10,7 +10,7 @@ import trio
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.operator.credentials import OperatorAuthenticator
-from meshd.control.api.proxy.handlers import PollLimits, SecretLookup
+from meshd.control.api.proxy.handlers import PollLimits, SecretCheck, SecretLookup
 from meshd.control.api.requests import Refusal, Routes
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.issuer import AccountTokenReview, Issuer
@@ -117,6 +117,7 @@ class ApiContext:
 
     changer: ConfigurationChanger | None = None
     """Changes the configuration for operators."""
+    check_secrets: SecretCheck | None = None
     review: AccountTokenReview | None = None
     """Finds the owner of a service account token. None: no such tokens are accepted."""
     counters: SharedQuotas = attrs.field(factory=lambda: SharedQuotas(None, lambda: 0.0))

@@ -98,6 +98,7 @@ class ControlApi:
             epoch=context.epoch,
             bundle_version=context.authority.version_for,
             secrets=context.secrets,
+            check_secrets=context.check_secrets,
             limits=context.limits.polls,
             refusal=context.refusal,
             record=context.record,

@@ -31,6 +31,7 @@ With a token for the API server itself, its receiver could act in the cluster.
 LIMITS = Limits(answer=5 * SECONDS, total=10 * SECONDS, body=1024 * 1024)
 """A review must end before the node agent gives up after 15 s."""
 TOKEN_REVIEWS_PATH = "apis/authentication.k8s.io/v1/tokenreviews"  # noqa: S105 - not a secret
+ACCESS_REVIEWS_PATH = "apis/authorization.k8s.io/v1/subjectaccessreviews"
 SERVICE_ACCOUNT_PREFIX = "system:serviceaccount:"
 POD, NODE = "authentication.kubernetes.io/pod-name", "authentication.kubernetes.io/node-name"
 
@@ -54,6 +55,8 @@ class _Status:
     user: _User = _User()
     audiences: tuple[str, ...] = ()
     error: str = ""
+    allowed: bool = False
+    """The result of a SubjectAccessReview."""
 
 
 @attrs.frozen
@@ -116,6 +119,22 @@ class _ReviewClient:
             raise Refusal(
                 503, "no_kubernetes", f"the request to Kubernetes failed: {error}", retry_after=5 * SECONDS
             ) from error
+
+
+async def may_list_secrets(
+    access: Callable[[], KubeAccess], context: ClientContext, namespace: str, account: str
+) -> bool:
+    """Whether a service account may list the Secrets of its namespace. As in Istio, its groups do not count.
+
+    Raises:
+        Refusal: Kubernetes does not respond now.
+    """
+    spec = {
+        "user": f"{SERVICE_ACCOUNT_PREFIX}{namespace}:{account}",
+        "resourceAttributes": {"namespace": namespace, "verb": "list", "resource": "secrets"},
+    }
+    body = json.dumps({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec}).encode()
+    return (await _ReviewClient(access, context).fetch_json(_Review, ACCESS_REVIEWS_PATH, body)).status.allowed
 
 
 @attrs.frozen(eq=False)

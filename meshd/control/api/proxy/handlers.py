@@ -7,7 +7,7 @@ only the parts of its own last versions, and only the secrets that its present c
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 from urllib.parse import unquote
@@ -74,6 +74,8 @@ BYTES_CONTENT_TYPE = (b"content-type", b"application/octet-stream")
 
 SecretLookup = Callable[[ProxyAttributes, str], SecretResponse | None]
 """Returns a secret for a scope; None if there is none."""
+SecretCheck = Callable[[ProxyAttributes, Sequence[str]], Awaitable[None]]
+"""Raises Refusal unless Kubernetes RBAC lets a scope have these secrets."""
 
 
 @attrs.frozen
@@ -141,6 +143,7 @@ class ProxyApi:
     _limits: PollLimits
     _refusal: Callable[[Workload], str] = lambda _workload: ""
     _record: Callable[..., None] = lambda _event, **_fields: None
+    _check_secrets: SecretCheck | None = None
     _calls: Callable[[], bytes] = bytes
     """Returns the value of ``CALLS_HEADER``, b"" for none. ``ApiContext`` describes the fields above."""
     broadcasts: ProxyRequests = attrs.field(factory=ProxyRequests, init=False)
@@ -314,12 +317,17 @@ class ProxyApi:
     async def secret(self, request: Request) -> Response:
         """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
         name = unquote(request.path.removeprefix("/v1/secrets/"))
+        if self._check_secrets is not None:
+            await self._check_secrets(self.node_of(request).scope, (name,))
         return uncached_response(self._written_secret(self.node_of(request), name))
 
     async def secrets(self, request: Request) -> Response:
         """``POST /v1/secrets``: the first of several such secrets that fit into a response, each on its own line."""
         node = self.node_of(request)
-        lines = (self._written_secret(node, name) + b"\n" for name in read(SecretsRequest, request.body).names)
+        names = read(SecretsRequest, request.body).names
+        if self._check_secrets is not None:
+            await self._check_secrets(node.scope, names)
+        lines = (self._written_secret(node, name) + b"\n" for name in names)
         batches = split_by_size(lines, len, MAX_SECRET_BATCH_SIZE)
         return Response(200, b"".join(next(batches, [])), (LINES_CONTENT_TYPE, NO_STORE))
 
