@@ -21,6 +21,7 @@ from meshd.config.model.secrets import CA_SUFFIX, KeyAccess, may_have_key
 from meshd.control.api.requests import Refusal
 from meshd.control.publisher import Halves, Publisher
 from meshd.control.registry.proxies import Nodes
+from meshd.net.owners import run_job
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 from meshd.units import SECONDS
 
@@ -126,7 +127,7 @@ class SecretAccess:
             while True:
                 self._added = trio.Event()
                 while self._new:
-                    review_nursery.start_soon(self._follow, self._new.pop(), publisher, nodes)
+                    review_nursery.start_soon(run_job, self._follow, self._new.pop(), publisher, nodes)
                 await self._added.wait()
 
     async def _follow(self, account: Account, publisher: Publisher[Any, ProxyAttributes], nodes: Nodes) -> None:
