@@ -11,6 +11,7 @@ from typing import Any
 import attrs
 
 from meshd.app.limits import FIELDS_WITH_FLAG, GATEWAY, SERVER_ONLY_FIELDS, SIDECAR, Limits
+from meshd.config.compiler.copies import CopyLimits
 from meshd.config.documents.directory import DirectoryLimits
 from meshd.config.validation.cost import ResourceLimits
 from meshd.config.yaml import parser
@@ -143,6 +144,10 @@ Several resources can share a host, a listener or a cluster. If it exceeds 16 Mi
 After 64 MiB of large hosts in one proxy, this limit is 128 KiB; the same holds for listeners and clusters.
 """
 
+COPIES = """
+Each port and matched host of a Service or ServiceEntry gets a copy of its subsets and routes. `MD0173` reports too many.
+"""
+
 
 GRAPH = """
 ## Service graph
@@ -225,5 +230,6 @@ def page() -> str:
         + DETAILS
         + fixed(FILES, parser.Limits, DirectoryLimits)
         + fixed(RESOURCES, ResourceLimits)
+        + fixed(COPIES, CopyLimits)
         + fixed(GRAPH, GraphLimits)
     )

@@ -626,6 +626,8 @@ def with_routes(
     # A rule that was read again without changes has the same routes.
     changed = [(old, new) for old, new in replacements if old != new]
     for old, new in changed:
+        if any(view.refuses_routes(rule, service) for rule in (old, new) for service in view.services.values()):
+            return None
         # If a rule has no routes, another one or none serves its hosts, which may differ by port.
         has_port = _matches_port(old) or _matches_port(new)
         if has_port or bool(view.routes(old, LEGACY_PORT)) != bool(view.routes(new, LEGACY_PORT)):

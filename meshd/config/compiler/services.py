@@ -11,6 +11,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.http import with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP
 from meshd.config.compiler.routes.hosts import egress_cluster, service_host
@@ -45,7 +46,11 @@ class ConnectionRules:
     def find(self, service: Service, port: Port) -> tuple[BoundVirtualService, ...]:
         """Those for a service, in their order."""
         positions = sorted(set(self._positions.overlapping(service.host))) if self._rules else ()
-        return tuple(self._view.bind(self._rules[index].rule, port.number) for index in positions)
+        bound = (self._view.bind(self._rules[index].rule, port.number) for index in positions)
+        return tuple(
+            attrs.evolve(each, refusal=TOO_MANY_ROUTES) if self._view.refuses_routes(each.rule, service) else each
+            for each in bound
+        )
 
 
 def has_waypoint(view: ProxyView, service: Service) -> bool:

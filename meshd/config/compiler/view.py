@@ -25,6 +25,13 @@ from meshd.config.compiler.clusters import (
     rules_of,
     uses_locality,
 )
+from meshd.config.compiler.copies import (
+    RouteCount,
+    count_routes,
+    has_too_many_routes,
+    has_too_many_subsets,
+    needs_copies,
+)
 from meshd.config.compiler.dataflow import MeshDataflow, backends_of, members_where
 from meshd.config.compiler.endpoints import (
     UNREADY_ENDPOINTS_SINCE,
@@ -243,7 +250,10 @@ class ProxyView:
     """Set if the outbound side is compiled for several proxies at once; ``scope`` is then their common part."""
     external_hosts: list[VirtualHost] | None = attrs.field(default=None, init=False)
     """The result of ``external_virtual_hosts``."""
-    _destination_rules: dict[str, tuple[NamedResource[DestinationRule], ...]] = attrs.field(factory=dict, init=False)
+    _route_counts: dict[NamedResource[VirtualService], RouteCount] = attrs.field(factory=dict, init=False)
+    _destination_rules: dict[tuple[str, int], tuple[NamedResource[DestinationRule], ...]] = attrs.field(
+        factory=dict, init=False
+    )
     _localities: dict[str, tuple[tuple[str, ProxyLocalitySettings], ...]] = attrs.field(factory=dict, init=False)
     _plaintext_reasons: dict[str, str] = attrs.field(factory=dict, init=False)
 
@@ -431,13 +441,26 @@ class ProxyView:
         """A VirtualService's routes for one port."""
         return self.flow.call(compile_routes, rule, self.match_context(rule, port, gateway), self.destinations(rule))
 
+    def refuses_routes(self, rule: NamedResource[VirtualService], service: Service) -> bool:
+        """Whether a service would get too many copies of the routes of a VirtualService."""
+        if rule.gateway_api or not needs_copies(service):
+            return False
+        count = self._route_counts.get(rule)
+        if count is None:
+            count = self._route_counts[rule] = count_routes(rule)
+        return has_too_many_routes(service, count)
+
     def destination_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
-        """The DestinationRules for a service."""
-        merged = self._destination_rules.get(service.host)
+        """The DestinationRules for a service, without their subsets if these are too many."""
+        # A listener of a Sidecar may import only one of the ports.
+        key = (service.host, len(service.ports))
+        merged = self._destination_rules.get(key)
         if merged is None:
             rules = self.flow.call(DestinationRules, self.mesh)
             merged = rules.find(service, self.scope.namespace, self.scope.labels)
-            self._destination_rules[service.host] = merged
+            if has_too_many_subsets(service, merged):
+                merged = tuple(attrs.evolve(each, resource=attrs.evolve(each.resource, subsets=())) for each in merged)
+            self._destination_rules[key] = merged
         return merged
 
     def inbound_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:

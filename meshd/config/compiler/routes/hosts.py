@@ -18,6 +18,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
@@ -30,6 +31,7 @@ from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
 from meshd.protocol.snapshot.route import (
     DirectResponse,
     Forward,
+    Origin,
     Route,
     RouteMatch,
     RouteTable,
@@ -181,15 +183,18 @@ class _EgressHosts:
             served = [service for service in services if _may_be_http_at(service, number)]
             if not served and (number != LEGACY_PORT or not unknown):
                 continue
-            routes = view.routes(visible.rule, number)
-            if not routes:
-                continue
-            for host in unknown:
+            rule = visible.rule
+            refused = {each.host for each in served if rule.resource.http and view.refuses_routes(rule, each)}
+            refusal = (_refusal(str(rule)),) if refused else ()
+            needs_routes = number == LEGACY_PORT or not refused or any(each.host not in refused for each in served)
+            routes = view.routes(rule, number) if needs_routes else refusal
+            for host in unknown if routes else ():
                 yield view.flow.call(_unknown_host, host, number, view.scope.namespace, routes)
             for service in served:
-                if service.host not in taken:
+                own_routes = refusal if service.host in refused else routes
+                if own_routes and service.host not in taken:
                     taken.add(service.host)
-                    yield _service_host(view, service, number, routes)
+                    yield _service_host(view, service, number, own_routes)
         for service in on_port.services.values():
             if service.host not in taken and _may_be_http_at(service, number) and service.host not in view.aliases:
                 yield _service_host(view, service, number, ())
@@ -221,6 +226,10 @@ class _EgressHosts:
     def _most_specific(self, host: str) -> VisibleVirtualService | None:
         """The VirtualService with the most specific host for a service; if there are several, the first one."""
         return next(iter(self._index.first(host.lower())), None)
+
+
+def _refusal(resource: str) -> Route:
+    return Route("", RouteMatch(), DirectResponse(503, reason=TOO_MANY_ROUTES), origin=Origin(resource, 0, -1))
 
 
 def _may_be_http_at(service: Service, number: int) -> bool:

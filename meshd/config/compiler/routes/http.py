@@ -272,6 +272,8 @@ class BoundVirtualService:
     rule: NamedResource[VirtualService]
     match_context: MatchContext
     destinations: Destinations
+    refusal: str = ""
+    """Why a sidecar closes the connections instead of applying the tls and tcp rules."""
 
     def host(self, destination: Destination) -> str:
         """The full host name of a destination."""

@@ -63,6 +63,10 @@ def tls_chains(
     """
     chains: dict[FilterChainMatch, FilterChain] = {}
     for bound in rules:
+        if bound.refusal:
+            chain_match = connection_match(sni_hosts, ranges)
+            chains.setdefault(chain_match, FilterChain(cluster, chain_match, tcp=TcpProxy.to("", bound.refusal)))
+            break
         for match, proxy in tls_routes(bound):
             chain_match = connection_match(match.sniHosts, match.destinationSubnets or ranges)
             chains.setdefault(chain_match, FilterChain(f"{cluster}-tls-{len(chains)}", chain_match, tcp=proxy))
@@ -78,6 +82,8 @@ def tcp_chains(
     chains: dict[FilterChainMatch, FilterChain] = {}
     any_address = connection_match((), ranges)
     for bound in rules:
+        if bound.refusal:
+            return (*chains.values(), FilterChain(cluster, any_address, tcp=TcpProxy.to("", bound.refusal)))
         for index, tcp in enumerate(bound.rule.resource.tcp):
             matches = [match for match in tcp.match if _applies(bound, match)]
             if not tcp.route or (tcp.match and not matches):

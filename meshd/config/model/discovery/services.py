@@ -251,6 +251,8 @@ class Service:
     """Its addresses in each cluster that has it, if this is not only the control plane's cluster."""
     port_addresses: tuple[tuple[int, tuple[str, ...]], ...] = ()
     """The addresses of each port; () if all ports have all addresses."""
+    entry_hosts: tuple[str, ...] = ()
+    """All hosts of its ServiceEntry, if there are several."""
 
     def addresses_in(self, cluster: str) -> tuple[str, ...]:
         """The addresses that a cluster has assigned."""
@@ -392,6 +394,7 @@ def from_service_entry(
             subject_alt_names=spec.subjectAltNames,
             selector=selector,
             registry=False,
+            entry_hosts=spec.hosts if len(spec.hosts) > 1 else (),
             age_key=(document.age_key[0], host, document.namespace),
             translates_ports=NO_PORT_TRANSLATION not in document.labels,
             distribution=traffic_distribution("", document.annotations, namespace_annotations),

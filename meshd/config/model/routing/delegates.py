@@ -48,7 +48,7 @@ _MAP_CONDITIONS = ("headers", "withoutHeaders", "queryParams")
 def merge_delegates(rules: Sequence[Rule], lists: ListMapper) -> tuple[Rule, ...]:
     """The VirtualServices with hosts, with the routes of their delegates, in the same order."""
     delegates = dict(filter(None, lists.map("delegates", _delegate_by_name, rules)))
-    return tuple(filter(None, lists.map("merged delegates", _merge_virtual_service, rules, delegates)))
+    return tuple(filter(None, lists.map("merged delegates", merge_virtual_service, rules, delegates)))
 
 
 def _delegate_by_name(rule: Rule) -> tuple[tuple[str, str], Rule] | None:
@@ -60,7 +60,8 @@ def is_root(rule: VirtualService) -> bool:
     return any(route.delegate is not None for route in rule.http)
 
 
-def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -> Rule | None:
+def merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -> Rule | None:
+    """One VirtualService with the routes of its delegates; None if it is a delegate itself."""
     if not root.resource.hosts:
         return None
     if not is_root(root.resource):
