@@ -52,12 +52,16 @@ class WriteThread:
 
     def submit(self, key: Hashable, write: Callable[[], object]) -> None:
         """Run a function that handles its ``OSError``. It replaces a waiting one with the same key, which bounds memory."""
-        if not self.enabled or not self._start():
+        if not self.enabled or not self._enqueue(key, write):
             write()
-            return
+
+    def _enqueue(self, key: Hashable, write: Callable[[], object]) -> bool:
         with suppress(RuntimeError):
             self._token = trio.lowlevel.current_trio_token()
         with self._condition:
+            # Under the same lock, because after ``close`` a thread ends as soon as it finds no work.
+            if not self._start():
+                return False
             self._pending[key] = write
             self._condition.notify_all()
             if self.is_idle:
@@ -66,6 +70,7 @@ class WriteThread:
                 self.join(budget)
                 self._budget_at = perf_counter()
                 self._budget = max(0.0, budget - (self._budget_at - now))
+        return True
 
     def join(self, timeout: float = EXIT_TIMEOUT) -> None:
         """Block until the thread is idle, at most for this time."""
@@ -90,7 +95,7 @@ class WriteThread:
 
     def _start(self) -> bool:
         # At the limit for threads, a write that may block is better than none.
-        with self._condition, suppress(RuntimeError):
+        with suppress(RuntimeError):
             if not self._is_started:
                 threading.Thread(target=self._run, name="writes", daemon=True).start()
                 self._is_started = True

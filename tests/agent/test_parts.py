@@ -83,10 +83,9 @@ async def test_a_download_keeps_its_progress(start, launch, asked, fault, autoju
             return False
         if fault == "status":
             await respond(stream, refusal_response(Refusal(503, "not_ready", "not now")))
-        elif fault == "abort":
-            stream.abort(OSError())
         else:
-            await trio.sleep(70)
+            await trio.sleep(70 if fault == "hang" else 0)
+            stream.abort(OSError())
         return True
 
     control.interfere = fail_each_third

@@ -96,6 +96,15 @@ async def test_a_stalled_state_directory_is_reported_and_recovers(threads, tmp_p
     keystore.close()
 
 
+def test_no_write_after_the_close_is_lost(threads):
+    thread, written = WriteThread(), []
+    thread.close()
+    for number in range(100):
+        thread.submit("key", lambda: written.append(1))
+        thread.join(PATIENCE)
+        assert len(written) == number + 1
+
+
 async def test_a_write_with_a_bug_has_failed(threads, tmp_path, expected_bugs):
     """After a success, the poller would delete the parts of the stored configuration."""
     keystore = Keystore.open(tmp_path / "state")
