@@ -273,7 +273,9 @@ def matches_pod_of_proxy(typed: str, node: str, namespace: str) -> bool:
     return port.isdigit() and any(matches_pod_name(typed, pod, namespace) for pod in pods)
 
 
-def matches_workload_name(typed: str, name: str, namespace: str, *others: str, service_account: str = "") -> bool:
+def matches_workload_name(
+    typed: str, name: str, namespace: str, *others: str, service_account: str = "", by_pod: bool = True
+) -> bool:
     """Whether a name means this workload.
 
     Args:
@@ -284,10 +286,11 @@ def matches_workload_name(typed: str, name: str, namespace: str, *others: str, s
         namespace: Its namespace.
         others: Its other names, such as the name in ``meshd proxy-status``.
         service_account: Its service account. `meshd describe` prints it after the other name.
+        by_pod: Whether the pod counts. Outside Kubernetes this is the machine, which may have the name of a service.
     """
     if (identity := without_spiffe(typed)) != typed:
         return identity == f"{namespace}/{service_account}"
-    if any(matches_pod_of_proxy(typed, each, namespace) for each in (name, *others)):
+    if by_pod and any(matches_pod_of_proxy(typed, each, namespace) for each in (name, *others)):
         return True
     prefix, slash, bare = typed.rpartition("/")
     bare = bare.partition(".svc.")[0].removesuffix(f".{namespace}")

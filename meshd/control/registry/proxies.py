@@ -403,7 +403,7 @@ class Nodes:
     def may_return(self, name: str) -> bool:
         """Whether a proxy with this name is not connected, but has not been silent for long enough to be removed."""
         now, ttl = trio.current_time(), self.limits.ttl
-        return any(node.is_named(name) and absence_reason(node, now, ttl) for node in self._nodes.values())
+        return any(node.is_named(name, by_pod=True) and absence_reason(node, now, ttl) for node in self._nodes.values())
 
     def statistics(self) -> dict[str, int]:
         """Return the number of registered proxies, and of those that were removed because they stopped renewing."""

@@ -126,14 +126,15 @@ class Node:
         """The name, namespace and service account, with which each row about a proxy begins."""
         return self.key.name, self.workload.namespace, self.workload.service_account
 
-    def is_named(self, name: str) -> bool:
+    def is_named(self, name: str, *, by_pod: bool = False) -> bool:
         """Whether an operator means this proxy, see ``matches_workload_name``. The names of Compose also count."""
         workload = self.workload
         names = (workload.name, workload.namespace, self.key.name, workload.registration.service)
         # Compose allows "_" in names. The name of a container follows that of its service.
         dashed, container = name.replace("_", "-"), self.key.name.partition(".")[2]
         return any(
-            matches_workload_name(each, *names, service_account=workload.service_account) for each in {name, dashed}
+            matches_workload_name(each, *names, service_account=workload.service_account, by_pod=by_pod)
+            for each in {name, dashed}
         ) or bool(workload.registration.ports and container.startswith(f"{dashed}."))
 
     def compare_version(self, version: str, now: float) -> None:
@@ -359,3 +360,9 @@ def duplicate_name_findings(nodes: Iterable[Node]) -> tuple[Finding, ...]:
         )
         for node in nodes
     )
+
+
+def named_nodes(name: str, nodes: Iterable[Node]) -> list[Node]:
+    """The proxies that an operator means. A pod or machine counts only if no workload has the name."""
+    found = [node for node in nodes if node.is_named(name, by_pod=True)]
+    return [node for node in found if node.is_named(name)] or found

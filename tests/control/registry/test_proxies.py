@@ -19,6 +19,7 @@ from meshd.control.registry.status import (
     NodeKey,
     absent_agents,
     duplicate_name_findings,
+    named_nodes,
     starting_proxies,
 )
 from meshd.control.sources.sidecars.sites import PublishedSites
@@ -42,6 +43,9 @@ async def test_a_container_has_the_names_of_compose(nodes: Nodes) -> None:
     names = ("web_app", "store-web_app-1", "store-web_app-10", "store", "vm7")
     assert list(filter(container.is_named, names)) == ["web_app", "store-web_app-1"]
     assert not register(nodes, "reviews.vm7.15006").is_named("vm7")
+    assert len(named_nodes("vm7", nodes)) == 2
+    namesake = register(nodes, "vm7.other.15006")
+    assert named_nodes("vm7", nodes) == [namesake]
 
 
 async def test_a_public_host_without_https_is_logged_once(nursery, autojump_clock, caplog) -> None:

@@ -44,9 +44,11 @@ class CertificateOwner:
         forms = (form for node in nodes for form in (node, f"{node}.{self.namespace}", f"{self.namespace}/{node}"))
         return name in forms
 
-    def is_named(self, name: str) -> bool:
+    def is_named(self, name: str, *, by_pod: bool = False) -> bool:
         """Whether the name, or its beginning, means this proxy."""
-        return matches_workload_name(name, self.node, self.namespace, service_account=self.service_account)
+        return matches_workload_name(
+            name, self.node, self.namespace, service_account=self.service_account, by_pod=by_pod
+        )
 
 
 def find_node(name: str, owners: Iterable[CertificateOwner], banned: Iterable[str]) -> str:
@@ -72,6 +74,7 @@ def find_node(name: str, owners: Iterable[CertificateOwner], banned: Iterable[st
         nodes = {node_names(each.node, each.identity)[-1] for each in named}
     nodes = nodes or {each.node for each in owners if each.is_named(name)}
     nodes = nodes or {each for each in banned if name.startswith(f"{each}.") or name.endswith(f"/{each}")}
+    nodes = nodes or {each.node for each in owners if each.is_named(name, by_pod=True)}
     if len(nodes) > 1:
         more = ", ..." if len(nodes) > MAX_LISTED_PROXIES else ""
         raise ConfigError(

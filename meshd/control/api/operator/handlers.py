@@ -23,6 +23,7 @@ from meshd.control.registry.status import (
     Node,
     absent_agents,
     ejection_counts,
+    named_nodes,
     starting_proxies,
     stuck_proxies,
 )
@@ -110,7 +111,7 @@ def find_proxy(context: ApiContext, wanted: str) -> Node:
     starts = (f"{wanted}.", wanted) if wanted else ()
     matches = next(filter(None, ([name for name in nodes if name.startswith(start)] for start in starts)), [])
     matches = (
-        [wanted] if wanted in nodes else matches or [name for name, node in nodes.items() if node.is_named(wanted)]
+        [wanted] if wanted in nodes else matches or [node.full_name for node in named_nodes(wanted, nodes.values())]
     )
     matches = [node.full_name for node in _preferred_pods(wanted, [nodes[name] for name in matches])]
     if len(matches) == 1:

@@ -22,7 +22,7 @@ from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.proxy.handlers import Header, ProxyApi
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
-from meshd.control.registry.status import Node, NodeKey
+from meshd.control.registry.status import Node, NodeKey, named_nodes
 from meshd.protocol.messages.admin import PageResult
 from meshd.protocol.messages.proxy import RECALL_HEADER, TAP_HEADER, read, write
 from meshd.protocol.messages.recorder import (
@@ -215,8 +215,9 @@ class RecordedRequestWatch:
 
     def _select(self, names: tuple[str, ...]) -> list[Node]:
         nodes = self._context.nodes.local_and_remote
-        for name in names:
-            if not any(node.is_named(name) for node in nodes):
+        selected = {name: {node.key for node in named_nodes(name, nodes)} for name in names}
+        for name, keys in selected.items():
+            if not keys:
                 workloads = sorted({f"{node.workload.namespace}/{node.workload.name}" for node in nodes})
                 more = ", ..." if len(workloads) > MAX_LISTED_WORKLOADS else ""
                 hint = (
@@ -225,7 +226,9 @@ class RecordedRequestWatch:
                     else "no proxy is registered"
                 )
                 raise Refusal(400, "no_proxy", f"there is no proxy with the name {name[:80]!r}; {hint}")
-        return [node for node in self._context.nodes if not names or any(node.is_named(name) for name in names)]
+        return [
+            node for node in self._context.nodes if not names or any(node.key in keys for keys in selected.values())
+        ]
 
     def _audit(self, caller: str, message: TapRequest) -> None:
         """Record the access in the audit log before it happens, but not for every repetition.
