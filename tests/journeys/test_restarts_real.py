@@ -150,7 +150,7 @@ def test_a_policy_stays_in_force_while_its_file_is_invalid(tmp_path: Path, last_
         disturb(last_part, [control, gateway], lambda: [text_or_status(f"{url}/{path}") for path in "ba"] == expected)
 
 
-@state("intermediate CA from Vault")
+@state("intermediate CA")
 def test_certificates_are_issued_while_vault_is_sealed(tmp_path: Path, last_part: LastPart) -> None:
     (tmp_path / "token").write_text("hvs.given\n")
     with ThreadedServer(VaultHandler) as server:

@@ -43,7 +43,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "Vault": "vault*",
         "Node attestation": "node-* docker-nodes",
         "High availability": "state-*",
-        "Kubernetes": "webhook* proxy-* envoy-image capture revision deploy-gateways ingress-nginx-*",
+        "Kubernetes": "webhook* proxy-* envoy-image capture revision deploy-gateways secret-* ingress-nginx-*",
         **_ACME,
     },
     "agent": {
