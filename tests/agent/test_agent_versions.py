@@ -42,8 +42,11 @@ def give(control: RunningControl, encoded: Encoded) -> None:
             )
         if path != b"/v1/parts":
             return False
-        asked = await receive_body(stream)
-        lines = b"".join(encoded.parts[name] + b"\n" for name in json.loads(asked)["digests"])
+        asked = json.loads(await receive_body(stream))["digests"]
+        if not encoded.parts.keys() >= set(asked):
+            # They belong to the configuration of the real control plane.
+            return await at_path("/v1/parts", fixed_response(500, b""))(stream)
+        lines = b"".join(encoded.parts[name] + b"\n" for name in asked)
         return await at_path("/v1/parts", fixed_response(200, lines))(stream)
 
     control.interfere = interfere

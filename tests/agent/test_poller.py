@@ -50,6 +50,11 @@ async def without_end(stream: ServerStream) -> None:
         await stream.send(b" " * 60_000)
 
 
+async def declare_too_much(stream: ServerStream) -> None:
+    await stream.respond(ResponseHead(200, length=10**12), b"", end=False)
+    await trio.sleep_forever()
+
+
 async def hang(stream: ServerStream) -> None:
     await trio.sleep_forever()
 
@@ -68,7 +73,7 @@ GARBAGE = {
     "one byte a second": drip,
     "no end": without_end,
     "no answer": hang,
-    "a size that is declared too large": fixed_response(200, b"", length=10**12),
+    "a size that is declared too large": declare_too_much,
     "unchanged, but not from what we have": fixed_response(304, etag='"' + "0" * 64 + '"'),
     "an error": fixed_response(500, b"oops"),
     "an error in the protocol's form": fixed_response(503, json.dumps({"code": "x", "message": "y"}).encode()),

@@ -136,6 +136,7 @@ def test_daily_commands_with_a_real_sidecar(tmp_path, monkeypatch, workers):
     with application(text="orders 3\n") as server, running_control(tmp_path, config=POLICIES):
         port = server.server_address[1]
         monkeypatch.setenv("POD_IP", "127.0.0.2")
+        monkeypatch.setenv("COLUMNS", "300")
         monkeypatch.setenv(SECURE_PORT, secure := str(free_port()))
         flags = f"""sidecar --service web --upstream 127.0.0.1:{port} --workers {workers} --app-metrics {port}/metrics
         --inbound 127.0.0.1:0 --outbound 127.0.0.1:0 --admin 127.0.0.1:0 --health off --stats 127.0.0.1:{free_port()}

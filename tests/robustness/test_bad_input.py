@@ -173,8 +173,9 @@ def test_a_store_that_goes_away(home: Path, control: Program, url: str) -> None:
     told(control, before, r"store: error MD0007: cannot be read: there is no such file or directory")
     time.sleep(1.0)
     assert get(url) == "good", "what cannot be seen was not deleted"
+    # In this order, because the control plane reads a new store at once, and could see the file empty.
+    (home / "away" / "good.yaml").write_text(GOOD.replace("TEXT", "back"))
     (home / "away").rename(home / "store")
-    (home / "store" / "good.yaml").write_text(GOOD.replace("TEXT", "back"))
     until(lambda: get(url) == "back", "the store is not looked at again")
     (home / "store" / "good.yaml").write_text(GOOD.replace("TEXT", "good"))
     until(lambda: get(url) == "good", "the store is not looked at again")
