@@ -43,7 +43,7 @@ async def wait_for_data(poller: EdgePoller, *, is_busy: bool = False) -> None:
     ours, theirs = socket.socketpair()
     woken = trio.Event()
     with ours, theirs:
-        poller.register(ours, lambda flags: woken.set() if flags & READABLE else None)
+        poller.register(ours, lambda flags: bool(woken.set() if flags & READABLE else None))
         threading.Timer(0.01, theirs.send, [b"x"]).start()
         while is_busy and not woken.is_set():
             await trio.lowlevel.checkpoint()
