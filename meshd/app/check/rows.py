@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import Any
 
 from meshd.certs.spiffe.svid import utc_text
-from meshd.config.model.hosts import matches_workload_name
+from meshd.config.model.hosts import matches_workload_name, select_proxies
 from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import LaggingNode, NodesResponse, NodeStatus
 
@@ -55,10 +55,8 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
     # A proxy that returned with another identity has two rows.
     silent = sorted(answer.silent, key=lambda each: (each.node.namespace, each.node.name))
     proxies = [*((node, 0.0) for node in answer.nodes), *((each.node, each.since) for each in silent)]
-    for name in names:
-        if not any(_has_name(node, name) for node, _ in proxies):
-            raise MeshdError(f"there is no proxy {name!r}; `meshd proxy-status` without a name shows all proxies")
-    return [row(node, since) for node, since in proxies if not names or any(_has_name(node, name) for name in names)]
+    named = {node for name in names for node in _named_nodes(name, [node for node, _ in proxies])}
+    return [row(node, since) for node, since in proxies if not names or node in named]
 
 
 def _last_request_text(node: NodeStatus, since: float) -> str:
@@ -66,9 +64,14 @@ def _last_request_text(node: NodeStatus, since: float) -> str:
     return f"no request since {_format_time(since)}{'' if node.last_seen else ', when the control plane started'}"
 
 
-def _has_name(node: NodeStatus, name: str) -> bool:
-    names = (node.name, node.namespace, node.name, node.service)
-    return matches_workload_name(name, *names, service_account=node.service_account)
+def _named_nodes(name: str, nodes: list[NodeStatus]) -> list[NodeStatus]:
+    def has_name(node: NodeStatus, *, by_pod: bool) -> bool:
+        names = (node.name, node.namespace, node.name, node.service)
+        return matches_workload_name(name, *names, service_account=node.service_account, by_pod=by_pod)
+
+    if found := select_proxies(nodes, has_name):
+        return found
+    raise MeshdError(f"there is no proxy {name!r}; `meshd proxy-status` without a name shows all proxies")
 
 
 def _row(node: NodeStatus, behind: LaggingNode | None, problem: str) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlencode
@@ -22,7 +23,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
 from meshd.cli.clients.runner import map_concurrently
-from meshd.config.model.hosts import matches_workload_name
+from meshd.config.model.hosts import matches_workload_name, select_proxies
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.http import ServiceClient
@@ -92,7 +93,7 @@ async def find_proxies(
     if local_names or not names:
         user_proxies = await _running_proxies(directory, on_hanging, seconds)
         for name in local_names or [""]:
-            matching = [proxy for proxy in user_proxies if not name or _has_name(proxy, name)]
+            matching = select_proxies(user_proxies, partial(_has_name, name=name)) if name else user_proxies
             if not matching:
                 raise StartError(_not_found_message(name, user_proxies), exit_code=UNREACHABLE)
             proxies += matching
@@ -143,8 +144,8 @@ def _proxy_from_greeting(greeting: Greeting) -> Proxy:
     return Proxy(name, identity.namespace, identity.kind, admin, greeting.pid, greeting.node)
 
 
-def _has_name(proxy: Proxy, name: str) -> bool:
-    if name == str(proxy.pid) or matches_workload_name(name, proxy.name, proxy.namespace, proxy.node):
+def _has_name(proxy: Proxy, name: str, *, by_pod: bool) -> bool:
+    if name == str(proxy.pid) or matches_workload_name(name, proxy.name, proxy.namespace, proxy.node, by_pod=by_pod):
         return True
     # `meshd describe` prints the service account after the name.
     return bool(proxy.node) and name.removeprefix(f"{proxy.namespace}/").startswith(f"{proxy.node}.")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from typing import Final, Generic, TypeVar
 
@@ -271,6 +271,17 @@ def matches_pod_of_proxy(typed: str, node: str, namespace: str) -> bool:
     *parts, port = node.split(".")
     pods = (".".join(parts[start:]) for start in range(1, len(parts)))
     return port.isdigit() and any(matches_pod_name(typed, pod, namespace) for pod in pods)
+
+
+def select_proxies(proxies: Iterable[Value], has_name: Callable[..., bool]) -> list[Value]:
+    """The proxies that an operator means. A pod or machine counts only if no workload has the name.
+
+    Args:
+        proxies: All candidates.
+        has_name: Whether a proxy has the name. It also gets ``by_pod``, as in ``matches_workload_name``.
+    """
+    found = [each for each in proxies if has_name(each, by_pod=True)]
+    return [each for each in found if has_name(each, by_pod=False)] or found
 
 
 def matches_workload_name(

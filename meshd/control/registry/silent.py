@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
+from meshd.config.model.hosts import matches_pod_of_proxy, select_proxies, service_aliases, service_host
 from meshd.control.autosave import load_json, save_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
@@ -152,12 +152,14 @@ class SilentNodes:
         Returns:
             Their names with their namespaces.
         """
-        matching = {key: each.node for key, each in self._silent.items() if _matches_name(each.node, name, namespace)}
-        for key in matching:
-            del self._silent[key]
-        if matching:
+        silent = self._silent
+        keys = select_proxies(
+            silent, lambda key, by_pod: _matches_name(silent[key].node, name, namespace, by_pod=by_pod)
+        )
+        nodes = [silent.pop(key).node for key in keys]
+        if nodes:
             self._notify()
-        return tuple(f"{node.name}.{node.namespace}" for node in matching.values())
+        return tuple(f"{node.name}.{node.namespace}" for node in nodes)
 
     async def run(self) -> None:
         """Write the file shortly after every change, until cancelled."""
@@ -173,11 +175,11 @@ class SilentNodes:
             save_json(self._path, tuple[_SilentProxy, ...], tuple(self._silent.values()))
 
 
-def _matches_name(node: NodeStatus, name: str, namespace: str) -> bool:
+def _matches_name(node: NodeStatus, name: str, namespace: str, *, by_pod: bool) -> bool:
     if bool(node.service) and name.lower() in service_aliases(service_host(node.service, node.namespace), namespace):
         return True
     is_in_namespace = namespace == node.namespace or name.endswith(f".{node.namespace}")
-    if is_in_namespace and matches_pod_of_proxy(name, node.name, node.namespace):
+    if by_pod and is_in_namespace and matches_pod_of_proxy(name, node.name, node.namespace):
         return True
     space, slash, bare = name.rpartition("/")
     if not slash:

@@ -11,7 +11,7 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import matches_workload_name, service_host
+from meshd.config.model.hosts import matches_workload_name, select_proxies, service_host
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
@@ -363,6 +363,5 @@ def duplicate_name_findings(nodes: Iterable[Node]) -> tuple[Finding, ...]:
 
 
 def named_nodes(name: str, nodes: Iterable[Node]) -> list[Node]:
-    """The proxies that an operator means. A pod or machine counts only if no workload has the name."""
-    found = [node for node in nodes if node.is_named(name, by_pod=True)]
-    return [node for node in found if node.is_named(name)] or found
+    """The proxies that an operator means."""
+    return select_proxies(nodes, lambda node, by_pod: node.is_named(name, by_pod=by_pod))
