@@ -59,7 +59,7 @@ test-no-internals: $(VENV)/.dev ## the fast tests of the proxy, without private 
 	MESHD_NO_INTERNALS=1 $(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" tests/proxy tests/agent tests/net tests/certs tests/security $(ARGS)
 
 test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real Kubernetes node (needs root)
-	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 tests/kubernetes --ignore tests/kubernetes/test_failures.py $(ARGS)
+	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 -m "not long" tests/kubernetes --ignore tests/kubernetes/test_failures.py $(ARGS)
 
 test-docker: $(VENV)/.dev ## the image and compose.yaml of `make release` on a real Docker engine (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 -m "not long" tests/docker $(ARGS)

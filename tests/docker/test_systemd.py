@@ -91,12 +91,12 @@ def start(image):
 
 
 def test_the_agent_of_the_package_serves_all_containers(tmp_path):
-    output, logs = boot(tmp_path, start(RELEASE / ARCHIVE) + RESTART, first="0.2.0")
+    output, logs = boot(tmp_path, start(RELEASE / ARCHIVE) + RESTART, first=__version__)
     assert output == ["shop", "0", "shop", "active 0", "0"], logs
 
 
 def test_containers_continue_while_an_upgraded_agent_waits_for_its_image(tmp_path):
-    (package,), (image,) = built("1cb6eff8e", "deb").glob("*.deb"), built("1cb6eff8e", "image").glob("*.tar")
+    (package,), (image,) = built("156a8cc04", "deb").glob("*.deb"), built("156a8cc04", "image").glob("*.tar")
     steps = start(image) + UPGRADE.replace("IMAGE", str((RELEASE / ARCHIVE).resolve()))
     (new,) = RELEASE.glob(f"meshd_*_{package.name.rpartition('_')[2]}")
     output, logs = boot(tmp_path, steps, first=package, second=new)

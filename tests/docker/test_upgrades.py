@@ -41,9 +41,9 @@ def assert_runs(engine, **versions):
 
 
 # Earlier releases have no Compose file.
-@pytest.mark.parametrize("commit", ["93d002fe", "1cb6eff8e"])
-def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path, commit):
-    earlier, old, new = built(commit, "image"), "0.1.0", __version__
+@pytest.mark.parametrize(("commit", "old"), [("93d002fe", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0")])
+def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path, commit, old):
+    earlier, new = built(commit, "image"), __version__
     with started(tmp_path, RELEASE) as engine:
 
         def switch(release):

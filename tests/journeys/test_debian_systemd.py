@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd import __version__
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
 from tests.support.system.releases import built
 
@@ -46,7 +47,7 @@ old=$(systemctl show --value --property MainPID meshd-sidecar@hello)
 while [ ! -e upgraded ]; do call; sleep 0.1; done >responses &
 calls=$!
 dpkg --force-unsafe-io --install second.deb >&2
-for unit in $units; do until runs $unit 0.2.0; do sleep 0.2; done; done
+for unit in $units; do until runs $unit $NEW; do sleep 0.2; done; done
 while [ -e /proc/$old ]; do sleep 0.2; done
 touch upgraded
 wait $calls
@@ -79,19 +80,19 @@ echo purged: $(ls -d /etc/meshd /var/lib/meshd) $(find /etc/systemd/system -type
 """
 ROLLBACK = """
 meshd ca show --pem | cmp root.pem - && echo the same root
-until [ $(meshd proxy-status -o json | grep -c '"release": "0.2.0') = 2 ]; do sleep 0.2; done
+until [ $(meshd proxy-status -o json | grep -c '"release": "'$NEW) = 2 ]; do sleep 0.2; done
 meshd check >&2
 
 echo MESHD_GATEWAY_WORKERS=2 >>/etc/meshd/gateway.env
 dpkg --force-unsafe-io --install first.deb >&2
-for unit in $units; do until runs $unit 0.1.0; do sleep 0.2; done; done
+for unit in $units; do until runs $unit $OLD; do sleep 0.2; done; done
 until call | grep Hello; do sleep 0.2; done
 
 # A program that continues after the upgrade starts its children from its own release.
 printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
 dpkg --force-unsafe-io --install second.deb >&2
-workers() { pgrep --parent $(systemctl show --value --property MainPID meshd-gateway) --full 'meshd/0.1.0-.*worker'; }
+workers() { pgrep --parent $(systemctl show --value --property MainPID meshd-gateway) --full "meshd/$OLD-.*worker"; }
 killed=$(workers)
 kill -KILL $killed
 for each in $killed; do while [ -e /proc/$each ]; do sleep 0.2; done; done
@@ -153,7 +154,7 @@ HELLO = "Hello, spiffe://cluster.local/ns/istio-system/sa/istio-ingressgateway!"
 
 
 def test_the_life_of_an_installation(tmp_path: Path) -> None:
-    output, logs = boot(tmp_path, UPGRADE + LIFE, first="0.2.0rc1", second="0.2.0")
+    output, logs = boot(tmp_path, "NEW=1.0.0" + UPGRADE + LIFE, first="1.0.0rc1", second="1.0.0")
     assert output == [
         "installed: inactive inactive inactive",
         HELLO,
@@ -168,16 +169,18 @@ def test_the_life_of_an_installation(tmp_path: Path) -> None:
     ], logs
 
 
-# The first release with a package, and the last one with the version 0.1.0.
-@pytest.mark.parametrize("commit", ["3e94db045", "1cb6eff8e"])
-def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str) -> None:
+# The first release with a package, and the last one of each version.
+@pytest.mark.parametrize(("commit", "old"), [("3e94db045", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0")])
+def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str, old: str) -> None:
     (package,) = built(commit, "deb").glob("*.deb")
-    output, logs = boot(tmp_path, UPGRADE + ROLLBACK, first=package, second="0.2.0")
+    output, logs = boot(
+        tmp_path, f"OLD={old} NEW={__version__}" + UPGRADE + ROLLBACK, first=package, second=__version__
+    )
     assert output[1:] == [HELLO, "upgraded: active active active 0 0 0", HELLO, "the same root", HELLO, HELLO], logs
 
 
 def test_the_everyday_jobs(tmp_path: Path) -> None:
-    output, logs = boot(tmp_path, JOBS, first="0.2.0")
+    output, logs = boot(tmp_path, JOBS, first=__version__)
     assert output == [
         "without its application: 1",
         "meshd: default/hello is in the mesh. It calls others with http_proxy=http://127.0.0.1:15001, and other machines must reach port 15006",

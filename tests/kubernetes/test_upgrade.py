@@ -1,0 +1,54 @@
+"""The steps of the manual upgrade the chart of the last release under load, and roll it back."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd import __version__
+from tests.kubernetes.shop import (
+    import_old_image,
+    install_old_release,
+    load,
+    upgrade,
+    wait_mesh,
+)
+from tests.kubernetes.workloads import (
+    CONTROL,
+    root_hash,
+)
+from tests.support.servers.node import REASON, blocks, started
+from tests.support.system.releases import unpack
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.skipif(bool(REASON), reason=REASON)]
+
+OLD_COMMIT, OLD_VERSION = "156a8cc04", "0.2.0"
+
+
+def wait_versions(node, control, *proxies):
+    node.until(f"{CONTROL} meshd version", rf"\Ameshd {control}")
+    releases = f"""{CONTROL} meshd proxy-status -o json | grep -Po '"release": "\\K[^" +]+' | sort -u | xargs"""
+    node.until(releases, f"^{' '.join(sorted(proxies))}$")
+
+
+def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(tmp_path):
+    unpack(OLD_COMMIT, tmp_path, "meshd", "deploy/chart")
+    with started(tmp_path) as node:
+        import_old_image(node)
+        install_old_release(node)
+        root = root_hash(node)
+        node.run(f"{CONTROL} meshd operator add before --role viewer")
+        with load(node):
+            upgrade(node)
+            wait_versions(node, __version__, OLD_VERSION, __version__)
+            node.run(blocks("operate", "Upgrade")[2])
+            wait_mesh(node)
+            wait_versions(node, __version__, __version__)
+            assert root_hash(node) == root
+            node.run(f"{CONTROL} meshd operator add after --role viewer")
+
+            _analysis, history, rollback, proxies = blocks("operate", "Rollback")
+            node.run(history + rollback + proxies)
+            wait_mesh(node)
+            wait_versions(node, OLD_VERSION, OLD_VERSION)
+        assert root_hash(node) == root
+        assert {"before", "after"} <= set(node.run(f"{CONTROL} meshd operator list").split())
