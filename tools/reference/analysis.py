@@ -10,14 +10,14 @@ from meshd.config.model.codes import Code
 
 HEAD = """# Finding codes
 
-`make docs-reference` generates this page from the program; do not edit it.
+`make docs-reference` generates this page from the source; do not edit it.
 
 `meshd analyze PATH...` reads files and directories, checks every resource, and checks all of them together.
 It needs no mesh and no cluster.
 A running control plane does the same check for its configuration. Analyses marked *delayed* depend on workloads that may still start: it reports their findings after they have lasted for a minute, at most as warnings. It skips those marked *files only*.
 
 `IST` codes are Istio's, with Istio's names, levels and meaning. `MD` codes are meshd's own.
-The meaning of a code never changes, and the code of a removed finding is never used again.
+The meaning of a code never changes, and the code of a removed finding is never reused.
 
 ## Rules of the analysis
 
@@ -27,7 +27,7 @@ General:
 - An invalid resource still takes part in the analysis of the others, so one mistake causes only one finding.
 - Several equal findings of one resource become one, at the first place and with the lines of the others.
   Where Istio reports every line (for example for a missing host, port or gateway), meshd does, too.
-- Istio's analyzers ignore the namespaces of Kubernetes itself, such as `kube-system`.
+- Istio's analyzers ignore Kubernetes system namespaces, such as `kube-system`.
 - If a directory contains a file without any resource, the finding is an Info (MD0067). If you name the file itself, it is an error.
 
 Workloads and sidecars:
@@ -42,7 +42,7 @@ Workloads and sidecars:
 
 Gateways and hosts:
 
-- The default ingress gateway of Istio, `istio: ingressgateway` in `istio-system`, always exists, and so does its Service `istio-ingressgateway`, unless a resource defines them.
+- The default Istio ingress gateway, `istio: ingressgateway` in `istio-system`, always exists, and so does its Service `istio-ingressgateway`, unless a resource defines them.
   Its Service has the ports of older and newer releases of Istio. Istio's own analysis knows only four of them, and reports port 8080 of its Bookinfo example (IST0162).
 - `./gateway` is a gateway in the namespace of the VirtualService (IST0101, IST0132, IST0149), as for proxies.
 - A gateway's route without a subset is not reported if all workloads of the host belong to the selected subset (IST0140).
@@ -59,7 +59,7 @@ Gateways and hosts:
 |---|---|
 | 0 | no finding at or above the failure threshold |
 | 1 | a finding at or above the failure threshold |
-| 2 | wrong usage |
+| 2 | usage error |
 | 65 | a file is not readable |
 
 """

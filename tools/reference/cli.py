@@ -16,9 +16,9 @@ app = build_application()
 
 HEAD = """# Command line
 
-`make docs-reference` generates this page and those of the commands from the program; do not edit them.
+`make docs-reference` generates this page and the command pages from the source; do not edit them.
 
-You can set every flag with the environment variable in its description. The flag has priority over the variable.
+You can set every flag with the environment variable in its description. The flag overrides the variable.
 For a repeatable flag, separate the values in the variable with spaces.
 
 Addresses have the format `[HOST]:PORT`. Without a host, a listener uses every interface. With port 0, it uses any free port.

@@ -21,18 +21,18 @@ from meshd.durations import format_duration
 
 HEAD = """# Kinds and fields
 
-`make docs-reference` generates this page and those of the kinds from the program; do not edit them.
+`make docs-reference` generates this page and the page for each kind from the source; do not edit them.
 
 meshd knows every field that Istio has.
 
 ## Unsupported fields
 
-meshd does not support these fields, or supports only a part of them:
+meshd does not support these fields, or supports them only in part:
 
 """
 
 EXPLANATION = """
-Fields that are not in this table work as in Istio. The exception is settings for Istio's own programs or for Kubernetes: meshd ignores them.
+Fields that are not in this table work as in Istio. The exception is settings for Istio's own components or for Kubernetes: meshd ignores them.
 [Support](#support) explains the words in the last column.
 [Kinds](#kinds) also lists the kinds of resources that meshd does not support.
 
@@ -43,16 +43,16 @@ The tables of the kinds show the support of each field:
 | support | meaning |
 |---|---|
 | **supported** | The field has the effect that Istio's documentation describes. |
-| **in part** | The field has a part of its effect. A warning describes the missing part. |
-| **warned** | meshd checks the field, but it has no effect yet. If you set it to another value than the default, you get a warning (MD0002). |
+| **in part** | The field is partly supported. A warning describes the missing part. |
+| **warned** | meshd checks the field, but it has no effect yet. If you set it to a non-default value, you get a warning (MD0002). |
 | **refused** | meshd does not support this field. Ignoring it would allow too many requests, so meshd rejects the resource. |
-| **noted** | The field only concerns Istio's own programs or Kubernetes. You get an info (MD0005). |
+| **noted** | The field only concerns Istio's own components or Kubernetes. You get an info (MD0005). |
 
 All fields inside a *warned* field are *warned*, too.
 An unknown field is an error, and the message suggests similar names.
 
 Types are Istio's. `int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
-You can write a whole number with a point (`1.0`) but not in quotes. `null` means the same as a missing field.
+You can write an integer with a decimal point (`1.0`) but not in quotes. `null` means the same as a missing field.
 If a default is empty, Istio's documentation describes the meaning of the missing field.
 
 ## Kinds
@@ -62,7 +62,7 @@ If a default is empty, Istio's documentation describes the meaning of the missin
 MESH_HEAD = """
 ## Settings of the mesh
 
-[MeshConfig](fields/meshconfig.md) and [MeshNetworks](fields/meshnetworks.md) have the settings of the whole mesh.
+[MeshConfig](fields/meshconfig.md) and [MeshNetworks](fields/meshnetworks.md) hold the mesh-wide settings.
 Istio keeps these settings as text in the ConfigMap `istio` of the root namespace, with the keys `mesh` and `meshNetworks`.
 `--mesh-config` and `--mesh-networks` read them from files.
 Kubernetes does not check this text. So meshd reads it as Istio does, and also accepts original field names (`trust_domain`) and numbers in quotes.

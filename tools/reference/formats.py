@@ -12,14 +12,14 @@ HEAD = f"""# Settings that need a newer proxy
 This page lists the settings that each [configuration format](compatibility.md#versions-of-meshd) added.
 `make docs-reference` generates it.
 
-`meshd version` prints the format of a proxy, which is {FORMAT} in this version.
+`meshd version` prints a proxy's format, which is {FORMAT} in this version.
 A proxy supports the settings of its own format and of all lower ones.
 If its configuration has a newer setting, the proxy does one of these things:
 
 | an older proxy | meaning |
 |---|---|
 | works without it | The proxy gets its configuration without the setting, and `meshd proxy-status` lists the setting. |
-| accepts no changes | The proxy keeps its last configuration, and does not even get new access policies. Its status is `STALE` until you upgrade it. |
+| accepts no changes | The proxy keeps its last configuration, and does not even get new authorization policies. Its status is `STALE` until you upgrade it. |
 | refuses the requests | The proxy accepts changes, and refuses the requests that the setting applies to. |
 """
 SUBSTITUTED = {kind.__name__ for kind in get_args(FilterSpec) if hasattr(kind, "substitute")}

@@ -7,19 +7,19 @@ from meshd.config.model.nginx.support import ANNOTATIONS, DIRECTIVES, FLAGS, KEY
 HEAD = """# All annotations, keys, flags and directives of ingress-nginx
 
 This page lists the names of ingress-nginx 1.15 and of its nginx modules. `make docs-reference` generates it.
-[The reference](ingress-nginx.md) describes the supported values, and which requests are closed.
+[The reference](ingress-nginx.md) describes the supported values, and what fails closed.
 A value in parentheses is accepted, because the gateway behaves in this way.
 
 | group | meaning |
 |---|---|
 """
 GROUPS = {
-    Support.ENFORCED: ("Carried out, decides about access", "An unsupported value closes requests."),
-    Support.CARRIED_OUT: ("Carried out", "An unsupported value gets a warning."),
-    Support.PROTECTING: ("Protecting, not carried out", "It closes the requests that it could refuse."),
-    Support.IGNORED: ("No effect on access, not carried out", "It gets a warning. Limits of rates are in this group."),
+    Support.ENFORCED: ("Supported, controls access", "An unsupported value fails closed."),
+    Support.CARRIED_OUT: ("Supported", "An unsupported value gets a warning."),
+    Support.PROTECTING: ("Unsupported, controls access", "It fails closed for the requests that it could deny."),
+    Support.IGNORED: ("Unsupported, no effect on access", "It gets a warning. Rate limits are in this group."),
     Support.TUNING: (
-        "No effect on access, not needed",
+        "Not needed, no effect on access",
         "It tunes nginx, or works only through another name. It has no finding.",
     ),
 }
@@ -32,11 +32,11 @@ SECTIONS = {
     "Flags": (
         FLAGS,
         (
-            "meshd cannot see the flags, so they close nothing and get no warning.\n"
+            "meshd cannot see the flags, so they neither fail closed nor get a warning.\n"
             "[Copy them to the settings](../kubernetes/ingress-nginx.md#settings)."
         ),
     ),
-    "Directives": (DIRECTIVES, "Any other directive counts as protecting."),
+    "Directives": (DIRECTIVES, "Any other directive fails closed."),
 }
 
 

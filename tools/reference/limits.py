@@ -22,7 +22,7 @@ from meshd.units import MIB
 
 HEAD = """# Limits
 
-`make docs-reference` generates this page from the program; do not edit it.
+`make docs-reference` generates this page from the source; do not edit it.
 
 Every limit of a sidecar or gateway has a default. This page shows how to change a limit, and lists all limits.
 
@@ -35,11 +35,11 @@ Every limit of a sidecar or gateway has a default. This page shows how to change
 | status 504 after one hour without data | `stream-idle-timeout` |
 | with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../troubleshoot/does-not-start.md) |
 | a client with many connections is refused | `connections-per-source` |
-| status 413, because an upload is too large | not a limit of this page: see [Uploads](../gateway/protect.md#upload-size-limit-413) |
-| status 429 | not a limit of this page: see [Rate limits](../traffic/rate-limits.md) |
-| a request ends after some seconds with the status 504 | not a limit of this page: see [Timeout](../traffic/timeouts-and-retries.md) |
+| status 413, because an upload is too large | configured elsewhere: see [Uploads](../gateway/protect.md#upload-size-limit-413) |
+| status 429 | configured elsewhere: see [Rate limits](../traffic/rate-limits.md) |
+| status 504 after a few seconds | configured elsewhere: see [Timeout](../traffic/timeouts-and-retries.md) |
 
-A request can pass through several proxies: a gateway, the sidecar of the caller, and the sidecar of the service. Change the limit at each of them.
+A request can pass through several proxies: a gateway, the client's sidecar and the server's sidecar. Change the limit at each of them.
 
 ## Change a limit
 
@@ -61,8 +61,8 @@ containers:
   env: [{name: MESHD_SIDECAR_LIMIT, value: "max-head=96k"}]
 ```
 
-Whole numbers may have the suffix `k`, `m` or `g` (powers of 1024), times `ms`, `s`, `m`, `h` or `d`.
-If the configuration sets a limit for a listener or cluster (for example the connection pool of a DestinationRule, or the timeout of a route), that value has priority.
+Integers may have the suffix `k`, `m` or `g` (powers of 1024), times `ms`, `s`, `m`, `h` or `d`.
+If the configuration sets a limit for a listener or cluster (for example the connection pool of a DestinationRule, or the timeout of a route), that value takes precedence.
 """
 
 

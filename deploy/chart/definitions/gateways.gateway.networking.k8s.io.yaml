@@ -226,7 +226,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           validation:
-                            description: The certificate authorities that must have signed the client certificates.
+                            description: The CAs that must have signed the client certificates.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
@@ -264,7 +264,7 @@ spec:
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 validation:
-                                  description: The certificate authorities that must have signed the client certificates.
+                                  description: The CAs that must have signed the client certificates.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:

@@ -38,7 +38,7 @@ spec:
                     nullable: true
                 nullable: true
               mtls:
-                description: Whether an inbound port accepts mTLS, plain text, or both.
+                description: Whether an inbound port accepts mTLS, plaintext, or both.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
@@ -51,7 +51,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties:
-                  description: Whether an inbound port accepts mTLS, plain text, or both.
+                  description: Whether an inbound port accepts mTLS, plaintext, or both.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:

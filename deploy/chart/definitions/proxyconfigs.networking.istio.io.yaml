@@ -22,7 +22,7 @@ spec:
         properties:
           spec:
             description: '`concurrency` applies to proxies that run with `--workers auto`; absent or 0 means all available
-              processors. `environmentVariables` are `proxyMetadata`.'
+              CPUs. `environmentVariables` are `proxyMetadata`.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:

@@ -47,7 +47,7 @@ class WorkloadIdentity:
     ``nodes`` are the machines, by the names with which their node agents have joined: ``web-1``, ``web-*``,
     ``*.example.com``, or ``*`` for all machines. A process that matches several of these resources gets several
     identities; ``hint`` helps it to distinguish them. The certificate contains the ``dnsNames`` beside the SPIFFE ID,
-    for clients that identify servers by host name.
+    for clients that identify servers by hostname.
     """
 
     serviceAccount: str = ""

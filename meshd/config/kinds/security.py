@@ -24,7 +24,7 @@ class MutualTLSMode(StrEnum):
 
 @attrs.frozen
 class MutualTLS:
-    """Whether an inbound port accepts mTLS, plain text, or both."""
+    """Whether an inbound port accepts mTLS, plaintext, or both."""
 
     mode: MutualTLSMode = MutualTLSMode.UNSET
 

@@ -230,8 +230,8 @@ CONFIG_CODES: Final = (
         "ServiceGone",
         Level.WARNING,
         "Only from a running control plane: a service that was called with mutual TLS has no sidecar left, and no "
-        "resource declares it. Calls to it get 503, because a proxy would send requests to an unknown host in plain "
-        "text. For the same reason, an instance in Consul or Nomad gets no requests without its sidecar.",
+        "resource declares it. Calls to it get 503, because a proxy would send requests to an unknown host in "
+        "plaintext. For the same reason, an instance in Consul or Nomad gets no requests without its sidecar.",
         "Start a sidecar for the service, or declare the service again. `meshd forget SERVICE` removes the name.",
     ),
     Code(

@@ -77,7 +77,7 @@ TLS_WITHOUT_TLS: Final = Code(
     "TlsPatchForPlainText",
     Level.WARNING,
     "A patch of an EnvoyFilter with tls_params also matches filter chains without TLS. Istio gives them TLS without a "
-    "certificate, so Envoy rejects their listener. meshd does not change them, and serves plain text.",
+    "certificate, so Envoy rejects their listener. meshd does not change them, and serves plaintext.",
     "Match only the ports with TLS, or set filterChain.transportProtocol to tls.",
 )
 

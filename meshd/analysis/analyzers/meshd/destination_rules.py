@@ -49,8 +49,8 @@ SUBSET_NOT_VISIBLE: Final = Code(
     "MD0047",
     "SubsetNotVisible",
     Level.WARNING,
-    "Callers do not use the DestinationRule that defines a subset: it is not visible to them, or another rule has "
-    "priority.",
+    "Callers do not use the DestinationRule that defines a subset: it is not visible to them, or another rule takes "
+    "precedence.",
     "Define the subset in the DestinationRule that applies to these callers, or export the rule that defines it.",
 )
 NEVER_EJECTS: Final = Code(

@@ -25,7 +25,7 @@ NEEDS_ENVOY: Final = Code(
     "MD0166",
     "NeedsEnvoy",
     Level.INFO,
-    "Only proxies with `--envoy` carry out this EnvoyFilter or plugin, and the annotation `meshd.dev/envoy` states that "
+    "Only proxies with `--envoy` support this EnvoyFilter or plugin, and the annotation `meshd.dev/envoy` states that "
     "its proxies have it. Other proxies refuse the traffic that it protects.",
 )
 _USE_ENVOY: Final = (

@@ -52,8 +52,8 @@ WITHOUT_EFFECT: Final = Code(
     "MD0077",
     "BackendTLSPolicyWithoutEffect",
     Level.WARNING,
-    "A BackendTLSPolicy has no effect: its target does not exist, or an older policy or a DestinationRule has "
-    "priority.",
+    "A BackendTLSPolicy has no effect: its target does not exist, or an older policy or a DestinationRule takes "
+    "precedence.",
     "Correct the target's name or sectionName, or remove one of the two.",
 )
 DOUBLE_TLS: Final = Code(

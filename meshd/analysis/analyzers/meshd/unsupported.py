@@ -39,8 +39,8 @@ NOT_ENFORCED: Final = Code(
     "MD0160",
     "ProtectionNotEnforced",
     Level.ERROR,
-    "A resource could refuse requests, but meshd cannot carry it out: for example, an EnvoyFilter with a login, or an "
-    "Ingress with the annotation auth-url. The proxies refuse all traffic that it selects.",
+    "A resource could deny requests, but meshd cannot enforce it, such as an EnvoyFilter for authentication or an "
+    "Ingress with the auth-url annotation. It fails closed: proxies deny all traffic that it selects.",
     "Replace it by a policy that meshd supports. If the traffic needs no protection, give the resource the annotation "
     '`meshd.dev/accept-unenforced: "true"`.',
 )
@@ -48,7 +48,7 @@ ACCEPTED: Final = Code(
     "MD0161",
     "LossAccepted",
     Level.INFO,
-    "meshd cannot carry out a protection, and the annotation `meshd.dev/accept-unenforced` accepts this.",
+    "meshd cannot enforce a security setting, and the `meshd.dev/accept-unenforced` annotation lets it fail open.",
 )
 AMBIENT_MODE: Final = Code(
     "MD0162",

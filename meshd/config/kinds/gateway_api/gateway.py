@@ -132,7 +132,7 @@ class AllowedListeners:
 
 @attrs.frozen
 class FrontendTLSValidation:
-    """The certificate authorities that must have signed the client certificates."""
+    """The CAs that must have signed the client certificates."""
 
     caCertificateRefs: tuple[ObjectReference, ...]
     mode: FrontendValidationMode = FrontendValidationMode.ALLOW_VALID_ONLY

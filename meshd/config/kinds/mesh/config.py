@@ -142,7 +142,7 @@ class ServiceScopeConfigs:
 
 @attrs.frozen
 class CA:
-    """Another certificate authority."""
+    """An external CA."""
 
     address: str = ""
     tlsSettings: ClientTLSSettings | None = None

@@ -181,7 +181,7 @@ class ProxyImage:
 
 @attrs.frozen
 class ProxyConfig:
-    """``concurrency`` applies to proxies that run with ``--workers auto``; absent or 0 means all available processors.
+    """``concurrency`` applies to proxies that run with ``--workers auto``; absent or 0 means all available CPUs.
 
     ``environmentVariables`` are ``proxyMetadata``.
     """
