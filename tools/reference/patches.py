@@ -7,7 +7,7 @@ from pathlib import Path
 from meshd.config.model.patches.registry import HTTP_FILTERS, SETTINGS
 
 PAGE = Path(__file__).parents[2] / "docs" / "traffic" / "envoy-filters.md"
-HEAD = "| patch | what meshd carries out |\n|---|---|\n"
+HEAD = "| patch | supported settings |\n|---|---|\n"
 PARTS = {"HttpConnectionManager": "connection manager", "TcpProxy": "`tcp_proxy`", "new CLUSTER": "new `CLUSTER`"}
 
 
