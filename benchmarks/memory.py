@@ -2,11 +2,13 @@
 
 Each wave of clients tries to fill the memory in another way. Another host must be served during the wave,
 the first host must be back within 5 s after it, and the kernel must not kill the gateway.
+``test_memory.py`` checks the same without the times.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import re
 import select
@@ -15,11 +17,14 @@ import socket
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, suppress
-from multiprocessing import Process
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from multiprocessing import get_context
 from pathlib import Path
 
-from benchmarks.lab import Lab, Terms, free_port, resident_kib
+import attrs
+
+from benchmarks.lab import Lab, Terms, free_port, process_seconds, resident_kib
 from benchmarks.targets import meshd
 from meshd.net.open_files import raise_limit
 from meshd.units import MIB
@@ -49,7 +54,9 @@ WAVES = {
 }
 MAX_CLIENTS = 11_000
 """More than a listener accepts."""
+MAX_STREAMS = 22_000
 LONG_POLLS = 30
+PROBES = 20
 MAX_RECOVERY_TIME = 5
 
 
@@ -90,22 +97,38 @@ def send(port: int, data: bytes, number: int = 0) -> socket.socket:
     return sock
 
 
-def wait_served(port: int, host: bytes) -> float:
-    """The seconds until a host responds, at most about twice ``MAX_RECOVERY_TIME``."""
+@attrs.frozen
+class Gateway:
+    """A running gateway, with the limit of its cgroup in bytes."""
+
+    port: int
+    pid: int
+    cgroup: Path
+    limit: int
+    log: Path
+
+    def count_oom_kills(self) -> int:
+        """The processes that the kernel has killed in the cgroup."""
+        (events,) = (*self.cgroup.glob("memory.oom_control"), *self.cgroup.glob("memory.events"))
+        return int(dict(line.split() for line in events.read_text().splitlines())["oom_kill"])
+
+
+def wait_served(gateway: Gateway, host: bytes, timeout: float) -> float:
+    """The seconds until a host responds; infinite if it does not."""
     began = time.monotonic()
-    while time.monotonic() - began < 2 * MAX_RECOVERY_TIME:
-        with send(port, b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n" % host) as sock, suppress(OSError):
+    while time.monotonic() - began < timeout and not gateway.count_oom_kills():
+        with send(gateway.port, b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n" % host) as sock, suppress(OSError):
             if sock.recv(999).startswith(b"HTTP/1.1 200"):
-                break
+                return time.monotonic() - began
         time.sleep(0.1)
-    return time.monotonic() - began
+    return math.inf
 
 
-def run_wave(name: str, port: int, pid: int, limit: int) -> bool:
-    """Print the result of a wave, and return whether it is good."""
-    count, polls = min(MAX_CLIENTS, 3 * limit // 2 // (20_000 + len(WAVES[name]))), select.poll()
-    if name == "http2":
-        count = min(MAX_CLIENTS, 2 * count) // STREAMS
+def run_wave(name: str, gateway: Gateway, timeout: float) -> tuple[float, float]:
+    """Print the result of a wave. Returns the waits for the other host during it, and for its own host after it."""
+    port, pid = gateway.port, gateway.pid
+    count, polls = 3 * gateway.limit // 2 // (20_000 + len(WAVES[name])), select.poll()
+    count = min(MAX_STREAMS, 2 * count) // STREAMS if name == "http2" else min(MAX_CLIENTS, count)
     with ExitStack() as bystanders:
         with ExitStack() as clients:
             for number in range(count):
@@ -113,14 +136,21 @@ def run_wave(name: str, port: int, pid: int, limit: int) -> bool:
                 if number % max(1, count // LONG_POLLS) == 0:
                     poll = send(port, WAVES["requests"].replace(b"a.test", b"b.test"))
                     polls.register(bystanders.enter_context(poll), select.POLLIN)
-            time.sleep(2)
-            during, full = wait_served(port, b"b.test"), resident_kib(pid)
-        after, lost = wait_served(port, b"a.test"), len(polls.poll(1000))
+            during = busy = 0.0
+            for _ in range(PROBES):
+                before = process_seconds(pid)
+                during = max(during, wait_served(gateway, b"b.test", timeout))
+                busy = max(busy, process_seconds(pid) - before)
+                if during == math.inf:
+                    break
+                time.sleep(0.1)
+            full = resident_kib(pid)
+        after, lost = wait_served(gateway, b"a.test", timeout), len(polls.poll(1000))
         print(
-            f"{count} {name}: {full / 1024:.0f} MiB, then {resident_kib(pid) / 1024:.0f}; the other host responds after "
-            f"{during:.1f} s and loses {lost} long polls; this host is back after {after:.1f} s"
+            f"{count} {name}: {full / 1024:.0f} MiB, then {resident_kib(pid) / 1024:.0f}; the other host waits at most "
+            f"{during:.1f} s ({busy:.1f} s of CPU time) and loses {lost} long polls; this host is back after {after:.1f} s"
         )
-    return max(during, after) <= MAX_RECOVERY_TIME
+    return during, after
 
 
 def make_cgroup(limit: int) -> Path:
@@ -128,8 +158,41 @@ def make_cgroup(limit: int) -> Path:
     own = re.search(r"^\d+:memory:/(.*)", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
     cgroup = Path("/sys/fs/cgroup", f"memory/{own[1]}" if own else "", f"meshd-benchmark-{os.getpid()}")
     cgroup.mkdir()
-    (cgroup / ("memory.limit_in_bytes" if own else "memory.max")).write_text(str(limit))
+    try:
+        (cgroup / ("memory.limit_in_bytes" if own else "memory.max")).write_text(str(limit))
+        # Swap would hide a lack of memory.
+        for swap in cgroup.glob("memory.swappiness" if own else "memory.swap.max"):
+            swap.write_text("0")
+    except OSError:
+        cgroup.rmdir()
+        raise
     return cgroup
+
+
+@contextmanager
+def open_gateway(limit: int) -> Iterator[Gateway]:
+    """Run a gateway in a new cgroup, and its backend and control plane outside of it."""
+    raise_limit()
+    with ExitStack() as stack:
+        cgroup = make_cgroup(limit)
+        stack.callback(cgroup.rmdir)
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=4096))
+        backend = get_context("spawn").Process(target=serve, args=(listener,), daemon=True)
+        backend.start()
+        stack.callback(backend.join)
+        stack.callback(backend.kill)
+        lab = Lab(Terms(), Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="meshd-memory-"))), print)
+        stack.callback(lab.close)
+        team, store = TEAM.replace("PORT", str(listener.getsockname()[1])), lab.folder / "store"
+        store.mkdir()
+        (store / "mesh.yaml").write_text(GATEWAY + "".join(team.replace("NAME", name) for name in "ab"))
+        port = free_port()
+        flags = f"--store={store}", "--console=off", f"--listen=127.0.0.1:{port}"
+        lab.start("control", [sys.executable, "-m", "meshd", "control", *flags], port)
+        lab.wrap = lambda command: ["sh", "-c", f'echo $$ >{cgroup}/cgroup.procs && exec "$@"', "sh", *command]
+        port = free_port()
+        pid = lab.start("gateway", meshd("gateway", f"--port=80=127.0.0.1:{port}"), port)
+        yield Gateway(port, pid, cgroup, limit, lab.folder / "gateway.log")
 
 
 def main() -> None:
@@ -138,29 +201,14 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=64, help="the limit of the cgroup")
     parser.add_argument("--waves", default=",".join((*WAVES, "requests")))
     arguments = parser.parse_args()
-    raise_limit()
-    listener, port, limit = socket.create_server(("127.0.0.1", 0), backlog=4096), free_port(), arguments.mib * MIB
-    Process(target=serve, args=(listener,), daemon=True).start()
-    team = TEAM.replace("PORT", str(listener.getsockname()[1]))
-    with tempfile.TemporaryDirectory(prefix="meshd-memory-") as scratch:
-        lab, cgroup, config = Lab(Terms(), Path(scratch), print), make_cgroup(limit), Path(scratch, "store/mesh.yaml")
-        config.parent.mkdir()
-        config.write_text(GATEWAY + "".join(team.replace("NAME", name) for name in "ab"))
-        try:
-            control = free_port()
-            flags = f"--store={config.parent}", "--console=off", f"--listen=127.0.0.1:{control}"
-            lab.start("control", [sys.executable, "-m", "meshd", "control", *flags], control)
-            lab.wrap = lambda command: ["sh", "-c", f'echo $$ >{cgroup}/cgroup.procs && exec "$@"', "sh", *command]
-            pid = lab.start("gateway", meshd("gateway", f"--port=80=127.0.0.1:{port}"), port)
-            print(f"at the start: {resident_kib(pid) / 1024:.0f} MiB")
-            is_good = all(run_wave(name, port, pid, limit) for name in arguments.waves.split(","))
-            for peak in (*cgroup.glob("memory.max_usage_in_bytes"), *cgroup.glob("memory.peak")):
-                print(f"peak of the cgroup: {int(peak.read_text()) // MIB} MiB")
-            if not is_good:
-                print((lab.folder / "gateway.log").read_text()[-2000:])
-        finally:
-            lab.close()
-            cgroup.rmdir()
+    with open_gateway(arguments.mib * MIB) as gateway:
+        print(f"at the start: {resident_kib(gateway.pid) / 1024:.0f} MiB")
+        waits = (run_wave(name, gateway, 2 * MAX_RECOVERY_TIME) for name in arguments.waves.split(","))
+        is_good = all(max(each) <= MAX_RECOVERY_TIME for each in waits)
+        for peak in (*gateway.cgroup.glob("memory.max_usage_in_bytes"), *gateway.cgroup.glob("memory.peak")):
+            print(f"peak of the cgroup: {int(peak.read_text()) // MIB} MiB")
+        if not is_good:
+            print(gateway.log.read_text()[-2000:])
     raise SystemExit(int(not is_good))
 
 

@@ -1,0 +1,37 @@
+"""A gateway in a real memory cgroup survives each kind of overload, and serves again."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+import yaml
+
+from benchmarks.memory import WAVES, make_cgroup, open_gateway, run_wave
+from meshd.units import MIB
+from tests.support.system.paths import ROOT
+from tests.support.system.programs import PATIENCE
+
+pytestmark = pytest.mark.long
+
+
+def chart_limit() -> int:
+    text = yaml.safe_load((ROOT / "deploy/chart/values.yaml").read_text())["sidecar"]["resources"]["limits"]["memory"]
+    return int(text[:-2]) * {"Mi": MIB, "Gi": 1024 * MIB}[text[-2:]]
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("source", ["manual", "chart"])
+def test_a_gateway_survives_and_recovers(source: str) -> None:
+    limit = chart_limit() if source == "chart" else 64 * MIB
+    try:
+        make_cgroup(limit).rmdir()
+    except OSError as error:
+        pytest.skip(f"needs root and a writable memory cgroup: {error}")
+    with open_gateway(limit) as gateway:
+        for name in WAVES:
+            during, after = run_wave(name, gateway, PATIENCE)
+            assert gateway.count_oom_kills() == 0, name
+            assert during < math.inf, f"{name}: the other host is not served"
+            assert after < math.inf, f"{name}: the overload does not end"
+        assert "not enough memory" in gateway.log.read_text(), "the waves are too small"
