@@ -17,6 +17,11 @@ MAX_HELD_PER_FREE: Final = 8
 as in the shared buffer of a switch)."""
 
 
+def is_share_used(held: int, free: int) -> bool:
+    """Whether a user that holds so many slots gets no further one."""
+    return held >= MAX_HELD_PER_FREE * free
+
+
 class Slots:
     """Counts the slots of a pool. The fewer are free, the fewer one user may hold."""
 
@@ -28,11 +33,19 @@ class Slots:
     def take(self, user: str) -> bool:
         """Take a slot. False if the user is refused."""
         held = self._held.get(user, 0)
-        if held >= MAX_HELD_PER_FREE * (self._capacity - self.used):
+        if is_share_used(held, self._capacity - self.used):
             return False
         self._held[user] = held + 1
         self.used += 1
         return True
+
+    def held(self, user: str) -> int:
+        """The slots of a user."""
+        return self._held.get(user, 0)
+
+    def is_refusing(self) -> bool:
+        """Whether the largest user would be refused."""
+        return is_share_used(max(self._held.values(), default=0), self._capacity - self.used)
 
     def release(self, user: str) -> None:
         """Return a slot."""

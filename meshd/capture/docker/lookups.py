@@ -25,6 +25,7 @@ import trio
 
 from meshd.capture.docker.kernel import Kernel
 from meshd.net.owners import Contained, Owner, run_owned
+from meshd.net.shares import Slots
 from meshd.units import SECONDS
 
 LOOKUP_TIMEOUT: Final = 30 * SECONDS
@@ -53,6 +54,7 @@ class LookupGate:
     _group: int = attrs.field(default=-1, init=False)
     _held: dict[str, trio.Event] = attrs.field(factory=dict, init=False)
     """By the ID of the container."""
+    _waiting: Slots = attrs.field(factory=lambda: Slots(MAX_WAITING_LOOKUPS), init=False)
 
     @property
     def works(self) -> bool:
@@ -104,7 +106,7 @@ class LookupGate:
                     with suppress(OSError):
                         file, process = _EVENT.unpack(os.read(self._group, _EVENT.size))
                         identifier = self._find_held(process)
-                        if identifier and len(nursery.child_tasks) < MAX_WAITING_LOOKUPS:
+                        if identifier and self._waiting.take(identifier):
                             nursery.start_soon(
                                 run_owned,
                                 Contained(Owner.REQUEST, "DNS"),
@@ -132,6 +134,7 @@ class LookupGate:
             if scope.cancelled_caught:
                 self.release(identifier)
         finally:
+            self._waiting.release(identifier)
             self._allow(file)
 
     def _allow(self, file: int) -> None:

@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import asynccontextmanager
 from functools import cached_property
 from typing import Final, Protocol
+from weakref import WeakValueDictionary
 
 import attrs
 import trio
@@ -47,6 +48,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net import clock_jumps
 from meshd.net.clients.http import ClientContext
+from meshd.net.dns.resolver import domain_of, zone_of
 from meshd.net.owners import BUG_TTL, Contained, Owner, run_job
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.units import SECONDS
@@ -65,6 +67,8 @@ CLEANUP_INTERVAL: Final = 900 * SECONDS
 """The pause between two attempts to remove TXT records that no order uses."""
 MAX_CONCURRENT_ORDERS: Final = 4
 """The maximum number of orders at the same time."""
+MAX_ORDERS_PER_ZONE: Final = 3
+"""Orders in a zone whose DNS is wrong take minutes, and must leave room for other zones."""
 
 
 @attrs.frozen
@@ -140,6 +144,7 @@ class AutomaticCertificates:
     _limiter: trio.CapacityLimiter = attrs.field(
         factory=lambda: trio.CapacityLimiter(MAX_CONCURRENT_ORDERS), init=False
     )
+    _shares: WeakValueDictionary[tuple[str, int], trio.Semaphore] = attrs.field(factory=WeakValueDictionary, init=False)
     _wakeup: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @cached_property
@@ -305,9 +310,12 @@ class AutomaticCertificates:
         await trio.sleep(FOLLOW_INTERVAL)
 
     async def _step(self, host: str, task: Task) -> None:
+        # Few hosts of a domain wait for the last limit at a time, so domains take turns.
+        keys = (zone_of(host), MAX_ORDERS_PER_ZONE), (domain_of(host), MAX_CONCURRENT_ORDERS)
+        zone_slots, domain_slots = (self._shares.setdefault(key, trio.Semaphore(key[1])) for key in keys)
         try:
             with Contained(Owner.RESOURCE, f"the certificate of {host}") as contained:
-                async with self._limiter:
+                async with zone_slots, domain_slots, self._limiter:
                     record = self._records.get(host)
                     if record is None:
                         # The host was removed from the configuration.

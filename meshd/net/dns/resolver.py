@@ -260,7 +260,7 @@ class SystemResolver:
 
     def _slots_for(self, name: str, entry: _Entry) -> list[trio.Semaphore]:
         """The narrowest limit is first, so that a query holds no wider slot while it waits for its zone."""
-        zone = name.partition(".")[2] if name.count(".") > 1 else name
+        zone = zone_of(name)
         domain = "" if entry.is_silent else domain_of(name)
         keys = (zone, entry.is_silent, ZONE_CONCURRENCY), (domain, entry.is_silent, DOMAIN_CONCURRENCY)
         return [*(self._zone_slots.setdefault(key, trio.Semaphore(key[2])) for key in keys), self._slots]
@@ -294,6 +294,11 @@ class SystemResolver:
                 raise _NoAddress(None, "the name has no address")
             return addresses
         raise OSError(None, f"DNS did not answer within {self._timeout:g} s")
+
+
+def zone_of(name: str) -> str:
+    """A name without its first label, but at least its domain."""
+    return name.partition(".")[2] if name.count(".") > 1 else name
 
 
 def domain_of(name: str) -> str:

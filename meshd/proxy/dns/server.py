@@ -1,7 +1,7 @@
 """The DNS proxy of a sidecar: answers queries for names of the mesh, and forwards all others.
 
 *Limits.* The number of forwarded queries, the number of TCP connections and the time for each are limited. Beyond a
-limit the client gets an error immediately, and may repeat the query or use another server. *Errors.* Invalid data
+limit its largest user gets an error immediately, and may repeat the query or use another server. *Errors.* Invalid data
 from a client or a server can only end its own query.
 """
 
@@ -11,8 +11,9 @@ import itertools
 import math
 import random
 import struct
+from collections import Counter
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 import trio
@@ -76,7 +77,8 @@ class DnsServer:
         self._server_port = server_port
         self._results = registry.counter("meshd_dns_requests_total", "DNS queries, by result.", ("result",))
         self._forwarding = Slots(limits.dns_questions)
-        self._connections = 0
+        self._connections: dict[trio.CancelScope, str] = {}
+        """The TCP clients, the oldest first, each with the domain for which it waits, or ""."""
         self._turn = itertools.count()
         self._receiving: list[trio.CancelScope] = []
         self._is_stopped = False
@@ -132,14 +134,29 @@ class DnsServer:
                     connection = await accept_next(listener.accept)
                 except trio.ClosedResourceError:
                     break
-                if self._connections >= self._limits.dns_connections:
-                    self._results.labels("limit").inc()
-                    connection.close()
-                    continue
-                self._connections += 1
+                if len(self._connections) >= self._limits.dns_connections:
+                    self._make_room()
+                scope = trio.CancelScope()
+                self._connections[scope] = ""
                 client_nursery.start_soon(
-                    run_owned, Contained(Owner.CONNECTION, "DNS", connection.abort), self._serve_client, connection
+                    run_owned,
+                    Contained(Owner.CONNECTION, "DNS", connection.abort),
+                    self._serve_client,
+                    connection,
+                    scope,
                 )
+
+    def _make_room(self) -> None:
+        """End the oldest connection of the largest user. All idle ones count as one user (RFC 7766, section 6.2.3)."""
+        ((largest, _),) = Counter(self._connections.values()).most_common(1)
+        scope = next(scope for scope, user in self._connections.items() if user == largest)
+        del self._connections[scope]
+        scope.cancel()
+        self._results.labels("limit").inc()
+
+    def _set_user(self, scope: trio.CancelScope, user: str) -> None:
+        if scope in self._connections:
+            self._connections[scope] = user
 
     def _local_reply(self, message: bytes, *, udp: bool) -> Reply | None:
         if trio.current_time() - self._read_at >= RESOLV_CONF_TTL:
@@ -167,28 +184,31 @@ class DnsServer:
             self._forwarding.release(_domain(message))
         await self._send(sock, reply, client)
 
-    async def _serve_client(self, connection: net.Connection) -> None:
-        """Serve one TCP client. Each message has a prefix of two bytes with its length (RFC 1035, section 4.2.2)."""
+    async def _serve_client(self, connection: net.Connection, scope: trio.CancelScope) -> None:
         try:
-            while True:
-                message = b""
-                with trio.move_on_after(self._limits.dns_idle):
-                    message = await read_message(connection)
-                if not message:
-                    break
-                reply = self._local_reply(message, udp=False)
-                if reply is None or reply.tentative:
-                    reply = await self._forward_tcp(message, reply)
-                self._results.labels(reply.result).inc()
-                if not reply.message:
-                    break
-                with trio.fail_after(self._limits.dns_idle):
-                    await connection.send(struct.pack("!H", len(reply.message)) + reply.message)
-        except (*_CLOSED, trio.TooSlowError):
-            pass
+            with scope, suppress(*_CLOSED, trio.TooSlowError):
+                await self._serve_messages(connection, scope)
         finally:
-            self._connections -= 1
+            self._connections.pop(scope, None)
             connection.close()
+
+    async def _serve_messages(self, connection: net.Connection, scope: trio.CancelScope) -> None:
+        """Serve one TCP client. Each message has a prefix of two bytes with its length (RFC 1035, section 4.2.2)."""
+        while True:
+            with trio.fail_after(self._limits.dns_idle):
+                message = await read_message(connection)
+            if not message:
+                break
+            reply = self._local_reply(message, udp=False)
+            if reply is None or reply.tentative:
+                self._set_user(scope, _domain(message))
+                reply = await self._forward_tcp(message, reply)
+                self._set_user(scope, "")
+            self._results.labels(reply.result).inc()
+            if not reply.message:
+                break
+            with trio.fail_after(self._limits.dns_idle):
+                await connection.send(struct.pack("!H", len(reply.message)) + reply.message)
 
     async def _forward_tcp(self, message: bytes, tentative: Reply | None) -> Reply:
         if not self._forwarding.take(_domain(message)):

@@ -7,7 +7,8 @@ an increment is a single addition. All changes are synchronous, so no locks are 
 The number of series in a family is limited, because label values may come from peers. Beyond the limit, values are
 added to a series whose labels are ``overflow``, except labels with few possible values: the side, the protocol and
 the class of responses. Dashboards add up values by these labels, so the sums for them stay correct. Values beyond the
-limit are also counted. ``expiry.py`` removes unused series.
+limit are also counted. ``expiry.py`` removes unused series. The calls from one namespace to one service cannot take
+all series (``net/shares.py``).
 
 ``render`` returns the page in slices. The caller lets other tasks run between two slices, because a page with ten
 thousand series must not delay requests.
@@ -24,6 +25,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar, cast
 
 from meshd.errors import ConfigError
+from meshd.net.shares import Slots
 
 
 def number(value: float) -> str:
@@ -68,6 +70,8 @@ _OVERFLOW_KEPT_VALUES: Final = {
     "response_code": frozenset(f"{digit}xx" for digit in range(1, 6)),
 }
 """The labels that are kept. All combinations give at most 72 series."""
+_USER_LABELS: Final = ("source_workload_namespace", "destination_service_namespace", "destination_service_name")
+"""Not ``destination_service``, which can be any host that a client sends."""
 
 
 def overflow_label_values(names: tuple[str, ...], labels: Labels) -> tuple[str, ...]:
@@ -77,11 +81,22 @@ def overflow_label_values(names: tuple[str, ...], labels: Labels) -> tuple[str, 
         names: The label names of the family.
         labels: The values of the series, or its own names and values.
     """
+    values = _by_name(names, labels)
+    return tuple([_overflow_value(name, values.get(name, "")) for name in names])
+
+
+def _by_name(names: tuple[str, ...], labels: Labels) -> dict[str, str]:
     values: dict[str, str] = {}
     for index, each in enumerate(labels):
         name, value = each if isinstance(each, tuple) else (names[index], each)
         values[name] = value
-    return tuple([_overflow_value(name, values.get(name, "")) for name in names])
+    return values
+
+
+def _user_of(names: tuple[str, ...], labels: Labels) -> str:
+    """For whom a series counts. Without any of ``_USER_LABELS``, each series is a user of its own."""
+    values = _by_name(names, labels)
+    return " ".join([values[name] for name in _USER_LABELS if name in values] or values.values())
 
 
 def _overflow_value(name: str, value: str) -> str:
@@ -250,9 +265,10 @@ class Family(Generic[Child]):
 
     __slots__ = (
         "_children",
-        "_limit",
         "_make",
         "_on_overflow",
+        "_overflow_keys",
+        "_slots",
         "_template",
         "_texts",
         "configured",
@@ -272,7 +288,9 @@ class Family(Generic[Child]):
         self.configured: tuple[float, ...] | None = None
         """The buckets, for a family that a configuration defines (``Registry.define``)."""
         self._make: Callable[[], Child] = make
-        self._limit = limit
+        self._slots = Slots(limit)
+        self._overflow_keys: set[Labels] = set()
+        """The series that hold no slot."""
         self._template = ",".join(f'{name}="%s"' for name in label_names)
         self._children: dict[Labels, Child] = {}
         self._texts: dict[Labels, str] = {}
@@ -304,13 +322,12 @@ class Family(Generic[Child]):
     def forget(self, matches: Callable[[Labels], bool]) -> None:
         """Remove series by their labels. Code that still has such a series has no effect on the page."""
         for labels in [each for each in self._children if matches(each)]:
-            del self._children[labels]
-            self._texts.pop(labels, None)
+            self._remove(labels)
 
     @property
     def is_full(self) -> bool:
-        """Whether a new series would count as overflow."""
-        return len(self._children) >= self._limit
+        """Whether a new series of the largest user would count as overflow."""
+        return self._slots.is_refusing()
 
     def release(self, labels: Labels) -> bool:
         """Remove a series unless other code can still count in it, such as an open connection. Return whether it is gone.
@@ -325,17 +342,25 @@ class Family(Generic[Child]):
         if (child := reference()) is not None:
             self._children[labels] = child
             return False
-        del self._children[labels]
-        self._texts.pop(labels, None)
+        self._remove(labels)
         return True
 
+    def _remove(self, labels: Labels) -> None:
+        del self._children[labels]
+        self._texts.pop(labels, None)
+        if labels in self._overflow_keys:
+            self._overflow_keys.remove(labels)
+        else:
+            self._slots.release(_user_of(self.label_names, labels))
+
     def _make_child(self, values: Labels) -> Child:
-        if self.is_full:
+        if not self._slots.take(_user_of(self.label_names, values)):
             if self._on_overflow is not None:
                 self._on_overflow()
             values = overflow_label_values(self.label_names, values)
             if values in self._children:
                 return self._children[values]
+            self._overflow_keys.add(values)
         child = self._children[values] = self._make()
         return child
 
@@ -346,8 +371,7 @@ class Family(Generic[Child]):
 
     def clear(self) -> None:
         """Remove all series, for families whose labels contain current values."""
-        self._children.clear()
-        self._texts.clear()
+        self.forget(lambda _labels: True)
 
     def blocks(self) -> Iterator[list[str]]:
         """The lines of the family on the page. Lines of one block belong to the same moment."""

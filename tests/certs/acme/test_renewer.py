@@ -381,3 +381,12 @@ async def test_a_renewal_follows_jumps_of_the_clock(setup, autojump_clock, nurse
     setup.authority.failures.clear()
     monkeypatch.setattr("tests.support.fakes.acme.BEGIN", begin + 70 * DAY)
     await until(lambda: made.secret(NAME) != first, most=20)
+
+
+async def test_slow_orders_of_one_zone_leave_room_for_another(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    setup.authority.pending_looks, setup.authority.retry_after = 1000, 30
+    made, slow = setup.start(), [f"{number}.team.example.com" for number in range(20)]
+    for hosts in (slow, [*slow, HOST]):
+        made.set_hosts(hosts)
+        await trio.sleep(5)
+    assert [order.host == HOST for order in setup.authority.orders.values()] == [False, False, False, True]

@@ -255,13 +255,27 @@ async def test_clients_by_tcp_are_bounded_in_number_and_time(autojump_clock, dns
     first = await dns.network.connect(Address(LOOPBACK, 53))
     await trio.testing.wait_all_tasks_blocked()
     second = await dns.network.connect(Address(LOOPBACK, 53))
+    with trio.fail_after(1):
+        assert await first.receive() == b""
     with trio.fail_after(30):
-        assert await second.receive() == b""
-        assert await first.receive() == b"", "silent for too long"
+        assert await second.receive() == b"", "silent for too long"
     third = await dns.network.connect(Address(LOOPBACK, 53))
     query = make_query("reviews", Kind.A)
     await third.send(struct.pack("!H", len(query)) + query)
     assert (await third.receive()).endswith(bytes([10, 0, 0, 1]))
+
+
+async def test_the_domain_with_most_tcp_clients_loses_one(autojump_clock, dns):
+    await dns.start(silent, limits=DnsLimits(dns_connections=4))
+    dns.network.listen(Address(LOOPBACK, dns.server_port))
+    clients = []
+    for name in ("other.org", "a.silent.org", "b.silent.org", "c.silent.org", "reviews"):
+        clients.append(await dns.network.connect(Address(LOOPBACK, 53)))
+        query = make_query(name, Kind.A)
+        await clients[-1].send(struct.pack("!H", len(query)) + query)
+        await trio.sleep(0.1)
+    assert (await clients.pop().receive()).endswith(bytes([10, 0, 0, 1]))
+    assert [each.receive_nowait() for each in clients] == [None, b"", None, None]
 
 
 @pytest.mark.parametrize("framed", [b"\0\0", b"\0\x05hello", b"\xff\xff"])

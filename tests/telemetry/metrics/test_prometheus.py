@@ -81,6 +81,19 @@ def test_too_many_series_fold_into_one_and_are_counted() -> None:
     assert sum(value for (name, _), value in read.items() if name == "c_total") == 4
 
 
+@pytest.mark.parametrize("label", ["destination_service_name", "source_workload_namespace"])
+def test_one_user_cannot_take_all_series(label) -> None:
+    family = Registry(series_limit=18).counter("c_total", "C.", (label, "path"))
+    for _ in range(2):
+        for path in range(30):
+            family.labels("large", str(path)).inc()
+        assert family.is_full, "unused series expire early"
+        family.labels("small", "").inc()
+        assert [labels[0] for labels in family.children] == ["large"] * 16 + ["overflow", "small"]
+        assert family.release(("large", "0"))
+        family.clear()
+
+
 def test_what_boards_divide_by_stays_true_beyond_the_limit() -> None:
     registry = Registry(series_limit=1)
     family = registry.counter("c_total", "C.", ("reporter", "response_code", "whom"))
