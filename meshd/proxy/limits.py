@@ -120,7 +120,7 @@ class DnsLimits:
     dns_questions: int = 512
     """Forwarded DNS queries at the same time. Further ones get an error immediately."""
     dns_connections: int = 64
-    """TCP connections of clients. Further ones are closed immediately."""
+    """TCP connections of clients. A further one replaces an older one."""
     dns_timeout: float = 5 * SECONDS
     """Maximum time for a response of the machine's DNS servers (Istio's value)."""
     dns_idle: float = 10 * SECONDS
@@ -224,14 +224,16 @@ class ConnectionLimits:
             return "listener_limit"
         return "limit" if self.open + others.connections("") >= limits.connections else ""
 
-    def room(self) -> tuple[int, int]:
-        """The connections that still fit below the nearest limit, and this limit."""
-        limits, others = self._limits, self._others
-        busiest = max((each.open + others.connections(each.name) for each in self.acceptors if each.open), default=0)
-        return min(
-            (limits.connections - self.open - others.connections(""), limits.connections),
-            (limits.connections_per_listener - busiest, limits.connections_per_listener),
-        )
+    def rooms(self) -> dict[ConnectionAcceptor | None, tuple[int, int]]:
+        """The connections that still fit, and their limit: for each acceptor in use, and under None for the proxy."""
+        total, per_listener, others = self._limits.connections, self._limits.connections_per_listener, self._others
+        rooms: dict[ConnectionAcceptor | None, tuple[int, int]] = {
+            each: (per_listener - each.open - others.connections(each.name), per_listener)
+            for each in self.acceptors
+            if each.open
+        }
+        rooms[None] = total - self.open - others.connections(""), total
+        return rooms
 
     async def make_room(self, acceptor: ConnectionAcceptor) -> bool:
         """Wait for room for one more connection, see ``ConnectionCapacity``.

@@ -19,6 +19,7 @@ import math
 import sys
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sized
+from itertools import starmap
 from typing import NamedTuple
 
 import trio
@@ -29,7 +30,7 @@ from meshd.net.http.handler import BlockedExchange
 from meshd.net.owners import Contained, Owner, process_problems
 from meshd.net.shares import OVERLOAD_TTL, count_evictions, largest_users
 from meshd.net.timers import Timer, Timers, next_tick
-from meshd.proxy.limits import ConnectionLimits, Memory
+from meshd.proxy.limits import ConnectionAcceptor, ConnectionLimits, Memory
 from meshd.text import first_names
 from meshd.units import KIB, MIB
 
@@ -50,6 +51,12 @@ MIN_BUDGET = 0.05
 """Share of the limit that running work may always use. The cgroup's limit is 11 % higher."""
 GROWTH_STEP = 0.01
 """Share of the limit by which resident memory must grow to count as growing."""
+MIN_IDLE_SHARE = 0.125
+"""Share of the budget that idle connections to servers keep. Otherwise all destinations would need new handshakes."""
+CONNECTION_SIZE = 10 * KIB
+TLS_CONNECTION_SIZE = 40 * KIB
+REQUEST_SIZE = 12 * KIB
+"""Estimates without buffered data. A request includes its connection to the server."""
 NEW_WORK_SIZE = 32 * KIB
 """The expected bytes of a new connection or request."""
 LATE_WORK_SIZE = 8 * KIB
@@ -104,6 +111,18 @@ class Work(NamedTuple):
     server_connections: int
     started: float
     end: Callable[[], None]
+    acceptor: ConnectionAcceptor | None = None
+    listener: str = ""
+    """For a captured connection, this is not the listener of its acceptor."""
+
+
+Refused = frozenset[str | tuple[str, str]]
+"""Destinations, and pairs of a destination and the listener at which it is refused."""
+
+
+def _is_lasting(work: list[Work]) -> bool:
+    now = trio.current_time()
+    return 2 * sum(now - each.started >= MIN_PAUSE for each in work) > len(work)
 
 
 def _count_sockets(work: Work) -> int:
@@ -113,13 +132,16 @@ def _count_sockets(work: Work) -> int:
 class OverloadState:
     """What new work must know. ``Overload`` sets it."""
 
-    __slots__ = ("active", "check", "credit", "is_memory_low", "lingering", "on_refused", "refused")
+    __slots__ = ("active", "check", "credit", "is_memory_low", "lingering", "mirrors", "on_refused", "refused")
 
     def __init__(self) -> None:
         self.active = False
-        self.refused: frozenset[str] | None = frozenset()
+        self.refused: Refused | None = frozenset()
         """The destinations that get no new work; None for all."""
         self.is_memory_low = False
+        """Whether mirrors and the retries of large uploads must leave the memory to requests."""
+        self.mirrors: set[Callable[[], int]] = set()
+        """For each mirror with running copies, the function that returns their bytes."""
         self.lingering: deque[Connection] = deque()
         self.credit = MIN_CREDIT
         self.check: Callable[[], None] = lambda: None
@@ -139,8 +161,8 @@ class OverloadState:
         if len(self.lingering) > MAX_LINGERING:
             self.lingering.popleft().close()
 
-    def refuses(self, destination: str) -> bool:
-        return self.refused is None or destination in self.refused
+    def refuses(self, destination: str, listener: str) -> bool:
+        return self.refused is None or destination in self.refused or (destination, listener) in self.refused
 
 
 class PausedExchanges:
@@ -182,7 +204,7 @@ class Overload:
         list_work: Returns the running work, for each user in the order of eviction.
         running: The running requests and TCP connections.
         max_sockets: The file descriptors for connections to clients and servers.
-        limit_idle: Closes idle connections to servers above a number.
+        limit_idle: Closes idle connections to servers above a number, or above a number of bytes.
         set_gauge: Gets 1 while work is refused, otherwise 0.
     """
 
@@ -198,7 +220,7 @@ class Overload:
         list_work: Callable[[], Iterable[Work]],
         running: Sized,
         max_sockets: int,
-        limit_idle: Callable[[int], None],
+        limit_idle: Callable[[int, float], None],
         set_gauge: Callable[[int], None],
     ) -> None:
         self._limit = limit
@@ -214,7 +236,7 @@ class Overload:
         self._set_gauge = set_gauge
         self._timer: Timer | None = None
         self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
-        self._full_at = self._ended_at = -math.inf
+        self._full_at = self._ended_at = self._low_at = -math.inf
         self._recent_counts = deque((0,), maxlen=4)
         """The size of ``running`` at the last ticks."""
         self._level = 0
@@ -250,20 +272,23 @@ class Overload:
         now, limit, state = trio.current_time(), self._limit, self._state
         used, growth = self._read_memory(now) if limit else (0, 0)
         expected = used + max(0, len(self._running) - min(self._recent_counts)) * LATE_WORK_SIZE
-        state.is_memory_low = limit > 0 and expected > REFUSE_THRESHOLD * limit
-        room, max_connections = self._connections.room()
+        budget, rooms = work_budget(expected, limit), self._connections.rooms().values()
+        room, max_connections = min(rooms)
         free_sockets = self._max_sockets - self._connections.open - len(self._running)
         # The other half is for new work until the next check.
-        self._limit_idle(max(0, free_sockets // 2))
-        is_crowded = _is_crowded(room, max_connections) or _is_crowded(free_sockets, self._max_sockets)
+        self._limit_idle(max(0, free_sockets // 2), math.inf)
+        is_crowded = any(starmap(_is_crowded, rooms)) or _is_crowded(free_sockets, self._max_sockets)
         spare = (limit - used) // 16 if limit else MAX_CREDIT
         state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, min(room, free_sockets) // 2 * NEW_WORK_SIZE))
-        if not (state.is_memory_low or is_crowded):
+        if budget == math.inf and not is_crowded:
+            state.is_memory_low = False
             self._refuse(frozenset())
             state.lingering.clear()
         elif growth or now >= self._next_search:
             began, work = trio.current_time(), list(self._list_work())
-            refused = self._share_memory(work, work_budget(expected, limit), used, growth)
+            self._limit_optional(work, budget, growth)
+            largest = self._share_memory(work, budget, used, growth)
+            refused: Refused = largest
             if (
                 growth
                 and used >= limit
@@ -274,11 +299,11 @@ class Overload:
                 # The running work does not explain the growth, so the largest user is unknown.
                 self._refuse_all_until = now + SLOW_INTERVAL
             if is_crowded and not refused:
-                refused = self._share_connections(work, room, max_connections)
+                refused = self._share_connections(work)
             if now < self._ended_at + MIN_REFUSAL_TIME:
                 refused = refused or state.refused or frozenset()
             if now < self._refuse_all_until:
-                self._report("memory", refused or ("all destinations",))
+                self._report("memory", largest or ("all destinations",))
             self._refuse(None if now < self._refuse_all_until else refused)
             self._next_search = began + min(PAUSE_FACTOR * (trio.current_time() - began), MIN_PAUSE)
         if is_crowded or used > FAST_CHECK_THRESHOLD * limit:
@@ -303,6 +328,17 @@ class Overload:
         growth = used - self._level if used > next_level else 0
         self._level = used if growth else min(self._level, used)
         return used, growth
+
+    def _limit_optional(self, work: list[Work], budget: float, growth: int) -> None:
+        """Idle connections to servers, mirrors and retries get only memory that requests do not need."""
+        now, state = trio.current_time(), self._state
+        mirrored = sum(size_of() for size_of in state.mirrors)
+        self._limit_idle(sys.maxsize, max(MIN_IDLE_SHARE * budget, budget - mirrored - sum(each.size for each in work)))
+        # The present budget may fall to its minimum while they still hold their memory.
+        size = mirrored + sum(each.size for each in work if each.user != NO_DESTINATION)
+        if growth or size > MIN_BUDGET * self._limit / 2:
+            self._low_at = now
+        state.is_memory_low = budget < math.inf and now < self._low_at + SLOW_INTERVAL
 
     def _share_memory(self, work: list[Work], budget: float, used: int, growth: int) -> frozenset[str]:
         size, limit = sum(each.size for each in work), self._limit
@@ -331,21 +367,25 @@ class Overload:
         self._has_freed |= excess > 0
         return self._evict("memory", work, lambda each: each.size, excess, budget)
 
-    def _share_connections(self, work: list[Work], room: int, max_connections: int) -> frozenset[str]:
+    def _share_connections(self, work: list[Work]) -> Refused:
         """Idle connections and short requests make room by themselves (``downstream/eviction.py``)."""
-        busy, now = [each for each in work if each.connections or each.server_connections], trio.current_time()
-        if 2 * sum(now - each.started >= MIN_PAUSE for each in busy) <= len(busy):
-            return frozenset()
-        room += self._connections.open - sum(each.connections for each in busy)
-        if _is_crowded(room, max_connections):
-            return self._evict(
-                "connections", busy, lambda each: each.connections, max_connections // RESERVE_DIVISOR - room
-            )
+        busy = [each for each in work if each.connections or each.server_connections]
+        refused: Refused = frozenset()
+        for acceptor, (free, capacity) in self._connections.rooms().items():
+            if not _is_crowded(free, capacity):
+                continue
+            own = [each for each in busy if acceptor in (None, each.acceptor)]
+            room = free + (acceptor or self._connections).open - sum(each.connections for each in own)
+            if _is_crowded(room, capacity) and _is_lasting(own):
+                users = self._evict(
+                    "connections", own, lambda each: each.connections, capacity // RESERVE_DIVISOR - room
+                )
+                refused |= {(each.user, each.listener) for each in own if each.user in users} if acceptor else users
         room = self._max_sockets - self._connections.open - sum(each.server_connections for each in busy)
-        if _is_crowded(room, self._max_sockets):
+        if _is_crowded(room, self._max_sockets) and _is_lasting(busy):
             excess = self._max_sockets // RESERVE_DIVISOR - room
-            return self._evict("file descriptors", work, _count_sockets, excess)
-        return frozenset()
+            refused |= self._evict("file descriptors", work, _count_sockets, excess)
+        return refused
 
     def _evict(
         self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float, budget: float = 0
@@ -373,7 +413,7 @@ class Overload:
             )
             process_problems().set(OVERLOAD, pool, problem, ttl=OVERLOAD_TTL)
 
-    def _refuse(self, users: frozenset[str] | None) -> None:
+    def _refuse(self, users: Refused | None) -> None:
         state = self._state
         state.refused, state.active = users, users is None or bool(users)
         self._set_gauge(int(state.active))

@@ -70,7 +70,7 @@ def host_at(
         raise no_healthy_upstream_error(f"{address} is this proxy itself{hint}")
     if reason := config.virtual_address_reason(address):
         raise no_healthy_upstream_error(reason)
-    return upstream.host_for(address, capture_source(address.host) if inbound else "")
+    return upstream.host_for(address, connection, capture_source(address.host) if inbound else "")
 
 
 def resolved_host(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -9,8 +12,11 @@ import trio.testing
 from meshd.errors import OVERLOAD, ConnectionLost, MeshdError
 from meshd.net.http.headers import ResponseHead
 from meshd.net.owners import process_problems
+from meshd.protocol.snapshot.matches import Percent
+from meshd.protocol.snapshot.route import Mirror, RetryPolicy
 from meshd.proxy.limits import Memory, ProxyLimits
-from tests.support.builders.snapshots import HELLO, A, forward, gateway, gateway_to, route, tcp
+from tests.support.builders.snapshots import HELLO, A, B, cluster, forward, gateway, gateway_to, route, tcp
+from tests.support.fakes.backends import answer, read_body
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
 
@@ -55,6 +61,21 @@ async def hold(proxy, target, count):
         connections.append(await proxy.connect(b"GET %b HTTP/1.1\r\nhost: x\r\n\r\n" % target if target else b"GET"))
         await trio.sleep(0.02)
     return connections
+
+
+def burst(streams):
+    heads = (b"\0\0\6\1\5%b\x82\x86\x84\1\1a" % (2 * each + 1).to_bytes(4) for each in range(streams))
+    return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0" + b"".join(heads)
+
+
+async def most_per_round(count, total):
+    """The largest growth of a number between two steps of this task, which are at most two rounds apart."""
+    counts = [0]
+    for _ in range(1000):
+        await trio.lowlevel.checkpoint()
+        counts.append(count())
+    assert counts[-1] == total
+    return max(after - before for before, after in pairwise(counts))
 
 
 def kept_memory(get_proxy):
@@ -104,8 +125,7 @@ async def test_a_hung_backend_harms_no_other_host(nursery, autojump_clock, monke
 @pytest.mark.parametrize(("used", "served"), [(94, 40), (96, 32)])
 async def test_a_burst_of_streams_is_cut_when_memory_is_full(nursery, autojump_clock, used, served):
     proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=FakeMemory(used * MIB).memory)
-    heads = (b"\0\0\6\1\5%b\x82\x86\x84\1\1a" % (2 * each + 1).to_bytes(4) for each in range(40))
-    await proxy.connect(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0" + b"".join(heads))
+    await proxy.connect(burst(40))
     await trio.sleep(1)
     assert len(await proxy.logs()) == served
 
@@ -152,6 +172,96 @@ async def test_idle_server_connections_give_up_their_file_descriptors(nursery, a
             assert (await client.receive()).startswith(b"HTTP/1.1 200")
             client.close()
     assert a.connections == kept
+
+
+@pytest.mark.slow
+async def test_a_burst_opens_its_connections_over_many_rounds(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("a")), endpoints={"a": [A, B]}))
+    for address in (A, B):
+        await proxy.upstream(address, behaviour=answer(delay=1))
+    await proxy.connect(burst(200))
+    assert await most_per_round(lambda: proxy.engine.upstreams["a"].usage.connections, 200) <= 64
+
+
+@pytest.mark.slow
+async def test_bursts_of_many_connections_start_over_many_rounds(nursery, autojump_clock):
+    snapshot = gateway(route(forward("a")), clusters=[cluster("a", max_connections=1)], endpoints={"a": [A]})
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.upstream(A, behaviour=answer(delay=1))
+    clients = [await proxy.connect(burst(0)) for _ in range(12)]
+    await trio.sleep(1)
+    for client in clients:
+        nursery.start_soon(client.send, burst(256).removeprefix(burst(0)))
+    assert await most_per_round(lambda: len(proxy.engine.deps.backlog.running), 12 * 256) <= 1024
+    assert proxy.engine.deps.window_budget.starting_streams == 0
+
+
+async def start_with_full_memory(nursery, snapshot):
+    """A proxy after an overload: its memory is resident, but free."""
+    limits, memory = ProxyLimits(memory=10 * MIB), FakeMemory(10 * MIB).memory
+    proxy = await RunningProxy.start(nursery, snapshot, limits=limits, memory=memory)
+    await proxy.connect()
+    await trio.sleep(3)
+    return proxy
+
+
+async def test_mirrors_get_the_memory_that_requests_do_not_need(nursery, autojump_clock):
+    action = forward("a", mirrors=(Mirror("m", Percent(10**6)),), timeout=5.0)
+    proxy = await start_with_full_memory(nursery, gateway(route(action), endpoints={"a": [A], "m": [B]}))
+    await proxy.upstream(A)
+    await proxy.upstream(B, behaviour=hang)
+    for _ in range(2):
+        for _ in range(12):
+            assert (await proxy.get("/hang")).status == 200
+            await trio.sleep(0.2)
+        assert proxy.engine.upstreams["m"].usage.active == 9
+        await trio.sleep(7)
+
+
+@pytest.mark.parametrize(("load", "status"), [(0, 200), (13, 503)])
+async def test_large_uploads_are_retried_when_the_load_has_gone(nursery, autojump_clock, load, status):
+    statuses = [503, 200]
+
+    async def fail_once(stream, received):
+        await read_body(stream, received)
+        await stream.respond(ResponseHead(statuses.pop(0), length=0), end=True)
+
+    routes = route(forward("a"), "/a"), route(forward("b", retry=RetryPolicy(attempts=1, on=("5xx",))), "/b")
+    proxy = await start_with_full_memory(nursery, gateway(*routes, endpoints={"a": [A], "b": [B]}))
+    await proxy.upstream(A, behaviour=hang)
+    await proxy.upstream(B, behaviour=fail_once)
+    await hold(proxy, b"/a/hang", load)
+    await trio.sleep(0.2)
+    assert (await proxy.request("PUT", "/b", body=bytes(150_000))).status == status
+
+
+async def test_the_server_with_most_idle_connections_gives_up_their_memory(nursery, autojump_clock):
+    machine = FakeMemory(used=0)
+    snapshot = gateway(route(forward("b"), "/b"), route(forward("a")), endpoints={"a": [A], "b": [B]})
+    proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(memory=4 * MIB), memory=machine.memory)
+    for address in (A, B):
+        await proxy.upstream(address, behaviour=answer(delay=1))
+    await proxy.get("/b")
+    await proxy.connect(burst(25))
+    for machine.used, kept in ((3 * MIB, [25, 1]), (4 * MIB, [0, 1])):
+        await trio.sleep(2)
+        assert [proxy.engine.upstreams[name].usage.connections for name in "ab"] == kept
+
+
+@pytest.mark.slow
+async def test_a_full_listener_concerns_only_its_own_users(nursery, autojump_clock, monkeypatch):
+    monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
+    snapshot = attrs.evolve(two_teams(), listeners=(*gateway().listeners, *gateway(port=81).listeners))
+    proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(connections_per_listener=32))
+    await proxy.upstream(A, behaviour=hang)
+    other = proxy.address("0.0.0.0_81")
+    for data in [b"GET /b/hang HTTP/1.1\r\nhost: x\r\n\r\n"] * 20 + [b"GET"] * 6:
+        await (await proxy.network.connect(other)).send(data)
+    await hold(proxy, b"/a/hang", 32)
+    await trio.sleep(4)
+    assert [proxy.engine.upstreams[name].usage.active for name in "ab"] == [30, 20]
+    assert [(await proxy.get(path)).status for path in ("/a", "/b")] == [503, 200]
+    assert (await proxy.client.get(other, "/a")).status == 200
 
 
 async def test_unfinished_heads_make_room(nursery, autojump_clock):

@@ -111,6 +111,8 @@ class WindowBudget:
         self.is_memory_full = is_memory_full
         self.size = size
         self.taken = 0
+        self.starting_streams = 0
+        """The streams of bursts whose handlers have not run yet."""
         self._spare_memory = spare_memory
 
     def take(self, wanted: int) -> int:

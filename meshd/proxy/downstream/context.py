@@ -13,7 +13,7 @@ from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.strict import RefusedCallers
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.logins import Logins
-from meshd.proxy.limits import ConnectionLimits
+from meshd.proxy.limits import ConnectionAcceptor, ConnectionLimits
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.overload import OverloadState
 from meshd.request.exchange import ConnectionInfo, Denial
@@ -71,7 +71,7 @@ class DownstreamContext:
     admission: ConnectionLimits
     admitted: dict[Connection, AdmittedConnection] = attrs.Factory(dict)
     """The task of each connection adds and removes its entry. ``review.py`` reads them."""
-    connections: dict[Connection, None] = attrs.Factory(dict)
+    connections: dict[Connection, ConnectionAcceptor] = attrs.Factory(dict)
     """All connections, also before their handshake, the oldest first."""
     refused_callers: RefusedCallers = attrs.field(init=False)
 

@@ -5,7 +5,7 @@ which ``meshd explain`` calls too), and all policies and logs use this address. 
 connection is a port of this machine. A connection that a client opened to the proxy itself stays with the listener
 that accepted it.
 
-Steps: read the first bytes if they matter (with a time limit) -> filter chain -> TLS with the current certificates ->
+Steps: read the first bytes if they matter (``inspector.py``) -> filter chain -> TLS with the current certificates ->
 connection filters. Connections that fail one of these steps are refused here. If a client is silent, its server may
 speak first: see ``greetings.py``.
 
@@ -37,18 +37,13 @@ from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.owners import report_bug
-from meshd.net.poller import BRIEF_WAIT
 from meshd.net.sniffing import (
     HTTP11,
     OPAQUE,
     UNFINISHED,
     SniffResult,
-    classify,
-    guess_protocol,
-    inspect,
-    inspect_nowait,
 )
-from meshd.net.tcp import SocketConnection, receive_briefly
+from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
@@ -68,7 +63,17 @@ from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
 from meshd.proxy.downstream.http import HttpConnection
-from meshd.proxy.downstream.speakers import CallPath, Speaker, silence_limit
+from meshd.proxy.downstream.inspector import (
+    ListenerConnection,
+    call_path,
+    closed_without_data,
+    inspect_until,
+    sends_request,
+    sends_within,
+    sniff,
+    sniff_timeout,
+)
+from meshd.proxy.downstream.speakers import Speaker
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import from_error, render
 from meshd.proxy.tls.provider import has_no_common_alpn
@@ -91,24 +96,6 @@ _CAPTURING_LISTENERS: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
 MAX_REMEMBERED_PROTOCOLS: Final = 4
 """The selection of a chain is not remembered for a client that offers more, because its list may have 16 KiB."""
-FIRST_MESSAGE_WAIT: Final = 0.1
-"""Seconds to wait for the rest of a first message that does not begin like HTTP or TLS."""
-
-
-# The classes for one connection do not use attrs, whose methods are not compiled.
-
-
-class ListenerConnection:
-    """A connection with its listener. Filter chains and policies use ``port``."""
-
-    __slots__ = ("captured", "inspects", "listener", "port", "sniff_deadline")
-
-    def __init__(self, listener: CompiledListener, port: int, *, inspects: bool, captured: bool = False) -> None:
-        self.listener: Final = listener
-        self.port: Final = port
-        self.inspects: Final = inspects
-        self.captured: Final = captured
-        self.sniff_deadline = 0.0
 
 
 def match_listener(
@@ -162,6 +149,9 @@ def _destination(connection: Connection) -> Address:
 # Selects the filter chain for a new connection.
 
 LOOP_REASON: Final = "the proxy captures its own connections: run it as the user in `meshd capture install --proxy-uid`"
+
+
+# The classes for one connection do not use attrs, whose methods are not compiled.
 
 
 class NewConnection:
@@ -252,7 +242,7 @@ async def choose_chain(
     if matched.captured and is_connection_loop(connection, matched, context.deps.own_connections):
         context.refuse(connection, name, "loop", LOOP_REASON)
         return None
-    sniffed = await _sniff(context, connection, matched) if matched.inspects else OPAQUE
+    sniffed = await sniff(context, connection, matched) if matched.inspects else OPAQUE
     if sniffed is None:
         return await _choose_for_silent_client(context, accepted, config, matched)
     return await _enter_chain(context, accepted, config, matched, sniffed)
@@ -267,14 +257,14 @@ async def _enter_chain(
 ) -> FilterChainConnection | None:
     connection, name = accepted.connection, accepted.listener
     if context.deps.speakers.paths and sniffed.hello is not None:
-        path = _call_path(connection, matched)
+        path = call_path(connection, matched)
         if path.caller and path in context.deps.speakers.paths:
             context.deps.speakers.note(path, Speaker.TLS_CLIENT, config.now())
     if matched.listener.partial and sniffed.server_name:
         matched = _with_server_name(context, config, matched, sniffed.server_name)
     found = _select_chain(matched, connection.local.host, sniffed)
     if found is None:
-        if not _closed_without_data(connection):
+        if not closed_without_data(connection):
             # Loaded here because most proxies refuse no connection.
             from meshd.proxy.downstream.reasons import STRICT_REASON, no_chain_reason
 
@@ -293,7 +283,7 @@ async def _enter_chain(
     is_undecided = sniffed is UNFINISHED
     if found.tcp is not None and found.tls is not None and (filtered := _filtered_chain(matched, connection, sniffed)):
         is_undecided = True
-        if await _sends_request(connection):
+        if await sends_request(connection):
             chain = matched.listener.chains_by_id[id(filtered)]
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted.direct)
     denial = await find_denial(chain, info, config) if chain.filters else None
@@ -313,7 +303,7 @@ async def _choose_for_silent_client(
     connection = accepted.connection
     found = _select_chain(matched, connection.local.host, OPAQUE)
     if matched.port in matched.listener.server_first:
-        context.deps.speakers.note(_call_path(connection, matched), Speaker.SERVER, config.now())
+        context.deps.speakers.note(call_path(connection, matched), Speaker.SERVER, config.now())
         return await _enter_chain(context, accepted, config, matched, OPAQUE)
     if found is not None and found.tcp is not None and found.tls is None:
         chain = matched.listener.chains_by_id[id(found)]
@@ -321,10 +311,10 @@ async def _choose_for_silent_client(
         denial = await find_denial(chain, info, config)
         if denial is None:
             return await _probe(context, accepted, matched, FilterChainConnection(connection, info, chain, config))
-        if not await _sends_within(connection, matched.sniff_deadline - config.now()):
+        if not await sends_within(connection, matched.sniff_deadline - config.now()):
             context.refuse(connection, accepted.listener, "denied", denial, info)
             return None
-    sniffed = await _inspect_until(connection, matched, matched.sniff_deadline)
+    sniffed = await inspect_until(connection, matched, matched.sniff_deadline)
     return await _enter_chain(context, accepted, config, matched, sniffed)
 
 
@@ -337,12 +327,12 @@ async def _probe(
 
     connection, config, speakers = accepted.connection, opaque.config, context.deps.speakers
     tcp = TcpConnection(opaque.info, connection, config, opaque.chain)
-    probe, path = GreetingProbe(connection, tcp), _call_path(connection, matched)
+    probe, path = GreetingProbe(connection, tcp), call_path(connection, matched)
     sniffed = HTTP11
     try:
         await probe.run(-math.inf if speakers.find(path, config.now()) is Speaker.SERVER else matched.sniff_deadline)
         if probe.has_client_sent:
-            sniffed = await _inspect_until(connection, matched, config.now() + _sniff_timeout(context, matched))
+            sniffed = await inspect_until(connection, matched, config.now() + sniff_timeout(context, matched))
             is_usable = probe.server is not ServerState.UNREACHABLE and context.active_config.current is config
             tcp.checks_first_line = sniffed is UNFINISHED
             is_tcp = is_usable and (sniffed is OPAQUE or sniffed is UNFINISHED)
@@ -366,11 +356,6 @@ async def _probe(
         return None
     matched = match_listener(connection, accepted.bound, config, listener)
     return await _enter_chain(context, accepted, config, matched, sniffed)
-
-
-def _call_path(connection: Connection, matched: ListenerConnection) -> CallPath:
-    is_inbound = matched.listener.listener.direction is Direction.INBOUND
-    return CallPath(connection.peer.host if is_inbound else "", connection.local.host, matched.port)
 
 
 def _connection_properties(matched: ListenerConnection, host: str, sniffed: SniffResult) -> ConnectionProperties:
@@ -414,17 +399,6 @@ def _with_server_name(
     return ListenerConnection(listener, matched.port, inspects=matched.inspects, captured=matched.captured)
 
 
-def _closed_without_data(connection: Connection) -> bool:
-    """Whether the client sent nothing and closed the connection, as load balancers do for a health check."""
-    try:
-        data = connection.receive_nowait()
-    except ConnectionLost:
-        return True
-    if data:
-        connection.unread(data)
-    return data == b""
-
-
 async def find_denial(chain: CompiledFilterChain, info: ConnectionInfo, config: CompiledSnapshot) -> Denial | None:
     """Run the connection filters of a chain."""
     for item in chain.filters:
@@ -462,86 +436,6 @@ def _filtered_chain(matched: ListenerConnection, connection: Connection, sniffed
     if found is None or found.http is None or found.tls is None or not found.tls.of_the_mesh:
         return None
     return None if all(isinstance(each, Tracing) for each in request_filters(found.http)) else found
-
-
-async def _sends_request(connection: Connection) -> bool:
-    """Whether the client begins with HTTP at once. If it does so later, ``relay_first_line`` ends the connection."""
-    if await _sends_within(connection, FIRST_MESSAGE_WAIT):
-        with trio.move_on_after(FIRST_MESSAGE_WAIT):
-            return bool((await inspect(connection, tls=False, http=True)).application_protocols)
-    return False
-
-
-async def _sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> SniffResult | None:
-    """The protocol of the first bytes. None if the client of a sidecar seems to wait for the server."""
-    http = _detects_http(matched)
-    # Usually the first message has already arrived, and needs no cancel scope.
-    sniffed = inspect_nowait(connection, tls=True, http=http)
-    if sniffed is not None:
-        return sniffed
-    listener, now, timeout = matched.listener.listener, trio.current_time(), _sniff_timeout(context, matched)
-    matched.sniff_deadline = now + timeout
-    if listener.direction is not Direction.GATEWAY:
-        speaker = (
-            context.deps.speakers.find(_call_path(connection, matched), now) if context.deps.speakers.paths else None
-        )
-        inbound = listener.direction is Direction.INBOUND
-        if not (inbound and listener.detection_timeout) or speaker is Speaker.SERVER:
-            timeout = min(timeout, silence_limit(speaker, context.deps.limits, inbound=inbound))
-        has_data = timeout > BRIEF_WAIT and await _sends_at_once(connection)
-        if not (has_data or await _sends_within(connection, timeout - (trio.current_time() - now))):
-            return None
-        sniffed = inspect_nowait(connection, tls=True, http=http)
-    return sniffed or await _inspect_until(connection, matched, matched.sniff_deadline)
-
-
-def _detects_http(matched: ListenerConnection) -> bool:
-    return matched.listener.inspects_http and matched.port not in matched.listener.server_first
-
-
-def _sniff_timeout(context: DownstreamContext, matched: ListenerConnection) -> float:
-    return matched.listener.listener.detection_timeout or context.deps.limits.sniff_timeout
-
-
-async def _inspect_until(connection: Connection, matched: ListenerConnection, deadline: float) -> SniffResult:
-    """The protocol of a slow client. Only the beginning of a request or a handshake gets time until ``deadline``."""
-    http, guessed = _detects_http(matched), OPAQUE
-    if not await _sends_within(connection, deadline - trio.current_time()):
-        return OPAQUE
-    for end in (min(deadline, trio.current_time() + FIRST_MESSAGE_WAIT), deadline):
-        with trio.move_on_at(end):
-            return await inspect(connection, tls=True, http=http)
-        data = connection.receive_nowait()
-        if not data:
-            break
-        connection.unread(data)
-        guessed = classify(data, tls=True, http=http) or guess_protocol(data)
-        if guessed is UNFINISHED:
-            break
-    return guessed
-
-
-async def _sends_at_once(connection: Connection) -> bool:
-    """Whether data follows the TCP handshake within ``BRIEF_WAIT``. This usual case needs no cancel scope."""
-    if not (isinstance(connection, SocketConnection) and connection.poller.sleeps_in_clock):
-        return False
-    data = await receive_briefly(connection, lambda _data: False, b"")
-    connection.unread(data)
-    return bool(data)
-
-
-async def _sends_within(connection: Connection, seconds: float) -> bool:
-    """Whether the client sends something, or closes the connection, in this time. The data stays unread."""
-    data: bytes | None = None
-    with trio.move_on_after(max(0.0, seconds)):
-        data = await connection.receive()
-    if data is None:
-        # If this process was busy, the data and the deadline arrive together.
-        await trio.lowlevel.checkpoint()
-        data = connection.receive_nowait()
-    if data:
-        connection.unread(data)
-    return data is not None
 
 
 async def _handshake(
@@ -768,7 +662,7 @@ async def _continue_as_tcp(
     if active.current is not config:
         check()
     tcp = TcpConnection(info, http.connection, config, chain)
-    if active.overload.refuses(tcp.destination()):
+    if active.overload.refuses(tcp.destination(), info.listener):
         return False
     http.connection.unread(data)
     tcp.alpn = UNREAD_HTTP_OFFER

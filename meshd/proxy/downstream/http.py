@@ -338,7 +338,7 @@ class HttpConnection:
 def _admit(exchange: ProxyExchange) -> None:
     """Raise ``Overloaded`` if the destination of a request gets no new work."""
     overload = exchange.config.overload
-    if overload.active and overload.refuses(exchange.destination()):
+    if overload.active and overload.refuses(exchange.destination(), exchange.connection.listener):
         overload.on_refused(exchange.connection.listener)
         exchange.stream.close_after()
         raise Overloaded

@@ -235,7 +235,7 @@ class Acceptor:
         counters.accepted.labels(name).inc()
         try:
             self._context.active_config.overload.spend(NEW_WORK_SIZE)
-            self._context.connections[connection] = None
+            self._context.connections[connection] = self
             await self._dispatch(connection)
         except trio.Cancelled:
             # The deadline of a drain. A reset shows the client that the response is incomplete.
@@ -301,7 +301,7 @@ class Acceptor:
             admitted.tcp = chosen.tcp or TcpConnection(info, chosen.connection, config, chosen.chain)
         tcp, is_accepted = admitted.tcp, False
         try:
-            if tcp is not None and config.overload.active and config.overload.refuses(tcp.destination()):
+            if tcp is not None and config.overload.active and config.overload.refuses(tcp.destination(), info.listener):
                 context.refuse(chosen.connection, accepted.listener, "overload", OVERLOAD_REASON)
                 return None
             if self._config() is not config:

@@ -4,21 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Final
 
 from meshd.net.abc import Connection
 from meshd.net.tcp import CHUNK
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.http.replies import Overloaded
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.overload import EXCHANGE_SIZE, NO_DESTINATION, Work
+from meshd.proxy.overload import CONNECTION_SIZE, EXCHANGE_SIZE, NO_DESTINATION, REQUEST_SIZE, TLS_CONNECTION_SIZE, Work
 from meshd.request.exchange import ConnectionInfo
-from meshd.units import KIB
-
-CONNECTION_SIZE: Final = 10 * KIB
-TLS_CONNECTION_SIZE: Final = 40 * KIB
-REQUEST_SIZE: Final = 12 * KIB
-"""Estimates without buffered data. A request includes its connection to the server."""
 
 
 def list_work(context: DownstreamContext) -> Iterator[Work]:
@@ -28,6 +21,8 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
     drains = [each.drain_signal for each in context.admission.acceptors]
     blocked = {id(each.stream) for drain in drains for each in drain.blocked()}
     buffered = {connection: size for drain in drains for connection, size in drain.buffered().items()}
+    # A connection that has changed from HTTP to TCP has a second ``info``, but the same ``peer``.
+    acceptors = {id(each.peer): acceptor for each, acceptor in context.connections.items()}
     busy: set[int] = set()
     for exchange in reversed(context.deps.backlog.running):
         if isinstance(exchange, ProxyExchange):
@@ -38,14 +33,22 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
             if not isinstance(exchange.failure, Overloaded):
                 end = partial(_end_request, context, exchange)
                 yield Work(
-                    exchange.destination(), size, int(is_first), int(_has_socket(exchange)), exchange.started, end
+                    exchange.destination(),
+                    size,
+                    int(is_first),
+                    int(_has_socket(exchange)),
+                    exchange.started,
+                    end,
+                    acceptors.get(id(info.peer)),
+                    info.listener,
                 )
     for admitted in reversed(context.admitted.values()):
         if (tcp := admitted.tcp) is not None and tcp.scope is not None:
             busy.add(id(admitted.info))
             if not tcp.scope.cancel_called:
-                size = _connection_size(admitted.info) + REQUEST_SIZE
-                yield Work(tcp.destination(), size, 1, 1, tcp.started(), tcp.scope.cancel)
+                info = admitted.info
+                size, acceptor = _connection_size(info) + REQUEST_SIZE, acceptors.get(id(info.peer))
+                yield Work(tcp.destination(), size, 1, 1, tcp.started(), tcp.scope.cancel, acceptor, info.listener)
     for connection in context.connections:
         found = context.admitted.get(connection)
         if found is not None:
@@ -81,6 +84,9 @@ def _request_size(exchange: ProxyExchange) -> int:
 
 
 def _end_request(context: DownstreamContext, exchange: ProxyExchange) -> None:
+    if isinstance(exchange.failure, Overloaded):
+        # The same check has ended it for another pool.
+        return
     context.counters.overloaded.labels(exchange.connection.listener).inc()
     error = Overloaded()
     if exchange.stream.response_started:

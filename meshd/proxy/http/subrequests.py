@@ -46,6 +46,7 @@ from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, copy_body
 from meshd.proxy.http.replies import add_host, from_error
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import UNPLANNED, RoutePlan
+from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.request.exchange import ConnectionInfo, Exchange, Next, Response, Subrequest, SubrequestResult
@@ -174,10 +175,14 @@ class _Mirror:
             self._dropped.inc()
         else:
             self._running += 1
+            exchange.config.overload.mirrors.add(self._size)
             nursery.start_soon(self._run, _copy_of(exchange, body or EMPTY_BODY), upstream, self._scope(body), body)
             return
         if body is not None:
             body.forget()
+
+    def _size(self) -> int:
+        return self._running * NEW_WORK_SIZE + self.buffer.held
 
     def _scope(self, body: CopiedBody | None) -> trio.CancelScope:
         """Ends a copy whose body is incomplete, or whose response takes too long after the end of the request."""
@@ -209,6 +214,8 @@ class _Mirror:
                         outcome = await self._send(copy, upstream)
         finally:
             self._running -= 1
+            if not self._running:
+                copy.config.overload.mirrors.discard(self._size)
             self.buffer.held -= size
             if body is not None:
                 outcome = self._dropped if body.lost else outcome

@@ -18,6 +18,7 @@ from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.owners import run_job
+from meshd.net.shares import Slots, is_share_used
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.names import TCP_OFFER
@@ -210,7 +211,7 @@ class Upstream(Members):
         usage.pending += 1
         usage.pending_total += 1
         host.begin()
-        host.pool.waiters.append(waiter)
+        host.pool.add_waiter(waiter)
         for pooled in [each for each in host.pool.multiplexed if each.client.is_closed()]:
             connections.drop(host, pooled)
         connections.grow(host)
@@ -305,6 +306,8 @@ class PassthroughUpstream(Upstream):
     def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float], *, capacity: int) -> None:
         super().__init__(cluster, connector, uniform)
         self._capacity = capacity
+        self._slots = Slots(capacity)
+        self._users: dict[Host, str] = {}
         self._workloads: dict[tuple[str, int], Endpoint] = {}
         """The known endpoints by address. The port 0 stands for all ports of a pod."""
         self.called: dict[str, Host] = {}
@@ -319,7 +322,7 @@ class PassthroughUpstream(Upstream):
         """False if each request selects its own destination. For a port of the application, the connection selects it."""
         return self.cluster.captured_port and super().is_simple()
 
-    def host_for(self, address: Address, source: str = "") -> Host:
+    def host_for(self, address: Address, client: ConnectionInfo, source: str = "") -> Host:
         """The host at an IP address and port; ``source`` is the local address for the connection, if it matters.
 
         Raises:
@@ -337,12 +340,24 @@ class PassthroughUpstream(Upstream):
         key = (*Host.key(endpoint)[:3], source or endpoint.identity)
         host = self.hosts.get(key)
         if host is None:
-            if len(self.hosts) - (len(self.callers.views) if self.callers else 0) >= self._capacity:
+            # A sidecar has one caller, whose calls to a thousand web servers must leave room for its database.
+            user = f"{client.principal or client.peer.host} {address.port}"
+            while is_share_used(self._slots.held(user), self._room()) or not self._slots.take(user):
                 self._evict_idle_host()
             host = self.hosts[key] = Host(endpoint, source)
+            self._users[host] = user
             # The cluster was removed after the request began, so its connections are not kept.
             host.retired = self.retired
         return host
+
+    def _room(self) -> int:
+        """Views also take room, except those for callers."""
+        return self._capacity - len(self.hosts) + (len(self.callers.views) if self.callers else 0)
+
+    def retire_host(self, host: Host) -> None:
+        if host in self._users:
+            self._slots.release(self._users.pop(host))
+        super().retire_host(host)
 
     def _evict_idle_host(self) -> None:
         for key, host in list(self.hosts.items()):

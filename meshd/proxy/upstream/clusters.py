@@ -35,9 +35,9 @@ class Upstreams:
         self._activity: dict[str, int] = {}
         """Their numbers of attempts at the last sweep."""
 
-    def limit_idle(self, max_idle: int) -> None:
+    def limit_idle(self, max_idle: int, max_size: float) -> None:
         """See ``Connector.limit_idle``."""
-        self._connector.limit_idle(max_idle)
+        self._connector.limit_idle(max_idle, max_size)
 
     def adopt(
         self,

@@ -22,9 +22,10 @@ Source: Envoy's ``rq_success``, ``rq_error`` and ``rq_timeout`` of a host.
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, StrEnum, auto
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 
 UNKNOWN_SIZE: Final = 2**31 - 1
 """The size of a request body without a known end: no HTTP/2 window is larger."""
+MAX_PLANNED_BODIES: int = 256
+"""Waiting requests for whose bodies HTTP/2 connections are opened at once. Each new connection brings up the next ones."""
 MAX_UPLOAD_CONNECTIONS: int = 100
 """Number of HTTP/2 connections to a host that are reserved for bodies of unknown size, not counting stalled ones. Further
 bodies share a connection, so that thousands of gRPC streams do not need thousands of connections."""
@@ -117,24 +120,30 @@ class StreamHandle:
 class Waiter:
     """A request that waits for a stream. ``size``: the bytes of its body."""
 
-    __slots__ = ("_event", "error", "lease", "settled", "size")
+    __slots__ = ("_event", "error", "lease", "queue", "size")
 
     def __init__(self, size: int = 0) -> None:
         self.size = size
         self._event = trio.Event()
         self.lease: StreamHandle | None = None
         self.error: Exception | None = None
-        self.settled = False
-        """Whether it has received a stream or an error, or was cancelled."""
+        self.queue: OrderedDict[Waiter, None] | None = None
+        """Where it waits, until it gets a stream or an error, or is cancelled."""
+
+    def _leave(self) -> None:
+        if self.queue is not None:
+            self.queue.pop(self, None)
 
     def give(self, lease: StreamHandle) -> None:
         """Pass a stream to the request."""
-        self.lease, self.settled = lease, True
+        self.lease = lease
+        self._leave()
         self._event.set()
 
     def abort(self, error: Exception) -> None:
         """Fail the request."""
-        self.error, self.settled = error, True
+        self.error = error
+        self._leave()
         self._event.set()
 
     async def wait(self) -> StreamHandle:
@@ -148,7 +157,7 @@ class Waiter:
         try:
             await self._event.wait()
         except BaseException:
-            self.settled = True
+            self._leave()
             if self.lease is not None:
                 self.lease.release()
             raise
@@ -174,7 +183,7 @@ class Pool:
         """The number of all connections, including busy ones."""
         self.connecting = 0
         self.handshake_limit: HandshakeLimit | None = None
-        self.waiters: deque[Waiter] = deque()
+        self.waiters: OrderedDict[Waiter, None] = OrderedDict()
 
     def take(self, size: int = 0) -> PooledConnection | None:
         """A connection that may have room for one more exchange, whose request body has this size.
@@ -210,22 +219,28 @@ class Pool:
             if pooled.client.is_available() and not (pooled.h2.has_room_for(UNKNOWN_SIZE) or pooled.h2.is_stalled())
         ]
 
+    def add_waiter(self, waiter: Waiter) -> None:
+        """Append a request to the queue, unless it has already failed."""
+        if waiter.error is None:
+            waiter.queue = self.waiters
+            self.waiters[waiter] = None
+
     def first_waiter(self) -> Waiter | None:
-        """The first request that still waits. It stays in the queue."""
-        waiters = self.waiters
-        while waiters and waiters[0].settled:
-            waiters.popleft()
-        return waiters[0] if waiters else None
+        """The first request of the queue. It stays there."""
+        return next(iter(self.waiters), None)
 
     def next_waiter(self) -> Waiter | None:
-        """Remove the first request that still waits from the queue."""
-        return None if self.first_waiter() is None else self.waiters.popleft()
+        """Remove the first request from the queue."""
+        return self.waiters.popitem(last=False)[0] if self.waiters else None
 
     def wanted(self, streams: int) -> int:
-        """The number of further connections for the waiting requests, when one serves this many at a time."""
-        sizes = [waiter.size for waiter in self.waiters if not waiter.settled]
-        needed = -(-len(sizes) // streams)
-        if self.multiplexed and len(sizes) > needed:
+        """The number of further connections for the waiting requests, when one serves this many at a time.
+
+        Each request of a burst calls this, so its time must not grow with the queue.
+        """
+        needed = -(-len(self.waiters) // streams)
+        if self.multiplexed and len(self.waiters) > needed:
+            sizes = [waiter.size for waiter in islice(self.waiters, MAX_PLANNED_BODIES) if waiter.size]
             for_bodies = self.multiplexed[0].h2.connections_for(sizes)
             needed = max(needed, min(for_bodies, MAX_UPLOAD_CONNECTIONS - len(self._reserved())))
         return max(0, needed - self.connecting)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -33,7 +34,7 @@ from meshd.errors import (
     with_cause,
 )
 from meshd.net.abc import AcknowledgedConnection, Connection
-from meshd.net.address import is_ip_literal
+from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import ClientConnection
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.owners import Contained, Owner, run_owned
@@ -43,6 +44,7 @@ from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER, TCP_OFFER
 from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.overload import CONNECTION_SIZE, TLS_CONNECTION_SIZE
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, PooledConnection
 from meshd.proxy.upstream.hosts import Members
@@ -65,6 +67,10 @@ def endpoint_uses_tls(cluster: Cluster, endpoint: Endpoint) -> bool:
     if tls is None or tls.mode is TlsMode.DISABLE:
         return False
     return tls.mode is not TlsMode.AUTO or endpoint.mtls
+
+
+def _idle_size(pooled: PooledConnection) -> int:
+    return CONNECTION_SIZE if pooled.client.connection.tls is None else TLS_CONNECTION_SIZE
 
 
 class Connector:
@@ -103,15 +109,22 @@ class Connector:
             self._checking = True
             self.timers.at(next_tick(CHECK_INTERVAL), self._check)
 
-    def limit_idle(self, max_idle: int) -> None:
-        """Close idle connections until at most so many are left, host by host, beginning with the oldest."""
-        if len(self.pooled) <= max_idle:
+    def limit_idle(self, max_idle: int, max_size: float) -> None:
+        """Close idle connections above this number or these bytes, host by host, first of the address that has most."""
+        if len(self.pooled) <= max_idle and len(self.pooled) * TLS_CONNECTION_SIZE <= max_size:
             return
-        idle = [each for each in self.pooled if each.client.is_idle()]
-        max_pooled = len(self.pooled) - len(idle) + max_idle
-        for pooled in idle:
-            if len(self.pooled) > max_pooled and not pooled.dropped:
-                self.pooled[pooled]()
+        by_address: dict[Address, list[PooledConnection]] = {}
+        count = size = 0
+        for pooled in self.pooled:
+            if pooled.client.is_idle():
+                by_address.setdefault(pooled.client.connection.peer, []).append(pooled)
+                count, size = count + 1, size + _idle_size(pooled)
+        for idle in sorted(by_address.values(), key=len, reverse=True):
+            for pooled in idle:
+                if (count > max_idle or size > max_size) and not pooled.dropped:
+                    self.pooled[pooled]()
+                if pooled.dropped:
+                    count, size = count - 1, size - _idle_size(pooled)
 
     def _check(self) -> None:
         for pooled, drop_free in tuple(self.pooled.items()):
@@ -274,6 +287,9 @@ later requests."""
 UNUSED_TIMEOUT: Final = 0.5
 """Seconds in which a new HTTP/1.1 connection without mutual TLS must get its first request. Only a request shows another
 proxy that it can announce the end of the connection (``net/http/h1/ending.py``). This is less than its ``IDLE_GRACE``."""
+MAX_CONNECTS_PER_ROUND: Final = 32
+"""Connections that a cluster begins before other tasks run. With 14,000 connections to one address, Linux searches
+milliseconds for each further port."""
 DEFAULT_MAX_STREAMS: Final = 2**31 - 1
 """Streams of an HTTP/2 connection before its peer announces a limit (Istio). One connection is opened first, and
 announces how many it accepts."""
@@ -323,6 +339,10 @@ class Connections:
         self._divert = divert
         self._share = share
         self._sweep_timer: Timer | None = None
+        self._starting = 0
+        """The connections whose tasks have not run yet."""
+        self._deferred: OrderedDict[Host, None] = OrderedDict()
+        """The hosts that open further connections in a later round."""
         self._idle_timeout = math.inf
         self.has_reuse_limit = False
         """Whether the cluster limits the requests or the age of a connection."""
@@ -341,12 +361,16 @@ class Connections:
         wanted = self._paced(host)
         nursery = self._connector.nursery
         while wanted > 0:
+            if self._starting >= MAX_CONNECTS_PER_ROUND and self._may_hold_back():
+                self._deferred[host] = None
+                return
             if usage.remaining_connections() <= 0 and not self._make_room(host):
                 return
             if nursery is None:
                 raise RuntimeError("an upstream was used before its engine runs")
             usage.connections += 1
             pool.connecting += 1
+            self._starting += 1
             wanted -= 1
             nursery.start_soon(
                 run_owned,
@@ -354,6 +378,16 @@ class Connections:
                 self._connect,
                 host,
             )
+
+    def _may_hold_back(self) -> bool:
+        """Requests that are held back must not trip the circuit breaker for pending requests."""
+        return self._usage.remaining_pending() >= self._usage.pending
+
+    def _grow_deferred(self) -> None:
+        """The task of a connection has begun, so another one may begin in the next round."""
+        self._starting -= 1
+        while self._deferred and self._starting < MAX_CONNECTS_PER_ROUND and self._connector.nursery is not None:
+            self.grow(self._deferred.popitem(last=False)[0])
 
     def _wanted(self, host: Host) -> int:
         """The number of further connections that would serve all waiting requests at once."""
@@ -366,9 +400,8 @@ class Connections:
 
     def _paced(self, host: Host) -> int:
         """The number of connections to open now: see ``pacing.py``."""
-        pool, usage = host.pool, self._usage
-        # Requests that are held back must not trip the circuit breaker for pending requests.
-        if usage.remaining_pending() < usage.pending or not endpoint_uses_tls(self._members.cluster, host.endpoint):
+        pool = host.pool
+        if not self._may_hold_back() or not endpoint_uses_tls(self._members.cluster, host.endpoint):
             return self._wanted(host)
         limit = pool.handshake_limit
         if limit is not None:
@@ -443,6 +476,7 @@ class Connections:
         cluster = self._members.cluster
         slow_check = RepeatedCall(self._connector.timers, partial(self._on_slow_connect, host))
         try:
+            self._grow_deferred()
             client = await self._connector.open(cluster, host)
         except UpstreamError as error:
             self._usage.connections -= 1

@@ -34,7 +34,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import MAX_OWN_CONNECTIONS, OwnConnections
-from meshd.proxy.downstream import dispatch
+from meshd.proxy.downstream import inspector
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.snapshots import A, B, assemble, forward, gateway, gateway_to, policy, route, table
@@ -662,7 +662,7 @@ async def test_a_listener_without_http_passes_requests_as_bytes(nursery, autojum
 async def test_data_that_arrives_with_the_deadline_is_detected(nursery, autojump_clock, data):
     (listener,) = (await start_outbound(nursery, DETECTED_HTTP)).engine.config.listeners.values()
     connection = SimpleNamespace(receive=trio.sleep_forever, receive_nowait=lambda: data, unread=len)
-    result = await dispatch._inspect_until(connection, dispatch.ListenerConnection(listener, 80, inspects=True), 0.0)
+    result = await inspector.inspect_until(connection, inspector.ListenerConnection(listener, 80, inspects=True), 0.0)
     assert result.server_name == "a" * bool(data)
 
 

@@ -181,6 +181,8 @@ class TaskPool(Generic[Work]):
 
 CHECK_INTERVAL: Final = 60.0
 """Seconds between two checks of the deadlines of a connection, unless a limit is shorter."""
+MIN_DEFERRED_SIZE: Final = 512
+"""Bytes of input that can start dozens of streams."""
 CLOSE_TIMEOUT: Final = 1.0
 """Seconds for sending the last output, usually a GOAWAY (Envoy ``delayed_close_timeout``)."""
 
@@ -193,6 +195,10 @@ class Side:
 
     def handle(self, event: Event) -> None:
         """Process an event from the peer."""
+
+    def is_busy(self) -> bool:
+        """Whether large input should wait for a later round of tasks."""
+        return False
 
     def release_idle(self) -> None:
         """Called regularly: release memory that is only kept for speed."""
@@ -279,6 +285,7 @@ class H2Engine:
         self._is_delayed = False
         self._encrypted_rest = b""
         """Records that the socket did not accept immediately. They precede ``_rest``."""
+        self._deferred_input = b""
         self._drained = Waiter()
         self._reading = trio.CancelScope()
         self._queue: dict[int, Stream] = {}
@@ -387,6 +394,9 @@ class H2Engine:
             while not self.closed:
                 if self._is_output_full():
                     await self._drained.wait()
+                elif self._deferred_input:
+                    await trio.lowlevel.checkpoint()
+                    self._receive_deferred()
                 else:
                     await receive_while(self.connection, self._receive, wakes_tasks=True)
         except H2Error as violation:
@@ -394,6 +404,11 @@ class H2Engine:
             self._report_failure(violation)
         except (MeshdError, trio.ClosedResourceError) as error:
             self.fail(error)
+
+    def _receive_deferred(self) -> None:
+        data, self._deferred_input = self._deferred_input, b""
+        if not self.closed:
+            self._receive(data)
 
     def _is_output_full(self) -> bool:
         # Streams stop long before this limit. Only responses to a peer that does not read can reach it. (With equal
@@ -405,6 +420,9 @@ class H2Engine:
         if not data:
             # The connection keeps this error. If it were raised, its traceback would keep the connection.
             self.fail(ConnectionLost("the peer closed the connection"))
+            return False
+        if len(data) >= MIN_DEFERRED_SIZE and self._side.is_busy():
+            self._deferred_input = data
             return False
         codec = self.codec
         self.received_at = self._now()

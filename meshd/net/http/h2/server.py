@@ -232,6 +232,8 @@ class H2ServerStream(H2StreamBase):
 
 
 STREAMS_PER_MEMORY_CHECK: Final = 32
+MAX_STARTING_STREAMS: Final = 512
+"""Streams that bursts on all connections may start before other tasks run. They take about 50 ms."""
 DISCARD_IDLE_TIMEOUT: Final = 0.1
 """Seconds without data. This is longer than a client needs to read the response."""
 DISCARD_TIMEOUT: Final = 30.0
@@ -317,8 +319,10 @@ class H2ServerConnection(Side):
         self._discarded = DiscardedBodies(self.engine, service.timers)
         self._pool: TaskPool[H2ServerStream] | None = None
         self._running_streams = 0
-        self._head_bytes = 0
         self._burst_at, self._burst_size = 0.0, 0
+        self._starting_streams = 0
+        """This connection's part of ``WindowBudget.starting_streams``."""
+        self._head_bytes = 0
         """Bytes of the heads of running streams. Because of the compression, a thousand large heads may arrive in a few
         packets."""
         self._max_head_bytes = service.limits.h2_connection_window * 7 // 8
@@ -356,6 +360,7 @@ class H2ServerConnection(Side):
                     self._pool.dismiss()
                     self._pool = None
         finally:
+            self._count_starting(-self._starting_streams)
             service.drain.forget(self)
             self._ping_relay = None
 
@@ -395,6 +400,16 @@ class H2ServerConnection(Side):
                 self._final_go_away()
             else:
                 self._close_idle()
+
+    def is_busy(self) -> bool:
+        budget = self._service.window_budget
+        return budget is not None and budget.starting_streams >= MAX_STARTING_STREAMS
+
+    def _count_starting(self, streams: int) -> None:
+        budget = self._service.window_budget
+        if budget is not None:
+            budget.starting_streams += streams
+            self._starting_streams += streams
 
     def release_idle(self) -> None:
         if self._pool is not None and not self._running_streams:
@@ -448,6 +463,8 @@ class H2ServerConnection(Side):
         self._served += 1
         assert self._pool is not None
         self._pool.begin(stream)
+        if self._burst_size == STREAMS_PER_MEMORY_CHECK:
+            self._count_starting(self._burst_size)
         if 0 < limits.max_requests <= self._served or self._service.drain.active:
             self.go_away()
 
@@ -483,6 +500,8 @@ class H2ServerConnection(Side):
 
     async def _serve(self, stream: H2ServerStream) -> None:
         service = self._service
+        if self._starting_streams:
+            self._count_starting(-self._starting_streams)
         try:
             # A request that the client has reset in the same packet is not started.
             if not stream.has_failed:
