@@ -2,7 +2,8 @@
 
 A new mesh is published with one assignment. All waiting polls then compare the new version for their own scope, and
 continue to wait if it is equal. Equal configurations have equal versions, even if other resources have changed. Each
-scope is compiled at most once for each mesh, at the first request.
+scope is compiled at most once for each mesh, at the first request. ``run`` does this in a thread, so that the control
+plane responds meanwhile.
 
 If a mesh cannot be compiled for a scope, or the proxy's release could not run it safely, the scope keeps its previous
 configuration. Its ``Deviation`` contains the reason.
@@ -10,9 +11,13 @@ configuration. Its ``Deviation`` contains the reason.
 
 from __future__ import annotations
 
+import math
+import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
+from itertools import islice
 from typing import Final, Generic, TypeVar
 
 import attrs
@@ -20,6 +25,7 @@ import trio
 
 from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import BUG, ConfigError
+from meshd.net.abc import Work
 from meshd.net.owners import Owner, report_bug
 from meshd.protocol.snapshot.encoder import Joined, OwnPlace, SnapshotHalf
 from meshd.protocol.snapshot.limits import Allowance
@@ -34,6 +40,10 @@ MAX_VERSIONS_PER_SCOPE = 3
 published."""
 BUG_RETRY_DELAY = 5.0
 """Seconds for which a scope is not compiled again for the same mesh after a bug. The cause may be a lack of memory."""
+MAX_BATCH_SCOPES = 32
+"""The scopes for one call of the thread. For a usual change, a call takes longer than the compilation of a scope."""
+STALE_TIMEOUT = 1.0
+"""Seconds that a caller waits for a compilation if it can also use the previous result."""
 
 _NOTHING: Final[Mapping[str, bytes]] = {}
 
@@ -108,6 +118,11 @@ class _Entry:
     """Set if a bug has ended the last compilation."""
 
 
+_NO_ENTRY: Final = _Entry()
+_Result = tuple[int, PublishedConfig | Exception]
+"""A generation, and the result of its compilation."""
+
+
 class Publisher(Generic[M, S]):
     """The present mesh, and the compiled configuration of each scope."""
 
@@ -123,6 +138,11 @@ class Publisher(Generic[M, S]):
         """Set when all waiting polls must check their version again. To wait again, read this attribute again."""
         self._deviation_changed = trio.Event()
         self._entries: OrderedDict[S, _Entry] = OrderedDict()
+        self._is_running = False
+        self._wanted: dict[S, trio.Event] = {}
+        """The scopes that wait for the thread. Their events are also set together with ``changed``."""
+        self._has_work = trio.Event()
+        self._compiler_lock = threading.Lock()
         self._compiled = 0
         self._failed = 0
 
@@ -139,15 +159,61 @@ class Publisher(Generic[M, S]):
         """Let all waiting polls check their version again."""
         self.changed.set()
         self.changed = trio.Event()
+        for scope, event in self._wanted.items():
+            event.set()
+            self._wanted[scope] = trio.Event()
+
+    async def run(self, work: Work) -> None:
+        """Compile for waiting callers, until cancelled. Without this task, they compile in the event loop."""
+        self._is_running = True
+        try:
+            while True:
+                if not self._wanted:
+                    self._has_work = trio.Event()
+                    await self._has_work.wait()
+                scopes = [*islice(self._wanted, MAX_BATCH_SCOPES)]
+                entries = {each: self._entries[each] for each in scopes if each in self._entries}
+                results = await work(partial(self._compile_batch, entries))
+                for scope in scopes:
+                    self._wanted.pop(scope).set()
+                    if scope in results and scope in self._entries:
+                        self._store(self._entries[scope], *results[scope])
+        finally:
+            self._is_running = False
+            while self._wanted:
+                self._wanted.popitem()[1].set()
+
+    def is_pending(self, scope: S) -> bool:
+        """Whether a scope has not been compiled for the present mesh."""
+        return self._entries.get(scope, _NO_ENTRY).generation != self.generation
+
+    async def catch_up(self, scopes: Iterable[S]) -> None:
+        """Wait until these scopes are compiled for the present mesh, or for a later one."""
+        generation = self.generation
+        for scope in [each for each in scopes if self._request(each) is not None]:
+            while self._entry(scope).generation < generation and (compiled := self._request(scope)) is not None:
+                await compiled.wait()
+
+    async def latest(self, scope: S, versions: Collection[str]) -> PublishedConfig | None:
+        """As ``current``, after ``catch_up``. A caller that has the previous version gets that after a short time."""
+        previous = next(self._newest_first(scope), None)
+        if self._request(scope) is not None:
+            with trio.move_on_after(STALE_TIMEOUT if previous and previous.version in versions else math.inf):
+                await self.catch_up((scope,))
+        return self._newest(scope)
 
     def current(self, scope: S) -> PublishedConfig | None:
         """Return the configuration that a scope should run now; None before the first mesh.
 
+        While the thread is compiling, this is the previous configuration, or None: see ``is_pending``.
+
         Raises:
             ConfigError: this mesh cannot be compiled for the scope, and there is no older version.
         """
-        if self.mesh is None:
-            return None
+        self._request(scope, at_once=True)
+        return self._newest(scope)
+
+    def _entry(self, scope: S) -> _Entry:
         entry = self._entries.get(scope)
         if entry is None:
             entry = self._entries[scope] = _Entry()
@@ -155,13 +221,29 @@ class Publisher(Generic[M, S]):
                 self._entries.popitem(last=False)
         else:
             self._entries.move_to_end(scope)
-        if entry.generation != self.generation or (
-            entry.retry_at is not None and entry.retry_at <= trio.current_time()
-        ):
-            self._refresh(scope, entry, self.mesh)
-        if not entry.versions:
+        return entry
+
+    def _newest(self, scope: S) -> PublishedConfig | None:
+        entry = self._entries.get(scope, _NO_ENTRY)
+        if entry.deviation.held_back and not entry.versions:
             raise ConfigError(entry.deviation.held_back)
-        return entry.versions[-1]
+        return entry.versions[-1] if entry.versions else None
+
+    def _request(self, scope: S, *, at_once: bool = False) -> trio.Event | None:
+        """Compile a scope if necessary. Return an event if the thread will do this."""
+        if self.mesh is None:
+            return None
+        entry = self._entry(scope)
+        if entry.generation == self.generation and (entry.retry_at is None or entry.retry_at > trio.current_time()):
+            return None
+        if (at_once or not self._is_running) and self._compiler_lock.acquire(blocking=not self._is_running):
+            try:
+                self._store(entry, *self._compile_scope(scope, entry))
+            finally:
+                self._compiler_lock.release()
+            return None
+        self._has_work.set()
+        return self._wanted.setdefault(scope, trio.Event())
 
     def usable(self, scope: S) -> PublishedConfig | None:
         """The same, but None instead of the error."""
@@ -250,21 +332,22 @@ class Publisher(Generic[M, S]):
         Raises:
             ConfigError: as ``current``.
         """
+        known, generation = None, 0
         with trio.move_on_after(seconds):
-            while True:
-                changed = self.changed
-                scope = scope_of()
-                published = None if scope is None else self.current(scope)
+            while (scope := scope_of()) is not None:
+                if scope != known:
+                    known, generation = scope, self.generation
+                compiled = self._request(scope)
+                entry = self._entries.get(scope, _NO_ENTRY)
+                # An older result may have policies that the caller has already replaced.
+                published = self._newest(scope) if entry.generation >= generation else None
                 if published is not None and published.version not in versions:
                     return published
-                if scope is None:
-                    return None
-                entry = self._entries.get(scope)
-                if entry is None or entry.retry_at is None:
-                    await changed.wait()
+                if compiled is not None or entry.retry_at is None:
+                    await (self.changed if compiled is None else compiled).wait()
                 else:
                     with trio.move_on_at(entry.retry_at):
-                        await changed.wait()
+                        await self.changed.wait()
         return None
 
     def forget(self, scope: S) -> None:
@@ -288,30 +371,41 @@ class Publisher(Generic[M, S]):
             self._deviation_changed.set()
             self._deviation_changed = trio.Event()
 
-    def _refresh(self, scope: S, entry: _Entry, mesh: M) -> None:
-        self._compiled += 1
-        entry.retry_at = None
+    def _compile_batch(self, entries: Mapping[S, _Entry]) -> dict[S, _Result]:
+        with self._compiler_lock:
+            due = (each for each in entries.items() if each[1].generation != self.generation or each[1].retry_at)
+            return {scope: self._compile_scope(scope, entry) for scope, entry in due}
+
+    def _compile_scope(self, scope: S, entry: _Entry) -> _Result:
+        """This changes no state of the publisher, so it can run in a thread."""
+        # ``publish`` sets them in the opposite order, so the mesh is never older than the generation.
+        generation, mesh = self.generation, self.mesh
+        assert mesh is not None
         try:
             proxy_half, shared = self._compile(mesh, scope)
             joined = self._write(proxy_half, shared, scope)
-            if not entry.versions or entry.versions[-1].version != joined.version:
-                entry.versions.append(PublishedConfig.of(proxy_half, shared, joined))
-                del entry.versions[:-MAX_VERSIONS_PER_SCOPE]
-        except ConfigError as error:
-            self._failed += 1
-            self._set_deviation(entry, Deviation(held_back=str(error)))
-            if not entry.versions:
-                raise
-            entry.generation = self.generation
+            previous = next(reversed(entry.versions), None)
+            if previous is not None and previous.version == joined.version:
+                return generation, attrs.evolve(previous, joined=joined)
+            return generation, PublishedConfig.of(proxy_half, shared, joined)
+        except Exception as error:  # noqa: BLE001 - callers that visit all proxies must still reach the others
+            return generation, error
+
+    def _store(self, entry: _Entry, generation: int, result: PublishedConfig | Exception) -> None:
+        if generation < entry.generation:
             return
-        except Exception as bug:  # noqa: BLE001
-            # Callers that visit all proxies must still reach the others.
-            report_bug(bug, Owner.JOB, "compilation for a proxy")
-            self._failed += 1
-            reason = f"{BUG} ({type(bug).__name__}): undo the last change, and report the control plane's traceback"
-            self._set_deviation(entry, Deviation(held_back=reason))
-            entry.generation, entry.retry_at = self.generation, trio.current_time() + BUG_RETRY_DELAY
+        self._compiled += 1
+        entry.generation, entry.retry_at = generation, None
+        if isinstance(result, PublishedConfig):
+            if not entry.versions or entry.versions[-1].version != result.version:
+                entry.versions = [*entry.versions, result][-MAX_VERSIONS_PER_SCOPE:]
+            deviation = Deviation(result.joined.left_out, oversized=result.joined.oversized)
+            self._set_deviation(entry, NO_DEVIATION if deviation == NO_DEVIATION else deviation)
             return
-        deviation = Deviation(joined.left_out, oversized=joined.oversized)
-        self._set_deviation(entry, NO_DEVIATION if deviation == NO_DEVIATION else deviation)
-        entry.generation = self.generation
+        self._failed += 1
+        reason = str(result)
+        if not isinstance(result, ConfigError):
+            report_bug(result, Owner.JOB, "compilation for a proxy")
+            reason = f"{BUG} ({type(result).__name__}): undo the last change, and report the control plane's traceback"
+            entry.retry_at = trio.current_time() + BUG_RETRY_DELAY
+        self._set_deviation(entry, Deviation(held_back=reason))

@@ -64,7 +64,7 @@ class Isolation:
         for cluster in clusters:
             if (error := _attempt(check, cluster)) is not None:
                 self._clusters.add(cluster.name)
-                self.errors.append(ConfigError(str(error), origin=f"cluster {cluster.name}"))
+                self.errors.append(ConfigError(str(error), origin=f"cluster {cluster.name}", path=cluster.name))
 
     def check_listener(self, listener: Listener, check: Check[Listener]) -> Listener:
         """Replace the filter chains that fail, and return the resulting listener."""
@@ -74,13 +74,14 @@ class Isolation:
         def attempt(*chains: FilterChain) -> ConfigError | None:
             return _attempt(check, attrs.evolve(listener, chains=chains, default_chain=None))
 
-        def report(error: ConfigError | None) -> None:
-            self.errors.append(ConfigError(str(error), origin=f"a filter chain of {listener.name}"))
+        def report(error: ConfigError | None, chain: FilterChain) -> None:
+            resource = chain.tcp.origin.resource if chain.tcp and not chain.tls else ""
+            self.errors.append(ConfigError(str(error), origin=resource or f"filter chain {chain.name}"))
 
         def replace(chain: FilterChain) -> FilterChain:
             if (error := attempt(chain)) is None:
                 return chain
-            report(error if error.origin else ConfigError(error.message, origin=chain.name))
+            report(error if error.origin else ConfigError(error.message, origin=chain.name), chain)
             reason = f"the proxy cannot load this filter chain: {error}"
             return next((each for each in _denying(chain, reason) if attempt(each) is None), chain.closed(reason))
 
@@ -90,16 +91,31 @@ class Isolation:
             if not chains or (conflict := attempt(*chains)) is None:
                 break
             # Of two chains with the same conditions, the first one gets the connections.
-            report(conflict)
             index = bisect_left(range(len(chains)), 1, key=lambda last: attempt(*chains[: last + 1]) is not None)
+            report(conflict, chains[index])
             del chains[index : index + 1 if remaining else None]
         isolated = attrs.evolve(isolated, chains=tuple(chains))
         if (error := _attempt(check, isolated)) is not None:
-            report(error)
-            closed = (FilterChain(listener.name).closed(f"the proxy cannot load this listener: {error}"),)
-            isolated = attrs.evolve(listener, chains=closed, default_chain=None, proxy_senders=None)
+            return self.close_listener(listener, str(error))
         self._listeners[listener.name] = isolated
         return isolated
+
+    def close_listener(self, listener: Listener, problem: str, tables: Collection[str] = ()) -> Listener:
+        """Close all connections of a listener, or those that use one of these route tables."""
+        self.errors.append(ConfigError(problem, origin=f"listener {listener.name}"))
+        reason = f"the proxy cannot load this listener: {problem}"
+
+        def close(chain: FilterChain) -> FilterChain:
+            is_user = chain.http is not None and (chain.http.route_by_port or chain.http.route_table in tables)
+            return chain.closed(reason) if is_user else chain
+
+        if tables:
+            closed = self._listeners.get(listener.name, listener).map_chains(close)
+        else:
+            chains = (FilterChain(listener.name).closed(reason),)
+            closed = attrs.evolve(listener, chains=chains, default_chain=None, proxy_senders=None)
+        self._listeners[listener.name] = closed
+        return closed
 
 
 def _denying(chain: FilterChain, reason: str) -> Iterator[FilterChain]:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Mapping
 
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from meshd.control import publisher as publisher_module
 from meshd.control.publisher import MAX_VERSIONS_PER_SCOPE, Publisher
 from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import ConfigError
@@ -196,3 +198,42 @@ async def test_who_waits_for_a_standing_wakes_when_one_changes(publisher: Publis
         await wait_all_tasks_blocked()
         publisher.forget("a")
     assert woken[1:] == [NO_DEVIATION]
+
+
+async def test_callers_are_served_during_a_slow_compilation(nursery, monkeypatch):
+    monkeypatch.setattr(publisher_module, "STALE_TIMEOUT", 0.0)
+    started, finish = trio.Event(), threading.Event()
+
+    def compile_halves(mesh, _scope):
+        if mesh == "slow":
+            trio.from_thread.run_sync(started.set)
+            assert finish.wait(60)
+        return SnapshotHalf(Snapshot(trust_domain=mesh)), None
+
+    publisher = Publisher(compile_halves, lambda own, shared, _: join(own, shared, EncodeMemo(), FORMAT))
+    nursery.start_soon(publisher.run, trio.to_thread.run_sync)
+    await trio.testing.wait_all_tasks_blocked()
+    publisher.publish("old")
+    old, results = await publisher.latest("a", ()), []
+
+    async def poll(function, *arguments):
+        results.append(await function(*arguments))
+
+    publisher.publish("slow")
+    async with trio.open_nursery() as polls:
+        polls.start_soon(poll, publisher.wait, lambda: "a", (old.version,), 60)
+        # A proxy from another control plane must not go back to the old version.
+        polls.start_soon(poll, publisher.wait, lambda: "a", ("other",), 60)
+        polls.start_soon(poll, publisher.latest, "a", ("other",))
+        await started.wait()
+        assert await publisher.latest("a", (old.version,)) is publisher.current("a") is old
+        assert publisher.is_pending("a")
+        # A revocation ends a poll in this way.
+        scopes = [None, "a"]
+        polls.start_soon(poll, publisher.wait, scopes.pop, (old.version,), 60)
+        await trio.testing.wait_all_tasks_blocked()
+        publisher.wake()
+        await trio.testing.wait_all_tasks_blocked()
+        assert results == [None]
+        finish.set()
+    assert [b"slow" in each.manifest for each in results[1:]] == [True] * 3

@@ -19,16 +19,29 @@ class Recompilation:
     """Replaces the last step of a publisher, and checks its result."""
 
     def __init__(self, pipeline, publisher):
-        self._pipeline, self._publisher, self._write = pipeline, publisher, publisher._write
-        self._generation = None
+        self._pipeline, self._write = pipeline, publisher._write
+        self._compile, self._publish, self._published = publisher._compile, publisher.publish, None
+        self._documents = {}
+        publisher.publish, publisher._compile, publisher._write = self.publish, self.compile, self
+
+    def publish(self, mesh):
+        # The compiler runs in a thread, so the pipeline may already have newer documents.
+        self._documents = {mesh: self._pipeline._components.compiler.documents}
+        self._publish(mesh)
+
+    def compile(self, mesh, scope):
+        self._compiled = mesh
+        return self._compile(mesh, scope)
 
     def __call__(self, proxy_half, shared, scope):
         joined = self._write(proxy_half, shared, scope)
-        if self._generation != self._publisher.generation:
+        published, documents = self._compiled, self._documents.get(self._compiled)
+        if documents is None or self._pipeline._components.compiler.findings([scope]):
+            return joined
+        if self._published is not published:
             # The proxies of one generation share a compiler, which has never seen another mesh.
-            self._generation, self._compiler = self._publisher.generation, IncrementalCompiler()
-            published = self._publisher.mesh
-            mesh = Mesh.of(self._pipeline.documents, jwks=published.jwks, home=published.home)
+            self._published, self._compiler = published, IncrementalCompiler()
+            mesh = Mesh.of(documents, jwks=published.jwks, home=published.home)
             self._mesh = attrs.evolve(mesh, ordered_certificates=published.ordered_certificates)
         halves = self._compiler.compile(self._mesh, scope)
         if (access := self._pipeline._components.secret_access) is not None:
@@ -51,6 +64,6 @@ def install():
 
     def attach_with_check(pipeline, components, deps):
         attach(pipeline, components, deps)
-        components.publisher._write = Recompilation(pipeline, components.publisher)
+        Recompilation(pipeline, components.publisher)
 
     ConfigPipeline.attach = attach_with_check

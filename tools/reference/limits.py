@@ -12,6 +12,7 @@ import attrs
 
 from meshd.app.limits import FIELDS_WITH_FLAG, GATEWAY, SERVER_ONLY_FIELDS, SIDECAR, Limits
 from meshd.config.compiler.copies import CopyLimits
+from meshd.config.compiler.usage import UsageLimits
 from meshd.config.documents.directory import DirectoryLimits
 from meshd.config.validation.cost import ResourceLimits
 from meshd.config.yaml import parser
@@ -148,6 +149,11 @@ COPIES = """
 Each port and matched host of a Service or ServiceEntry gets a copy of its subsets and routes. `MD0173` reports too many.
 """
 
+USAGE = """
+A proxy's whole configuration has at most 256 MiB in 250,000 parts, and 64 MiB for one group of services.
+Above these limits or the next one, the largest resources of the largest namespace are rejected (`MD0174`).
+"""
+
 
 GRAPH = """
 ## Service graph
@@ -231,5 +237,6 @@ def page() -> str:
         + fixed(FILES, parser.Limits, DirectoryLimits)
         + fixed(RESOURCES, ResourceLimits)
         + fixed(COPIES, CopyLimits)
+        + fixed(USAGE, UsageLimits)
         + fixed(GRAPH, GraphLimits)
     )

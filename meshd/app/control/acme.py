@@ -194,6 +194,7 @@ class GatewayCertificates:
             hosts: tuple[str, ...] = ()
             while True:
                 scopes = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
+                await self.components.publisher.catch_up(scopes)
                 self._hosts = {scope: self._hosts_of(scope) for scope in scopes}
                 local_hosts = tuple(sorted({host for each in self._hosts.values() for host in each}))
                 before, hosts = hosts, self.shared.exchange(local_hosts)
@@ -223,7 +224,8 @@ class GatewayCertificates:
         """Whether a gateway does not run its newest configuration yet."""
         published = self.components.publisher.usable(node.scope)
         applied = node.status.applied if node.status is not None else ""
-        return published is not None and applied != published.version
+        is_pending = self.components.publisher.is_pending(node.scope)
+        return is_pending or (published is not None and applied != published.version)
 
 
 def open_gateway_certificates(

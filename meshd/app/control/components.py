@@ -15,6 +15,7 @@ import attrs
 
 from meshd.analysis.traffic.fields import ComparedParts, comparing_rules
 from meshd.app.control.ca import open_signing_authority, register_ca_metrics, rotation_steps
+from meshd.app.control.compiler import ContainedCompiler
 from meshd.app.control.kubernetes.secret_access import SecretAccess
 from meshd.app.control.kubernetes.store import SCHEME, find_access, is_kubernetes
 from meshd.app.control.kubernetes.tokens import TokenReviewer, may_list_secrets
@@ -29,7 +30,6 @@ from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.roots import split_pem
-from meshd.config.compiler.incremental import IncrementalCompiler
 from meshd.config.extensions import quota
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
@@ -100,6 +100,7 @@ class Components:
     nodes: Nodes
     node_file: NodeFile
     services: ServiceMemory
+    compiler: ContainedCompiler
     publisher: Publisher[Any, ProxyAttributes]
     api: ControlApi
     secret_access: SecretAccess | None
@@ -222,7 +223,7 @@ def open_components(
         ConfigError: the directory, the CA or a setting is not valid.
     """
     ca = _open_ca(settings, state, deps, agreement)
-    compiler = IncrementalCompiler()
+    compiler = ContainedCompiler()
     access = _open_secret_access(settings, deps, compiler) if settings.secret_rbac else None
     publisher = Publisher(compiler.compile if access is None else access.compile, compiler.write)
     nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
@@ -269,6 +270,7 @@ def open_components(
         nodes=nodes,
         node_file=NodeFile(state / "nodes.json", nodes),
         services=services,
+        compiler=compiler,
         publisher=publisher,
         api=ControlApi(context, None if settings.state_secret is None else _whole_mesh(context, ca.identity, deps)),
         api_context=context,
@@ -283,7 +285,7 @@ def open_components(
 
 
 def _open_secret_access(
-    settings: ControlSettings, deps: ProcessDependencies, compiler: IncrementalCompiler
+    settings: ControlSettings, deps: ProcessDependencies, compiler: ContainedCompiler
 ) -> SecretAccess:
     cluster = partial(find_access, str(settings.store).removeprefix(SCHEME), os.environ)
     review = partial(may_list_secrets, cluster, client_context(deps))

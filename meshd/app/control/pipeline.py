@@ -33,13 +33,14 @@ from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog, error_lines
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.acme.snapshot import OrderedCertificates
-from meshd.config.compiler.origins import resource_of
+from meshd.config.compiler.origins import Origins
+from meshd.config.compiler.quarantine import Quarantine
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
 from meshd.config.documents.version import Change, changes_only_endpoints
 from meshd.config.model.discovery.kubernetes import may_be_gateway_pod
 from meshd.config.model.findings import Finding
-from meshd.config.model.mesh import MeshBuilder
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.registry.proxies import ProxySource
@@ -54,6 +55,7 @@ from meshd.incremental.persistent import as_tuple, difference
 from meshd.net import clock_jumps
 from meshd.net.abc import Work
 from meshd.net.linux import own_addresses
+from meshd.net.owners import report_resource_bug
 
 KEY_CHECK_INTERVAL = 300.0
 """Maximum seconds between two checks for new signing keys of tokens."""
@@ -81,6 +83,8 @@ class ConfigPipeline:
     published: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when there is a configuration."""
     mesh_builder: MeshBuilder = attrs.field(factory=MeshBuilder, init=False)
+    _quarantine: Quarantine = attrs.field(factory=lambda: Quarantine(report_resource_bug), init=False)
+    """The resources from which no mesh can be built."""
     _merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     """The resources as the sources have published them."""
     _declared: MergeResult = attrs.field(factory=MergeResult, init=False)
@@ -118,6 +122,7 @@ class ConfigPipeline:
         return (
             self.supervisor.run,
             self._merger.run,
+            partial(self._components.publisher.run, deps.work),
             self.store.changes.history.run,
             partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock),
             self.delayed.run,
@@ -150,15 +155,19 @@ class ConfigPipeline:
     def _publish(self, change: Change) -> None:
         """Publish the declared resources and the remembered services. The analysis follows later."""
         components, remotes, services = self._components, self.remotes, self._components.services
-        documents = before = self._analysis.merged.documents
+        before, quarantine = self._analysis.merged.documents, self._quarantine
         if change:
-            documents = self.flags(services.complete(self._declared.documents, remotes.listed()))
+            quarantine.follow(self.flags(services.complete(self._declared.documents, remotes.listed())))
+        documents = quarantine.documents
         if change is Change.CONTENT:
-            mesh = self.mesh_builder.build(documents, jwks=components.node_agents.tokens.jwks, home=remotes.home)
+            build = partial(self.mesh_builder.build, jwks=components.node_agents.tokens.jwks, home=remotes.home)
+            mesh = quarantine.run(lambda: build(quarantine.documents), partial(Mesh.of, home=remotes.home))
+            documents = quarantine.documents
             mesh = attrs.evolve(mesh, ordered_certificates=self._ordered_certificates)
             # Trusted roots come first, because the published configuration may need them.
             components.domains.adopt(mesh.config.caCertificates)
             components.nodes.follow_pods(documents, remotes.home, remotes.listed)
+            components.compiler.documents = documents
             components.publisher.publish(mesh)
             self.published.set()
             services.learn(mesh)
@@ -171,7 +180,7 @@ class ConfigPipeline:
         has_other_suppressions = suppressions_from_annotations(removed) != suppressions_from_annotations(added)
         if findings != self._source_findings or has_other_suppressions:
             self._source_findings, self._unsuppressed = findings, without_suppressed_findings(findings, documents)
-        current = MergeResult(documents, (*self._unsuppressed, *services.findings))
+        current = MergeResult(documents, (*self._unsuppressed, *quarantine.findings, *services.findings))
         self._analysis.update(current, components.publisher.mesh, moved=moved)
 
     def _delivery_time(self) -> float:
@@ -236,7 +245,8 @@ class ConfigPipeline:
         """The findings about resources, proxies, other trust domains, machines and failed sources."""
         components = self._components
         others = (*self.delayed.findings, *components.domains.findings, *components.node_agents.workloads.findings)
-        return (*self._analysis.findings, *self._proxy_findings(), *others, *self.supervisor.findings)
+        rejected = components.compiler.findings(node.scope for node in components.nodes)
+        return (*self._analysis.findings, *rejected, *self._proxy_findings(), *others, *self.supervisor.findings)
 
     def analyzed_findings(self) -> tuple[Finding, ...]:
         """The findings for an operator.
@@ -256,16 +266,15 @@ class ConfigPipeline:
             if self._analysis.cross_findings is not None:
                 await self._analysis.catch_up()
                 await self.delayed.catch_up()
+                await self._components.publisher.catch_up(node.scope for node in self._components.nodes)
                 return self.findings
             return self.analyzed_findings()
         return (*self.findings, *self._analysis.notes(is_urgent=True))
 
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
-        mesh = self._components.publisher.mesh
-        named = (
-            (node.full_name, named_problems(node, lambda part, scope: resource_of(part, mesh, scope))) for node in nodes
-        )
+        origins = Origins(self._components.publisher.mesh or Mesh(), self._analysis.merged.documents)
+        named = ((node.full_name, named_problems(node, origins.of_report)) for node in nodes)
         deviations = map(self._components.api_context.deviation, nodes)
         return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))
 

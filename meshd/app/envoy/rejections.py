@@ -15,17 +15,18 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from meshd.app.envoy.translation import Part
+from meshd.app.envoy.translation import Part, RejectedListener
 from meshd.certs import files
 from meshd.certs.x509.keygen import child_environment
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, TranslationContext
-from meshd.envoy.listeners import address, listener
+from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.resources import Resources
-from meshd.envoy.routes.tables import route_configuration
+from meshd.envoy.routes.tables import EXPLICIT, route_configuration
 from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 
 MAX_REASON_LENGTH: Final = 200
@@ -100,6 +101,35 @@ class RejectionSearch:
                 text = " ".join(result.stderr.decode(errors="replace").rpartition(f"{file}': ")[2].split())
                 return f"Envoy rejects it: {text[-MAX_REASON_LENGTH:]}" if result.returncode else ""
         raise OSError("Envoy has not finished the validation")
+
+
+def rejected_listeners(snapshot: Snapshot, routes: str | None, message: str) -> dict[Part, str]:
+    """The listeners to close if the search has found nothing, because their old versions may have older policies.
+
+    Args:
+        snapshot: The rejected configuration.
+        routes: The name of the rejected route configuration; None if Envoy has rejected listeners.
+        message: Envoy's log line.
+    """
+    tables: tuple[RouteTable, ...] = ()
+    if routes is None:
+        words = message.replace("\\n", " ")
+        named = [each for each in addressed_listeners(snapshot) if f" {each.name}: " in words]
+        # A listener without a socket has no old version.
+        failed = [each for each in named if f" {each.name}: cannot bind" not in words]
+        keys = {(each.service or each.name, each.port) for each in failed}
+        listeners = [each for each in snapshot.listeners if not named or (each.service or each.name, each.port) in keys]
+    else:
+        table, _, owner = routes.partition("@")
+        name = table.partition("/")[0]
+        tables = tuple(each for each in snapshot.route_tables if name in {each.name, EXPLICIT})
+        listeners = [
+            each
+            for each in snapshot.listeners
+            if each.name == owner or any(chain.http and chain.http.route_table == name for chain in each.every_chain)
+        ]
+    reason = f"Envoy rejects it: {message[-MAX_REASON_LENGTH:]}"
+    return {RejectedListener(each, tables, snapshot.envoy): reason for each in listeners}
 
 
 async def _bisect(parts: Sequence[T], judge: Callable[[Sequence[T]], Awaitable[str]]) -> list[tuple[T, str]]:

@@ -26,10 +26,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import attrs
 import trio
 
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
-from meshd.app.envoy.rejections import RejectionSearch
+from meshd.app.envoy.rejections import RejectionSearch, rejected_listeners
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
@@ -199,18 +200,32 @@ class EnvoyDataPlane:
             self._needs_search, is_unfinished = trio.Event(), False
             assert self._snapshot is not None
             assert self._unpatched is not None
-            sent = self._isolation.apply(self._snapshot)
+            snapshot, sent = self._snapshot, self._isolation.apply(self._snapshot)
             search = RejectionSearch(
                 self._program.path, self._translator.context(sent), self._unpatched, sent.endpoints
             )
             try:
-                if self._translator.reject(await search.find()):
+                if self._translator.reject(await search.find()) or await self._close_rejected(snapshot):
                     self._patcher.start_again()
                     self._set_resources(self._snapshot, self._translate(self._snapshot, self._engine.addresses))
             except (OSError, ConfigError) as error:
                 logger.warning("cannot find the part that Envoy rejects: %s", error)
                 if is_unfinished := isinstance(error, OSError):
                     await trio.sleep(SEARCH_RETRY_DELAY)
+
+    async def _close_rejected(self, snapshot: Snapshot) -> bool:
+        """Close the listeners that Envoy still rejects after a search in this snapshot. Returns whether there are any."""
+        await self._manager.wait_done()
+        assert self._snapshot is not None
+        if attrs.evolve(self._snapshot, version="", endpoints=()) != attrs.evolve(snapshot, version="", endpoints=()):
+            # The rejection of a newer snapshot starts its own search.
+            return False
+        rejected = self._manager.rejected
+        kind = "routes" if "routes" in rejected else "listeners"
+        reasons = self._manager.reasons(kind) if kind in rejected else []
+        return bool(reasons) and self._translator.reject(
+            rejected_listeners(snapshot, rejected.get("routes"), reasons[-1])
+        )
 
     def _record_rejection(self, kind: str, reason: str) -> None:
         before = self._rejections.pop(kind, "")

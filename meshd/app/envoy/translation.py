@@ -33,6 +33,7 @@ from meshd.net.address import Address, is_ip_literal, is_wildcard_host
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -44,7 +45,23 @@ from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 
 logger = logging.getLogger(__name__)
 
-Part = Route | FilterChain | tuple[Cluster, EndpointGroup | None]
+
+@attrs.frozen
+class RejectedListener:
+    """A listener in which no single part is the cause. It is closed until one of these values changes."""
+
+    listener: Listener
+    tables: tuple[RouteTable, ...]
+    """Empty if Envoy rejects the listener itself."""
+    patches: EnvoyPatches | None = attrs.field(hash=False)
+
+    def is_in(self, snapshot: Snapshot) -> bool:
+        """Whether a snapshot still has these values."""
+        has_tables = all(each in snapshot.route_tables for each in self.tables)
+        return has_tables and self.listener in snapshot.listeners and self.patches == snapshot.envoy
+
+
+Part = Route | FilterChain | RejectedListener | tuple[Cluster, EndpointGroup | None]
 """The endpoints of a DNS cluster are inside of its translation."""
 
 
@@ -149,6 +166,10 @@ class SnapshotTranslator:
 
         for each in snapshot.listeners:
             isolation.check_listener(each, check_listener)
+        for part, reason in rejected.items():
+            if isinstance(part, RejectedListener) and part.is_in(snapshot):
+                self._rejected[part] = reason
+                isolation.close_listener(part.listener, reason, [table.name for table in part.tables])
         return isolation
 
     def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], translator: Translator) -> Resources:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.compiler.usage import Usage
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backends
@@ -26,6 +27,7 @@ class MeshDataflow(Dataflow):
     def __init__(self) -> None:
         super().__init__()
         self.encoded = EncodeMemo()
+        self.usage = Usage()
         self._inputs = {name: Input(self) for name in MESH_FIELDS}
         self.mesh = _MeshView(self, self._inputs)
         """The present mesh, as the first argument of ``call``."""

@@ -15,6 +15,7 @@ import attrs
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_endpoints
 from meshd.config.compiler.policies.authn import mode_at
+from meshd.config.compiler.usage import Usage
 from meshd.config.kinds.fields import Map, grouped
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_cluster
@@ -195,7 +196,8 @@ def compile_endpoints(
         policies: The PeerAuthentications that may apply to its workloads.
         caller: The proxy of the client.
     """
-    groups = []
+    # One service alone can exceed the limit many times.
+    groups, usage = [], Usage()
     localities = dict(caller.localities)
     for number, listed in backends:
         if service.port(number) is None:
@@ -208,8 +210,10 @@ def compile_endpoints(
         ]
         # Endpoints outside of the mesh are reachable from all networks.
         network_access = caller.network_access if service.source is Source.WORKLOADS and not service.external else None
+        by_label = grouped((pair, each) for each in endpoints for pair in each[0].labels.items()) if subsets else {}
         for subset, labels in (("", ()), *subsets):
-            chosen = [each for each in endpoints if selects(labels, each[0].labels)]
+            candidates = min((by_label.get(pair, []) for pair in labels), key=len) if labels else endpoints
+            chosen = [each for each in candidates if selects(labels, each[0].labels)]
             unready = [each for each in chosen if each[0].unready and caller.knows_unready]
             chosen = [each for each in chosen if not each[0].unready]
             chosen = [each for each in chosen if not each[0].last_choice] or chosen
@@ -222,6 +226,7 @@ def compile_endpoints(
                 ordered = merge_duplicate_gateways(ordered)
                 unready = replace_remote_endpoints(unready, network_access)
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
+            usage.add(name, groups[-1], len(ordered))
     return tuple(groups)
 
 

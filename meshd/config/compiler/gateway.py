@@ -100,7 +100,8 @@ def passthrough_chains(
     """
     for bound in filter(placed.shares_host, rules):
         rule = bound.rule
-        routes = tls_routes(view.bind(rule, placed.server.port.number, placed.name))
+        routes = [*tls_routes(view.bind(rule, placed.server.port.number, placed.name))]
+        view.flow.usage.add((placed.table, rule), str(rule), len(routes))
         for number, (attributes, proxy) in enumerate(routes):
             sni_hosts = tuple(sorted({name.lower() for name in attributes.sniHosts}))
             if not taken.isdisjoint(sni_hosts):
@@ -490,7 +491,7 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
         if redirected:
             for _, name in server.hosts:
                 hosts.setdefault(name.lower(), _Host(port)).requires_tls = True
-    return tuple(sorted(_merge_hosts(hosts, rules.view.flow), key=lambda host: host.name))
+    return tuple(sorted(_merge_hosts(hosts, rules.view.flow, table), key=lambda host: host.name))
 
 
 def _needs_empty_host(bound: VisibleVirtualService) -> bool:
@@ -502,7 +503,7 @@ def _needs_empty_host(bound: VisibleVirtualService) -> bool:
     return bound.rule.gateway_api and not (spec.http or spec.tls or spec.tcp)
 
 
-def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow) -> list[VirtualHost]:
+def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow, table: TableServers) -> list[VirtualHost]:
     """The virtual hosts. Names with the same routes become one, with the most specific as its name (Istio)."""
     by_routes = grouped((hosts[name].key, name) for name in sorted(hosts, key=specificity))
     merged = []
@@ -512,6 +513,7 @@ def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow) -> list[VirtualHos
             names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.requires_tls
         )
         merged.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
+        flow.usage.add((table.servers[0].table, empty.name), merged[-1], len(merged[-1].routes))
     return merged
 
 

@@ -12,11 +12,13 @@ import attrs
 
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
+from meshd.config.compiler.usage import weigh
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.encoder import Joined, SnapshotHalf, join
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.packer import Packer
+from meshd.protocol.snapshot.sizes import TooLarge
 
 
 @final
@@ -34,9 +36,15 @@ class IncrementalCompiler:
         proxy_half, shared = compile_halves(mesh, scope, self._flow)
         # Packs are written only in the present format.
         if shared is not None and scope.packs and scope.reads == FORMAT:
-            shared = self._packer.pack(shared)
+            try:
+                shared = self._packer.pack(shared)
+            except TooLarge as error:
+                raise weigh(error, (shared.snapshot,)) from None
         return proxy_half, shared
 
     def write(self, proxy_half: SnapshotHalf, shared: SnapshotHalf | None, scope: ProxyAttributes) -> Joined:
         """Encode both halves in the format of the proxy."""
-        return join(proxy_half, shared, self._flow.encoded, scope.reads)
+        try:
+            return join(proxy_half, shared, self._flow.encoded, scope.reads)
+        except TooLarge as error:
+            raise weigh(error, (each.snapshot for each in (proxy_half, shared) if each is not None)) from None

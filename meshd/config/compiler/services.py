@@ -47,10 +47,17 @@ class ConnectionRules:
         """Those for a service, in their order."""
         positions = sorted(set(self._positions.overlapping(service.host))) if self._rules else ()
         bound = (self._view.bind(self._rules[index].rule, port.number) for index in positions)
-        return tuple(
+        found = tuple(
             attrs.evolve(each, refusal=TOO_MANY_ROUTES) if self._view.refuses_routes(each.rule, service) else each
             for each in bound
         )
+        for rule in (each.rule for each in found if not each.refusal):
+            matches = (
+                match for routes in (rule.resource.tls, rule.resource.tcp) for route in routes for match in route.match
+            )
+            count = sum(match.port in (None, 0, port.number) for match in matches)
+            self._view.flow.usage.add((service.host, port.number, rule), str(rule), count)
+        return found
 
 
 def has_waypoint(view: ProxyView, service: Service) -> bool:

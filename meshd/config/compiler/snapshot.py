@@ -36,6 +36,7 @@ from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs
 from meshd.config.compiler.telemetry.metrics import Attributes, compile_measures
 from meshd.config.compiler.telemetry.tracing import add_tracing_to_snapshot, tracing_by_side
 from meshd.config.compiler.tls import secret_names_of_listeners, secret_refs
+from meshd.config.compiler.usage import Usage
 from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.model.discovery.localities import CLUSTER
 from meshd.config.model.mesh import Mesh
@@ -123,6 +124,13 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tu
     The second part of a gateway has its clusters and endpoints.
     """
     flow.advance_to(mesh)
+    try:
+        return _compile_halves(scope, flow)
+    finally:
+        flow.usage = Usage()
+
+
+def _compile_halves(scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:
     proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     if proxy_part.shared_view is None:
         half = flow.call(_with_ordered_certificates, flow.mesh, scope, flow)

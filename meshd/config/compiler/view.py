@@ -493,6 +493,8 @@ class ProxyView:
     def clusters(self, service: Service, backend_certificate: str = "") -> tuple[Cluster, ...]:
         """All clusters of a service; ``backend_certificate`` as in ``Client``."""
         clusters = self._clusters(service, backend_certificate)
+        for cluster in clusters:
+            self.flow.usage.add(cluster.name, cluster, 1)
         min_sizes = tuple(
             (name, locality.min_size) for name, locality in self.localities(service) if locality.min_size is not None
         )
@@ -590,7 +592,10 @@ class ProxyView:
         caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
         labels = (pair for _, group in backends for backend in group for pair in backend.labels.items())
         policies = self._policies_of_others(service.namespace, labels)
-        return self.flow.call(compile_endpoints, service, backends, subsets, policies, caller)
+        groups = self.flow.call(compile_endpoints, service, backends, subsets, policies, caller)
+        for group in groups:
+            self.flow.usage.add((EndpointGroup, group.cluster), group, len(group.endpoints))
+        return groups
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:
         """The PeerAuthentications that may apply to a workload of a namespace."""

@@ -10,6 +10,7 @@ a typing error must not block a whole namespace.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -21,6 +22,13 @@ from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import FALSE, TRUE, Map, UntypedResource, freeze, grouped
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
+from meshd.config.kinds.networking.destination_rule import (
+    ClientTLSmode,
+    ClientTLSSettings,
+    DestinationRule,
+    TrafficPolicy,
+)
+from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import (
     CORE,
@@ -44,6 +52,7 @@ from meshd.config.validation.registry import validate_written
 from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.loader import ENVELOPE, Loader, LoadResult
+from meshd.config.yaml.positions import Positions
 from meshd.text import similar_names
 
 SELECTION_FIELDS: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")
@@ -59,7 +68,7 @@ _REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'[eE]xte
 Spec = Mapping[str, Any]
 
 
-def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
+def restrictive_policy(loader: Loader, loaded: LoadResult, *, strictest: bool = False) -> Document | None:
     """The substitute that applies until the operator corrects a resource; None if there is none."""
     key, value = loaded.key, loaded.value
     if key is None or value is None:
@@ -87,7 +96,38 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
         return None
     if kind not in _SUBSTITUTES:
         return _untyped_substitute(loaded, spec) if _protects(key, spec, annotations) else None
+    if strictest:
+        last = [*_SUBSTITUTES[kind](spec, set())][-1:]
+        return (_load_substitute(loader, loaded, last[0])[0] or loaded.document) if last else None
     return _typed_substitute(loader, loaded, key, spec)
+
+
+def strictest_substitute(document: Document, plain: Mapping[str, Any]) -> Document | None:
+    """The substitute for a valid resource of which any part may fail; an equal document if it must stay as it is.
+
+    ``plain`` is the result of ``as_object``.
+    """
+    rule = document.resource
+    if isinstance(rule, DestinationRule):
+        if rule.subsets:
+            return attrs.evolve(document, resource=attrs.evolve(rule, subsets=()), stands_in=True)
+        policy = rule.trafficPolicy
+        has_tls = policy is not None and (policy.tls or any(each.tls for each in policy.portLevelSettings))
+        # Without the rule, requests could be sent as plaintext.
+        closed = attrs.evolve(rule, trafficPolicy=TrafficPolicy(tls=ClientTLSSettings(mode=ClientTLSmode.ISTIO_MUTUAL)))
+        return attrs.evolve(document, resource=closed, stands_in=True) if has_tls else None
+    if document.stands_in and isinstance(rule, UntypedResource):
+        return document
+    # JSON turns enums into plain text.
+    value = json.loads(json.dumps(plain, default=str))
+    if isinstance(rule, Sidecar) and rule.outboundTrafficPolicy is not None:
+        # Plain data lacks default values, and REGISTRY_ONLY is one.
+        value["spec"]["outboundTrafficPolicy"] = {"mode": str(rule.outboundTrafficPolicy.mode)}
+    marks = document.marks or Positions(0)
+    loaded = LoadResult(document.origin, document, document.key, marks=marks, without_resource=document, value=value)
+    # The substitute of a route of the Gateway API has no sign that it refuses requests.
+    is_refusal = document.stands_in and document.key.group == GATEWAY_API
+    return restrictive_policy(Loader(), loaded, strictest=True) or (document if is_refusal else None)
 
 
 def _typed_substitute(loader: Loader, loaded: LoadResult, key: Key, spec: Spec) -> Document | None:

@@ -169,6 +169,15 @@ CONFIG_CODES: Final = (
         "effect, add .bak to its name.",
     ),
     Code(
+        "MD0174",
+        "ResourceRejected",
+        Level.ERROR,
+        "Only from a running control plane or proxy: a valid resource causes a bug in meshd, or makes the configuration "
+        "of a proxy too large. The affected proxies run without it. If it could refuse requests, they refuse all that it "
+        "selects. A DestinationRule first loses its subsets.",
+        "Change the resource, or remove others of its namespace. meshd then tries it again.",
+    ),
+    Code(
         "MD0198",
         "ChangeNotConfirmed",
         Level.WARNING,

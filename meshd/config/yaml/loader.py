@@ -63,6 +63,11 @@ from meshd.text import printable, read_text
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
 
 
+def bug_message(bug: Exception) -> str:
+    """The finding for an unexpected exception. Its own message may contain a secret."""
+    return f"{BUG} ({type(bug).__name__}) prevents the use of this resource: report the traceback in the log"
+
+
 def is_list(value: dict[str, Any]) -> bool:
     """Whether an object is a ``kind: List`` of other objects."""
     kind = value.get("kind")
@@ -236,7 +241,7 @@ class Loader:
             file: The name of the file in origins.
             lines_before: The number of lines before the text, if it is a part of the file.
         """
-        parsed = parse(source, self.limits, lines_before)
+        parsed = parse(source, self.limits, lines_before, lambda bug: self.report_bug(bug, file).message)
         self._settings.forget()
         text = _Text(file, source, lines_before)
         results = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
@@ -260,25 +265,22 @@ class Loader:
         usable = None if any_error(problems) else document
         return LoadResult(origin, usable, document.key, str(document.key), tuple(condense_problems(problems)), marks)
 
-    def report_bug(self, bug: Exception, key: Key) -> Problem:
+    def report_bug(self, bug: Exception, key: Key | str) -> Problem:
         """Pass an unexpected exception to ``on_bug``, and return the error that makes its resource invalid."""
         if self._on_bug is None:
             raise bug
         self._on_bug(bug, str(key))
-        # The message of the exception may contain a secret.
-        message = f"{BUG} ({type(bug).__name__}) prevents the use of this resource: report the traceback in the log"
-        return error((), message, at_value=False)
+        return error((), bug_message(bug), at_value=False)
 
     def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         try:
             return self._load_object(value, marks, origin, text)
-        except Exception as bug:
+        except Exception as bug:  # noqa: BLE001
             fields = value if isinstance(value, dict) else {}
             kind = self._kinds.get((str(fields.get("apiVersion")).rpartition("/")[0], str(fields.get("kind"))))
             key = None if kind is None else key_of(kind, fields, self.namespace)
             if key is None:
-                # It may be a protection, and could get no substitute.
-                raise
+                return LoadResult(origin, problems=(self.report_bug(bug, origin.file),), marks=marks)
             return LoadResult(origin, None, key, str(key), (self.report_bug(bug, key),), marks, value=fields)
 
     def _load_object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:

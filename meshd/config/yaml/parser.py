@@ -262,8 +262,17 @@ class _InvalidWholeDocument(_InvalidDocument):
     """An error that can only be found in a complete document."""
 
 
-def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: int = 0) -> ParseResult:
-    """Read all documents of a text. Empty documents are skipped. ``lines_before``: in the file, if the text is a part."""
+def parse(
+    source: bytes | str,
+    limits: Limits = DEFAULT_LIMITS,
+    lines_before: int = 0,
+    on_bug: Callable[[Exception], str] | None = None,
+) -> ParseResult:
+    """Read all documents of a text. Empty documents are skipped.
+
+    ``lines_before``: in the file, if the text is a part. ``on_bug`` returns the message for an unexpected exception,
+    which then counts as a syntax error of its document.
+    """
     size = len(source)
     if size > limits.max_bytes:
         return ParseResult(problems=(too_large_error(size, limits.max_bytes),))
@@ -292,6 +301,10 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
                     problem.line, problem.column, _TEMPLATE_MESSAGE, "render it first, for example with `helm template`"
                 )
             problems.append(problem)
+        except Exception as bug:
+            if on_bug is None or isinstance(bug, MemoryError):
+                raise
+            problems.append(SyntaxProblem(first_line + 1, 1, on_bug(bug)))
     return ParseResult(tuple(trees), tuple(problems))
 
 

@@ -162,7 +162,8 @@ class QuotaLeaseApi:
 
     async def _reply(self, node: Node, allowance_request: AllowanceRequest) -> AllowanceResponse:
         # After a start, the snapshot of this proxy may not have been compiled yet.
-        self.publisher.usable(node.scope)
+        if self.publisher.usable(node.scope) is None:
+            await self.publisher.catch_up((node.scope,))
         allowance = self.publisher.allowance(node.scope, allowance_request.allowance)
         if allowance is None:
             return AllowanceResponse(

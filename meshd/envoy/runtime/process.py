@@ -176,6 +176,8 @@ class EnvoyManager:
     """The current Envoy. Each one has its own configuration server."""
     waiting: str = attrs.field(default=STARTING, init=False)
     """Why Envoy does not serve, "" when it does."""
+    rejected: dict[str, str] = attrs.field(factory=dict, init=False)
+    """For each kind, the name of the resource that Envoy has rejected in the last change."""
     ending: bool = attrs.field(default=False, init=False)
     _wanted: EnvoyConfiguration | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -269,6 +271,7 @@ class EnvoyManager:
 
     async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
         """Replace the configuration. Returns whether Envoy has accepted it."""
+        self.rejected = {}
         all_resources, sent_clusters = wanted.all_resources, sent.clusters
         sent.clusters = clusters = {**sent_clusters, **wanted.resources.clusters}
         first = {key: each for key, each in all_resources.items() if key[0] in {"endpoints", "secrets"}}
@@ -301,12 +304,13 @@ class EnvoyManager:
         with trio.move_on_after(APPLY_TIMEOUT):
             for key in keys:
                 accepted = await xds.wait_acknowledged(key)
-                while not accepted and key[0] == "routes" and not self._rejections(key[0]):
+                while not accepted and key[0] == "routes" and not self.reasons(key[0]):
                     # A new listener also requests routes again, so only the log shows a rejection.
                     await trio.sleep(MAX_POLL_INTERVAL)
                     accepted = await xds.wait_acknowledged(key)
-                self._refused(key[0], "" if accepted else [NO_REASON, *self._rejections(key[0])][-1])
+                self._refused(key[0], "" if accepted else [NO_REASON, *self.reasons(key[0])][-1])
                 if not accepted:
+                    self.rejected[key[0]] = key[1]
                     return False
             return True
         return False
@@ -325,5 +329,6 @@ class EnvoyManager:
             await trio.sleep(delay)
             delay = min(2 * delay, MAX_POLL_INTERVAL)
 
-    def _rejections(self, kind: str) -> list[str]:
+    def reasons(self, kind: str) -> list[str]:
+        """Envoy's log lines about rejected resources of a kind, the newest last."""
         return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]

@@ -31,12 +31,14 @@ from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.merkle import Limits, Names, Node, canonical, digest, write_digests
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.sizes import Oversized, shrink
+from meshd.protocol.snapshot.sizes import Oversized, TooLarge, Unit, shrink
 from meshd.units import KIB
 
 MIN_REUSED_CHAINS: Final = 64
 """A listener with fewer filter chains is written anew after each change."""
 MAX_LEAF_SIZE: Final = Limits().part_size
+MAX_TOTAL_SIZE: Final = Limits().total_size
+MAX_PARTS: Final = Limits().parts
 MAX_BRANCH_SIZE: Final = Limits().total_size // 4
 """For the large leaves of one kind together. Further ones must fit into ``SMALL_LEAF_SIZE``."""
 SMALL_LEAF_SIZE: Final = 128 * KIB
@@ -44,6 +46,10 @@ _LEAF_RESERVE: Final = 4 * KIB
 """Room for the name of a route table, and for a last route that refuses everything."""
 _FEW_ITEMS: Final = 16
 """More routes or chains are measured one by one, because together they could exhaust the memory."""
+
+
+class DuplicateName(ConfigError):
+    """Two values of one kind have the same name, which the compiler should have prevented."""
 
 
 @attrs.frozen
@@ -132,6 +138,11 @@ def encode(snapshot: Snapshot, memo: EncodeMemo | None = None, reader: int = FOR
     return Encoded(digest(manifest), manifest, parts, tuple(sorted(half.left_out)))
 
 
+def encoded_size(value: object) -> int:
+    """The bytes of a value in the present format."""
+    return len(canonical(_CURRENT_CODECS.of(type(value)).write(value)))
+
+
 def write_manifest(tops: Mapping[str, str], trust_domain: str) -> bytes:
     """The manifest of these branches."""
     return b'{"branches":%b,"format":%d,"trust_domain":%b}' % (write_digests(tops), MANIFEST, _quote(trust_domain))
@@ -148,10 +159,10 @@ def _write_leaves(
     """The leaves of a collection by name. ``before``: its last leaves, however old they are. Raises as ``encode``."""
     codecs = memo.codecs(reader)
     leaves: dict[str, Leaf] = {}
-    room = MAX_BRANCH_SIZE
+    room, size = MAX_BRANCH_SIZE, 0
     for name, key, value in _LEAVES[branch](collection):
         if name in leaves:
-            raise ConfigError(f"a snapshot cannot contain two {branch} with the name {name!r}")
+            raise DuplicateName(f"a snapshot cannot contain two {branch} with the name {name!r}")
         leaf = before.get(name)
         if room <= 0:
             write = partial(_write_leaf, codecs, branch, key, value, SMALL_LEAF_SIZE)
@@ -164,7 +175,16 @@ def _write_leaves(
         leaves[name] = leaf
         if len(leaf.content) > SMALL_LEAF_SIZE:
             room -= len(leaf.content)
+        if (size := size + len(leaf.content)) > MAX_TOTAL_SIZE:
+            _check_total(size, len(leaves))
     return leaves
+
+
+def _check_total(size: int, parts: int) -> None:
+    if size > MAX_TOTAL_SIZE:
+        raise TooLarge(f"more than {MAX_TOTAL_SIZE:,} bytes", Unit.BYTES)
+    if parts > MAX_PARTS:
+        raise TooLarge(f"more than {MAX_PARTS:,} parts", Unit.PARTS)
 
 
 def _write_leaf(codecs: Codecs, branch: str, key: object, value: Any, limit: int) -> Leaf:
@@ -288,6 +308,9 @@ class _Branch:
     left_out: Collection[str]
     top: Node | None
     oversized: frozenset[Oversized] = frozenset()
+    size: int = 0
+    """The bytes of its parts."""
+    count: int = 0
     _last_join: list[tuple[_Branch, Node | None, dict[str, bytes]]] = attrs.field(factory=list, init=False, repr=False)
     """The shared branch of the last join, the top of the joined tree, and its new parts."""
 
@@ -311,7 +334,8 @@ class _Branch:
         parts |= {leaf.digest: leaf.content for leaf in new.values()}
         top = self.top.updated({name: leaf.digest for name, leaf in new.items()}, parts)
         leaves, all_parts = SortedMap.of(self.leaves).updated(new), SortedMap.of(self.parts).updated(parts)
-        return _Branch(collection, self.name, leaves, all_parts, self.left_out, top)
+        size = self.size + sum(len(leaf.content) - len(self.leaves[name].content) for name, leaf in new.items())
+        return _Branch(collection, self.name, leaves, all_parts, self.left_out, top, size=size, count=self.count)
 
 
 @attrs.frozen(eq=False)
@@ -404,7 +428,8 @@ def _write_branch(
     names = {name: leaf.digest for name, leaf in leaves.items()}
     top = Node(names, parts, before=before.top if before is not None else None) if names else None
     oversized = frozenset(each for leaf in leaves.values() for each in leaf.oversized)
-    return _Branch(collection, codecs.wire_name(f"Snapshot.{kind}"), leaves, parts, left_out, top, oversized)
+    wire_name, size = codecs.wire_name(f"Snapshot.{kind}"), sum(map(len, parts.values()))
+    return _Branch(collection, wire_name, leaves, parts, left_out, top, oversized, size, len(parts))
 
 
 class Parts(Mapping[str, bytes]):
@@ -464,7 +489,9 @@ def join(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo
             tops[branch.name] = top
     manifest = write_manifest({name: top.name for name, top in tops.items()}, proxy_half.snapshot.trust_domain)
     left_out = tuple(sorted(own_half.left_out | shared_half.left_out))
-    oversized = [one for half in (own_half, shared_half) for each in half.branches.values() for one in each.oversized]
+    branches = (*own_half.branches.values(), *shared_half.branches.values())
+    _check_total(sum([each.size for each in branches]), sum([each.count for each in branches]))
+    oversized = [one for each in branches for one in each.oversized]
     return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops, oversized=tuple(sorted(oversized)))
 
 
@@ -472,7 +499,7 @@ def _proxy_leaves(names: Collection[str], proxy_branch: _Branch, kind: str) -> N
     """The leaves of the proxy's own half that the shared half does not have."""
     leaves = tuple((name, leaf.digest) for name, leaf in proxy_branch.leaves.items() if name not in names)
     if len(leaves) < len(proxy_branch.leaves) and kind not in OVERLAPPING:
-        raise ConfigError(f"a snapshot cannot contain two {kind} with the same name")
+        raise DuplicateName(f"a snapshot cannot contain two {kind} with the same name")
     return leaves
 
 

@@ -16,7 +16,6 @@ from typing import Final, TypeVar
 
 import attrs
 
-from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, changed_keys, difference
 from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.addresses import first_clusters, is_service, needs_virtual, virtual_addresses
@@ -30,6 +29,7 @@ from meshd.protocol.snapshot.merkle import canonical, digest
 from meshd.protocol.snapshot.packs import DIGESTS_PER_LIST, MAX_PACK_SIZE, PLACES, EntryType, Pack, key_of, place_of
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+from meshd.protocol.snapshot.sizes import TooLarge, Unit
 
 MIN_PACKED_CLUSTERS: Final = 100
 """A smaller half is not packed. A sidecar needs about 1 MB for it, and no more time than for packs."""
@@ -134,7 +134,7 @@ class Packer:
         """The half for a sidecar that reads packs of the present format.
 
         Raises:
-            ConfigError: a pack would be too large.
+            TooLarge: a pack would be too large.
         """
         if len(shared.snapshot.clusters) < self._min_clusters:
             return shared
@@ -252,7 +252,7 @@ class _Change:
             return None
         content = b"\n".join([b"", *sorted(lines)])
         if len(content) > MAX_PACK_SIZE:
-            raise ConfigError(f"some services need more than {MAX_PACK_SIZE} bytes together: hide them with a Sidecar")
+            raise TooLarge(f"more than {MAX_PACK_SIZE:,} bytes for one group of services", Unit.PACK)
         name = digest(content)
         # Most changes give the same pack for all groups of proxies.
         rewritten: Pack = self._memo.last(("pack", name)) or Pack(name, zlib.compress(content, COMPRESSION_LEVEL))

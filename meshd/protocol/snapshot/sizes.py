@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 import attrs
 
+from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.route import Route, VirtualHost
@@ -20,6 +22,24 @@ REASON: Final = "its configuration is too large for a proxy"
 
 Measure = Callable[[Any], int]
 """Returns the encoded size of a value."""
+
+
+class Unit(Enum):
+    """What a limit of a whole snapshot counts."""
+
+    BYTES = auto()
+    PARTS = auto()
+    PACK = auto()
+
+
+class TooLarge(ConfigError):
+    """A whole snapshot exceeds a limit. ``amount`` is as in "more than 10 bytes"."""
+
+    def __init__(self, amount: str, unit: Unit) -> None:
+        super().__init__(
+            f"the configuration of the proxy has {amount}: use fewer rules, or hide services with a Sidecar"
+        )
+        self.amount, self.unit = amount, unit
 
 
 class Oversized(NamedTuple):

@@ -17,6 +17,7 @@ TEXTS = (
 )
 NUMBERS = (0, -1, 1, 100, 199, 443, 600, 15001, 15006, 65535, 65536, 2**31 - 1, 2**32 - 1, 2**64 - 1)
 FRACTIONS = (0.0, 1e-300, 1e300, float("nan"), float("inf"))
+SCRIPTS = ("error(1)", "while true do end", "envoy_on_request = 1", "local function f() return 1 + f() end f()")
 DURATIONS = ("0s", "1ns", "1ms", "-1s", "99999h", "2562047h")
 
 
@@ -61,9 +62,17 @@ def _replacements(value, path):
         yield from _replacements(each, (*path, step))
 
 
+def _changes(resource):
+    if resource["kind"] == "EnvoyFilter":
+        # With another match, the filter would apply to team b on purpose.
+        path, patch = ("spec", "configPatches", 0, "patch", "value"), resource["spec"]["configPatches"][0]["patch"]
+        yield from _replacements(patch["value"], path)
+        yield from (((*path, "typed_config", "inlineCode"), each) for each in SCRIPTS)
+        return
+    yield from _replacements(resource["spec"], ("spec",))
+    for name, value in resource["metadata"].get("annotations", {}).items():
+        yield from _replacements(value, ("metadata", "annotations", name))
+
+
 DOCUMENTS = tuple(map(_in_force, RESOURCES))
-MUTATIONS = tuple(
-    Mutation(index, *each)
-    for index, resource in enumerate(RESOURCES)
-    for each in _replacements(resource["spec"], ("spec",))
-)
+MUTATIONS = tuple(Mutation(index, *each) for index, resource in enumerate(RESOURCES) for each in _changes(resource))

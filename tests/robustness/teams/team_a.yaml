@@ -120,3 +120,39 @@ spec:
   rules:
   - host: ingress.a.test
     http: {paths: [{path: /a, pathType: Prefix, backend: {service: {name: a, port: {number: 80}}}}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: nginx
+  namespace: team-a
+  annotations:
+    kubernetes.io/ingress.class: nginx
+    nginx.ingress.kubernetes.io/rewrite-target: /$1
+    nginx.ingress.kubernetes.io/upstream-vhost: a.test
+    nginx.ingress.kubernetes.io/server-alias: alias.a.test
+    nginx.ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8
+    nginx.ingress.kubernetes.io/auth-url: http://a.team-a.svc.cluster.local/auth
+    nginx.ingress.kubernetes.io/limit-rps: "10"
+    nginx.ingress.kubernetes.io/proxy-body-size: 1m
+    nginx.ingress.kubernetes.io/upstream-hash-by: $request_uri
+    nginx.ingress.kubernetes.io/configuration-snippet: 'more_set_headers "x-a: a";'
+spec:
+  rules:
+  - host: nginx.a.test
+    http: {paths: [{path: /(.*), pathType: ImplementationSpecific, backend: {service: {name: a, port: {number: 80}}}}]}
+---
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: {name: lua, namespace: istio-system}
+spec:
+  configPatches:
+  - applyTo: HTTP_FILTER
+    match: {context: GATEWAY, listener: {portNumber: 443}}
+    patch:
+      operation: INSERT_FIRST
+      value:
+        name: envoy.filters.http.lua
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+          inlineCode: function envoy_on_request(handle) handle:headers():add("x-a", "a") end

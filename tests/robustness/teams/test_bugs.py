@@ -7,8 +7,11 @@ import trio
 import yaml
 
 from meshd.config.compiler import snapshot
-from meshd.config.documents.source import read_entries
+from meshd.config.compiler.policies import authz
+from meshd.config.documents.source import read_entries, uncertain_files
+from meshd.config.model import mesh as model
 from meshd.config.validation import registry
+from meshd.config.yaml import parser
 from meshd.config.yaml.loader import Loader, ObjectLoader
 from meshd.control.sources.files import ManualWatcher
 from meshd.errors import BUG
@@ -27,10 +30,10 @@ def policy(path):
 def inject(monkeypatch, owner, name, is_hit):
     original = getattr(owner, name)
 
-    def failing(*arguments):
+    def failing(*arguments, **keywords):
         if is_hit(*arguments):
             raise ZeroDivisionError("secret")
-        return original(*arguments)
+        return original(*arguments, **keywords)
 
     monkeypatch.setattr(owner, name, failing)
     # A simulated process would raise the bugs again at its end.
@@ -90,3 +93,35 @@ async def test_a_failing_compilation_holds_back_only_its_proxy(tmp_path, autojum
             assert 1 <= expected_bugs().count("compilation for a proxy") <= 3
         await trio.sleep(6)
         assert await errors(control) == ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "place", [(model, "named_resource"), (authz, "compile_authorization")], ids=["model", "compiler"]
+)
+async def test_a_policy_that_causes_a_bug_fails_closed(tmp_path, autojump_clock, monkeypatch, expected_bugs, place):
+    inject(monkeypatch, *place, lambda *arguments: "poison" in repr(arguments))
+    allowing = ingress_policy("AuthorizationPolicy", "a", "rules: [{to: [{operation: {paths: [/a, /other]}}]}]")
+    team_b = TEAM_B + ingress_policy("AuthorizationPolicy", "c", "rules: [{to: [{operation: {notPaths: [/a]}}]}]")
+    async with open_failing_mesh(tmp_path) as mesh:
+        mesh.documents = team_b + allowing
+        control, _, edge = await mesh.control("a"), await mesh.sidecar("web"), await mesh.gateway("edge")
+        control.put(team_b + allowing.replace("other", "poison") + DENY)
+        for step in (trio.lowlevel.checkpoint, control.restart):
+            await step()
+            await trio.sleep(10)
+            assert await statuses(edge, "/", "/a", "/closed") == [200, 403, 403]
+            assert f"/a: {BUG} (ZeroDivisionError)" in await errors(control)
+        assert "/a): Traceback" in expected_bugs()
+        control.put(team_b + allowing)
+        await trio.sleep(10)
+        assert (await statuses(edge, "/a"), await errors(control)) == ([200], "")
+
+
+@pytest.mark.parametrize("place", [(parser, "_read_document"), (Loader, "_load_object")], ids=["parser", "no name"])
+def test_a_bug_in_the_parser_is_an_error_of_its_document(monkeypatch, place):
+    inject(monkeypatch, *place, lambda *arguments: "poison" in repr(arguments))
+    failed, other = read_entries(Loader(on_bug=lambda *_: None), f"a: poison\n---\n{DENY}", "a.yaml")
+    assert other.document.name == "b"
+    assert BUG in failed.findings[0].message
+    assert uncertain_files([failed]) == ("a.yaml",)

@@ -5,10 +5,10 @@ import socket
 
 import pytest
 
-from tests.support.builders.resources import gateway, resource, static_service
+from tests.support.builders.resources import gateway, ingress_policy, resource, static_service
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import fetch, get, until_connected
-from tests.support.system.programs import answering, needs_linux, running_gateway
+from tests.support.system.programs import answering, needs_linux, running_gateway, until
 
 ZONED = [{"address": "::1%missing"}]
 PORT = {"number": 80, "name": "http", "protocol": "HTTP"}
@@ -21,6 +21,7 @@ RULES = [
     {"route": [{"destination": {"host": "a.test"}}]},
 ]
 RING = {"consistentHash": {"useSourceIp": True, "ringHash": {"minimumRingSize": 2**32}}}
+TEMPLATE = "/{*}" * 20_000
 TEAM_A = (
     resource("VirtualService", "a", {"hosts": ["a.test"], "gateways": ["door"], "http": RULES})
     + resource("ServiceEntry", "a", {"hosts": ["a.test"], "ports": [PORT], "resolution": "STATIC", "endpoints": ZONED})
@@ -54,3 +55,35 @@ def test_only_the_parts_of_team_a_fail(tmp_path, data_plane):
         if data_plane == "envoy":
             assert "rule 0: Envoy rejects it" in get(f"http://{admin}/findings")
             program.wait_for("Envoy rejects endpoints")
+
+
+@pytest.mark.slow
+@needs_linux
+@pytest.mark.parametrize("kind", ["routes", "listeners"])
+def test_a_listener_is_closed_if_the_search_finds_no_part(tmp_path, tmp_path_factory, kind):
+    envoy = tmp_path_factory.mktemp("bin") / "envoy"
+    envoy.write_text(f'#!/bin/sh\n[ "$2" = validate ] || exec {envoy_path()} "$@"\n')
+    envoy.chmod(0o755)
+    rejected = {
+        "routes": resource("VirtualService", "a", {"hosts": ["a.test"], "gateways": ["door"], "http": RULES}),
+        # Envoy limits the size of regular expressions.
+        "listeners": ingress_policy(
+            "AuthorizationPolicy", "a", f"rules: [{{to: [{{operation: {{paths: ['{TEMPLATE}']}}}}]}}]"
+        ),
+    }
+    with running_gateway(tmp_path, "--envoy", str(envoy)) as (program, address, admin):
+
+        def is_closed():
+            try:
+                return not fetch(f"http://{address}/")
+            except OSError:
+                return True
+
+        (tmp_path / "ingress.yaml").write_text(answering(8080, "new") + rejected[kind])
+        program.signal(signal.SIGHUP)
+        program.wait_for(f"Envoy rejects the new {kind}")
+        until_connected(is_closed)
+        assert "Gateway default/door" in get(f"http://{admin}/findings")
+        (tmp_path / "ingress.yaml").write_text(answering(8080, "newer"))
+        program.signal(signal.SIGHUP)
+        until(lambda: fetch(f"http://{address}/").text == "newer", ignoring=OSError)

@@ -1,5 +1,6 @@
-"""Whatever team a writes, team b's new endpoint and policy arrive, and Envoy accepts the translation."""
+"""Whatever team a writes, team b's new endpoint, policy and revocation arrive, and Envoy accepts the translation."""
 
+import json
 from random import Random
 
 import attrs
@@ -7,24 +8,55 @@ import pytest
 
 from meshd.app.envoy.rejections import RejectionSearch
 from meshd.app.envoy.translation import SnapshotTranslator
+from meshd.app.proxy.sources.files import MeshSecrets
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.envoy.context import EnvoyLimits, EnvoySockets
+from meshd.errors import MeshdError
+from meshd.net.tls.connection import wrap_client
 from meshd.protocol.snapshot.decoder import DecodeMemo, decode
 from meshd.protocol.snapshot.encoder import encode
 from meshd.protocol.snapshot.formats import FORMAT
 from tests.robustness.teams.envoy import EnvoyJudge
 from tests.robustness.teams.mutations import DOCUMENTS, MUTATIONS, Mutation
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import http_gateway, ingress_policy, route_to, static_service
+from tests.support.builders.pki import make_crl
+from tests.support.builders.resources import (
+    gateway,
+    http_gateway,
+    ingress_policy,
+    mesh_config,
+    route_to,
+    static_service,
+)
+from tests.support.builders.tls import CA, EPOCH, issue, tls_client
 from tests.support.mesh.proxies import GATEWAY, HOST, SIDECAR, start_proxy
 from tests.support.servers.envoy import envoy_path, static_bootstrap
 
 PORTS = (9001, 9002)
+CLIENTS = {port: issue(None, dns=["client"]) for port in PORTS}
+SERVER = issue(None, dns=["b.test"])
+
+
+def partner_gateway(revoked):
+    crl = make_crl(CA, revoked, now=EPOCH)
+    data = {"tls.crt": SERVER.chain_pem, "tls.key": SERVER.key_pem, "ca.crt": CA.root_pem, "ca.crl": crl}
+    secret = {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "b", "namespace": "istio-system"},
+        "stringData": data,
+    }
+    server = "{port: {number: 9443, name: b, protocol: HTTPS}, hosts: [b.test], tls: {mode: MUTUAL, credentialName: b}}"
+    return f"{gateway(server, 'partners', 'istio-system')}\n---\n{json.dumps(secret)}\n---\n"
+
+
 TEAM_B = {
     port: documents(
         http_gateway("shared", namespace="istio-system")
+        + mesh_config("ingressNginx: {}")
+        + partner_gateway(CLIENTS[port])
         + static_service("b.test", HOST, target=port)
         + route_to("b", "b.test", "b.test", gateway="istio-system/shared")
         + ingress_policy(
@@ -45,18 +77,24 @@ class Team:
     """Team b's view of one proxy."""
 
     async def start(self, nursery, attributes):
-        self.proxy, self.flow, self.memo = await start_proxy(nursery, "", attributes), MeshDataflow(), DecodeMemo()
+        self.secrets, self.flow, self.memo = (
+            MeshSecrets(attributes, Mesh.of(TEAM_B[PORTS[0]])),
+            MeshDataflow(),
+            DecodeMemo(),
+        )
+        self.proxy = await start_proxy(nursery, "", attributes, self.secrets)
         self.engine, self.changes = self.proxy.running.engine, 0
         for port in PORTS:
             await self.proxy.running.upstream(f"{HOST}:{port}", str(port))
         return self
 
     async def change(self, team_a):
-        """Move team b's endpoint, deny another path, and see both. Returns the running snapshot."""
+        """Move team b's endpoint, deny another path, revoke another client, and see all. Returns the running snapshot."""
         self.changes += 1
         port = PORTS[self.changes % 2]
         scope = attrs.evolve(self.proxy.attributes, reads=FORMAT if self.changes % 3 else 7)
-        compiled = compile_snapshot(Mesh.of((*team_a, *TEAM_B[port])), scope, self.flow)
+        self.secrets.mesh = Mesh.of((*team_a, *TEAM_B[port]))
+        compiled = compile_snapshot(self.secrets.mesh, scope, self.flow)
         encoded = encode(compiled, self.flow.encoded, scope.reads)
         snapshot = decode(encoded.manifest, encoded.parts.__getitem__, self.memo)
         self.engine.commit(self.engine.prepare(snapshot, isolate=True))
@@ -65,7 +103,19 @@ class Team:
         assert (await running.client.get(address, "/", host="b.test")).body == b"%d" % port
         if is_gateway:
             assert (await running.client.get(address, f"/{port}", host="b.test")).status == 403
+            assert [each for each in PORTS if not await self.accepts(CLIENTS[each])] == [port]
         return self.engine.running_part(snapshot)
+
+    async def accepts(self, client):
+        connection = await self.proxy.running.network.connect(self.proxy.address(9443))
+        try:
+            tls = await wrap_client(connection, tls_client(client), server_hostname="b.test")
+            await tls.send(b"GET / HTTP/1.1\r\nhost: b.test\r\n\r\n")
+            return (await tls.receive()).startswith(b"HTTP/1.1")
+        except MeshdError:
+            return False
+        finally:
+            connection.close()
 
     def envoy_bootstrap(self, snapshot, folder, translator=None):
         translator = translator or SnapshotTranslator(EnvoySockets(str(folder)), EnvoyLimits(), "")
@@ -82,6 +132,13 @@ class Team:
                 return self.envoy_bootstrap(snapshot, folder, translator)
 
 
+@pytest.fixture
+def clock(mock_clock):
+    """Real time from 0, at which the certificates are valid."""
+    mock_clock.rate = 1
+    return mock_clock
+
+
 def sizes(slow, long):
     marks = [pytest.mark.long, pytest.mark.timeout(3600)]
     return pytest.mark.parametrize(
@@ -95,7 +152,7 @@ def test_the_unchanged_resources_are_valid():
 
 @sizes(60, len(MUTATIONS))
 @pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
-async def test_the_changes_of_the_other_team_arrive(nursery, tmp_path, attributes, count):
+async def test_the_changes_of_the_other_team_arrive(nursery, clock, tmp_path, attributes, count):
     team = await Team().start(nursery, attributes)
     judge = EnvoyJudge(team.envoy_bootstrap(await team.change(DOCUMENTS), tmp_path), tmp_path)
     for mutation, team_a in accepted(count):
@@ -112,7 +169,7 @@ async def test_the_changes_of_the_other_team_arrive(nursery, tmp_path, attribute
 
 
 @pytest.mark.slow
-async def test_a_server_that_envoy_rejects_is_closed_alone(nursery, tmp_path):
+async def test_a_server_that_envoy_rejects_is_closed_alone(nursery, clock, tmp_path):
     team = await Team().start(nursery, GATEWAY)
     mutation = Mutation(0, ("spec", "servers", 1, "tls", "verifyCertificateSpki", 0), "é")
     snapshot = await team.change(mutation.documents())

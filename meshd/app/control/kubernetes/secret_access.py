@@ -64,6 +64,7 @@ class SecretAccess:
     _reviews: dict[Account, _Review] = attrs.field(factory=dict, init=False)
     _new: list[Account] = attrs.field(factory=list, init=False)
     _added: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _token: trio.lowlevel.TrioToken | None = attrs.field(default=None, init=False)
 
     def of(self, mesh: Mesh, scope: ProxyAttributes) -> KeyAccess:
         """The present access of the identity in a proxy's certificate."""
@@ -96,11 +97,16 @@ class SecretAccess:
 
     def _review_of(self, scope: ProxyAttributes) -> _Review:
         account = scope.namespace, scope.service_account
-        if account not in self._reviews:
-            self._reviews[account] = _Review()
+        # The thread of the compiler calls this, too.
+        review = self._reviews.setdefault(account, new := _Review())
+        if review is new:
             self._new.append(account)
-            self._added.set()
-        return self._reviews[account]
+            if self._token is not None:
+                self._token.run_sync_soon(self._wake)
+        return review
+
+    def _wake(self) -> None:
+        self._added.set()
 
     async def require(
         self, publisher: Publisher[Any, ProxyAttributes], scope: ProxyAttributes, names: Sequence[str]
@@ -122,7 +128,7 @@ class SecretAccess:
 
     async def run(self, publisher: Publisher[Any, ProxyAttributes], nodes: Nodes) -> None:
         """Review each account while it has proxies, until cancelled."""
-        self._new = list(self._reviews)
+        self._token, self._new = trio.lowlevel.current_trio_token(), list(self._reviews)
         async with trio.open_nursery() as review_nursery:
             while True:
                 self._added = trio.Event()

@@ -10,6 +10,7 @@ import json
 import logging
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -27,9 +28,10 @@ from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.config.compiler.dataflow import MeshDataflow
-from meshd.config.compiler.origins import resource_of
+from meshd.config.compiler.origins import Origins
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
-from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.compiler.quarantine import Quarantine
+from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.source import Entry, SourceSet, read_entries
@@ -39,13 +41,14 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import available_secret_names, find_secret
+from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher, wait_until
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import Supervisor
 from meshd.errors import ConfigError
-from meshd.net.owners import report_resource_bug, run_job
+from meshd.net.owners import Contained, Owner, report_resource_bug, run_job
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
@@ -141,6 +144,7 @@ class StaticFeed:
     _mesh_builder: MeshBuilder = attrs.field(factory=MeshBuilder, init=False)
     _analysis: IncrementalAnalysis = attrs.field(factory=IncrementalAnalysis, init=False)
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
+    _quarantine: Quarantine = attrs.field(init=False)
     _version: str = attrs.field(default="", init=False)
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
     _cross_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
@@ -156,6 +160,7 @@ class StaticFeed:
     def __attrs_post_init__(self) -> None:
         self.identity = self.agent_identity.identity if self.agent_identity is not None else NoIdentity()
         self._secrets = MeshSecrets(self.scope)
+        self._quarantine = Quarantine(report_resource_bug, self._forget_results)
         self._quotas = SharedQuotas(self.state / QUOTAS_FILE if self.state is not None else None, self.wall_clock)
 
     @property
@@ -192,7 +197,8 @@ class StaticFeed:
         return [*error_lines(self._source_findings), *filter(None, (self._apply_error,)), *failed]
 
     def _named_problems(self) -> list[tuple[str, str]]:
-        return [(resource_of(name, self.mesh, self.scope), text) for (name, _), text in self._problems.items()]
+        origins = Origins(self.mesh or Mesh(), self._running.documents)
+        return [(origins.of_report(name, self.scope), text) for (name, _), text in self._problems.items()]
 
     def _page(self, _query: Query) -> Page:
         """The findings in the format of `meshd analyze`."""
@@ -261,14 +267,37 @@ class StaticFeed:
             self._apply_error = f"the new configuration cannot run; the old one continues: {error}"
             logger.error("%s", self._apply_error)  # noqa: TRY400 - no bug
 
+    def _forget_results(self) -> None:
+        self._mesh_builder, self._flow = MeshBuilder(), MeshDataflow()
+
+    def _build_mesh(self, declared: Sequence[Document]) -> Mesh:
+        """The mesh without the resources that make the compiler fail. At the start, such a failure ends the proxy."""
+        quarantine, scope = self._quarantine, self.scope
+
+        def attempt() -> Mesh:
+            mesh = self._mesh_builder.build(quarantine.documents)
+            compile_halves(mesh, scope, self._flow)
+            return mesh
+
+        quarantine.follow(declared)
+        if self._merger is not None:
+            # The caller gets the same error after it has updated the findings.
+            with suppress(ConfigError):
+                return quarantine.run(attempt, lambda some: compile_halves(Mesh.of(some), scope, MeshDataflow()), scope)
+        return self._mesh_builder.build(quarantine.documents)
+
     def _update(self, merged: MergeResult, change: Change) -> None:
-        mesh = self._mesh_builder.build(merged.documents)
-        if change and self.scope.envoy:
-            self._cross_findings = self._analysis.update(documents_for_envoy(merged.documents))
-        elif change:
-            self._cross_findings = self._analysis.update(merged.documents, published=mesh)
-        self._all_findings, self._apply_error = (*merged.findings, *self._cross_findings), ""
-        self._source_findings = merged.findings
+        mesh = self._build_mesh(merged.documents)
+        documents = self._quarantine.documents
+        with Contained(Owner.JOB, "analysis") as analysis:
+            if change and self.scope.envoy:
+                self._cross_findings = self._analysis.update(documents_for_envoy(documents))
+            elif change:
+                self._cross_findings = self._analysis.update(documents, published=mesh)
+        if analysis.error is not None:
+            self._analysis = IncrementalAnalysis()
+        self._source_findings = (*merged.findings, *self._quarantine.findings)
+        self._all_findings, self._apply_error = (*self._source_findings, *self._cross_findings), ""
         self._findings.update(self._all_findings)
         if change is not Change.CONTENT:
             return

@@ -189,7 +189,7 @@ class _EgressHosts:
             needs_routes = number == LEGACY_PORT or not refused or any(each.host not in refused for each in served)
             routes = view.routes(rule, number) if needs_routes else refusal
             for host in unknown if routes else ():
-                yield view.flow.call(_unknown_host, host, number, view.scope.namespace, routes)
+                yield _counted(view, view.flow.call(_unknown_host, host, number, view.scope.namespace, routes))
             for service in served:
                 own_routes = refusal if service.host in refused else routes
                 if own_routes and service.host not in taken:
@@ -244,7 +244,13 @@ def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[
         routes = (view.flow.call(default_route, cluster, view.retries, hashed),)
     if service.session is not None:
         routes = view.flow.call(with_session_affinity, routes, service.session)
-    return view.flow.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)
+    host = view.flow.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)
+    return _counted(view, host)
+
+
+def _counted(view: ProxyView, host: VirtualHost) -> VirtualHost:
+    view.flow.usage.add(host.name, host, len(host.routes))
+    return host
 
 
 def service_host(

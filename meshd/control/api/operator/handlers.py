@@ -18,6 +18,7 @@ from meshd.control.api.operator.serving import serving_proxies, unserved_gateway
 from meshd.control.api.requests import Handler, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJudge
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
+from meshd.control.publisher import STALE_TIMEOUT
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.status import (
     Node,
@@ -71,7 +72,7 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
     wanted = read(ConfigurationRequest, request.body).proxy
     node = find_connected_proxy(context, wanted)
     try:
-        published = context.publisher.current(node.scope)
+        published = await context.publisher.latest(node.scope, ())
         if published is None:
             raise Refusal(503, "not_ready", "the control plane has no configuration yet", retry_after=1.0)
         snapshot = decode(published.manifest, published.parts.__getitem__)
@@ -175,6 +176,8 @@ class OperatorApiHandlers:
         return Response(200, write(OperatorResponse(operator.name, operator.role.word)))
 
     async def _nodes(self, _: Request, __: Operator) -> Response:
+        with trio.move_on_after(STALE_TIMEOUT):
+            await self._context.publisher.catch_up(node.scope for node in self._context.nodes)
         return Response(200, write(self.nodes_response()))
 
     async def _health(self, request: Request) -> Response:

@@ -7,7 +7,7 @@ only the parts of its own last versions, and only the secrets that its present c
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 from urllib.parse import unquote
@@ -223,23 +223,22 @@ class ProxyApi:
         # polls again.
         node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
         versions = known_versions(request.headers)
-        # Roots and bans may have changed between two polls, or while no control plane ran.
-        has_old_bundle = (node.sent_bundle or node.trusts) not in ("", self._bundle_version(node.scope.reads))
-        wait = (
-            0.0
-            if self._draining or has_old_bundle or self.broadcasts.pending(node.key)
-            else min(preferred_wait(request.headers), self._limits.max_wait)
-        )
         try:
             if not self._publisher.generation:
                 # The control plane has just started. A short delay is better than an error and a retry.
                 await self._wait_change(node, frozenset(), self._limits.start_wait)
             if status.applied and not node.sent_bundle:
                 await self._wait_registrations(node, versions)
-            published = self._current(node.scope)
+            scope = node.scope
+            published = await self._latest(scope, versions)
+            # The proxy may have registered again meanwhile, or its next process may have begun to poll.
+            while scope != node.scope and (scope.reads, scope.packs) == (node.scope.reads, node.scope.packs):
+                published = await self._latest(scope := node.scope, versions)
+            wait = self._poll_time(node, request.headers) if scope == node.scope else 0.0
             node.compare_version(published.version, trio.current_time())
             if published.version in versions and wait > 0:
                 published = await self._wait_change(node, versions, wait) or published
+                scope = node.scope
                 node.compare_version(published.version, trio.current_time())
         except trio.Cancelled:
             # During a hot restart, another process of the same proxy may be polling.
@@ -258,13 +257,20 @@ class ProxyApi:
         )
         if published.version in versions:
             return Response(304, headers=headers)
-        return self._config_response(request, node.scope, published, versions, headers)
+        return self._config_response(request, scope, published, versions, headers)
+
+    def _poll_time(self, node: Node, headers: Headers) -> float:
+        # Roots and bans may have changed between two polls, or while no control plane ran.
+        has_old_bundle = (node.sent_bundle or node.trusts) not in ("", self._bundle_version(node.scope.reads))
+        if self._draining or has_old_bundle or self.broadcasts.pending(node.key):
+            return 0.0
+        return min(preferred_wait(headers), self._limits.max_wait)
 
     async def _wait_registrations(self, node: Node, versions: frozenset[str]) -> None:
         """Let a running proxy keep its configuration while ours may lack the endpoints of proxies that have not returned."""
         while trio.current_time() < (end := self._nodes.incomplete_until(node)):
             changed = self._publisher.changed
-            if self._current(node.scope).version in versions:
+            if (await self._latest(node.scope, ())).version in versions:
                 return
             if self._draining:
                 raise Refusal(503, "not_ready", "the control plane does not know all proxies yet", retry_after=SECONDS)
@@ -340,7 +346,8 @@ class ProxyApi:
     def version_of(self, node: Node) -> str:
         """Return the version that a proxy should run now, "" if there is none, or none that it can run."""
         published = self._publisher.usable(node.scope)
-        return published.version if published and not self._publisher.deviation(node.scope).held_back else ""
+        is_old = self._publisher.is_pending(node.scope) or self._publisher.deviation(node.scope).held_back
+        return published.version if published and not is_old else ""
 
     async def _wait_change(self, node: Node, versions: frozenset[str], wait: float) -> PublishedConfig | None:
         if self.waiting >= self._limits.max_waiting:
@@ -386,13 +393,15 @@ class ProxyApi:
 
     def _current(self, scope: ProxyAttributes) -> PublishedConfig:
         try:
-            published = self._publisher.current(scope)
+            return _require_published(self._publisher.current(scope))
         except ConfigError as error:
-            message = f"the configuration for this proxy cannot be compiled: {error}"
-            raise Refusal(503, "no_configuration", message, retry_after=5 * SECONDS) from error
-        if published is None:
-            raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
-        return published
+            raise _not_compiled(error) from error
+
+    async def _latest(self, scope: ProxyAttributes, versions: Collection[str]) -> PublishedConfig:
+        try:
+            return _require_published(await self._publisher.latest(scope, versions))
+        except ConfigError as error:
+            raise _not_compiled(error) from error
 
     def _identify(self, request: Request) -> tuple[SpiffeId, NodeKey]:
         spiffe = request.caller.spiffe
@@ -446,6 +455,17 @@ def preferred_wait(headers: Headers) -> float:
     """Return the seconds of ``Prefer: wait=N`` (RFC 7240 section 4.3); 0 if it is missing."""
     match = _WAIT.search(headers.get(b"prefer") or b"")
     return float(match[1]) if match else 0.0
+
+
+def _require_published(published: PublishedConfig | None) -> PublishedConfig:
+    if published is None:
+        raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
+    return published
+
+
+def _not_compiled(error: ConfigError) -> Refusal:
+    message = f"the configuration for this proxy cannot be compiled: {error}"
+    return Refusal(503, "no_configuration", message, retry_after=5 * SECONDS)
 
 
 def _require_part(digest: str, part: bytes | None) -> bytes:
