@@ -11,10 +11,13 @@ import logging
 import os
 import weakref
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from meshd.errors import ConfigError
+from meshd.net.disk import DISKS
+from meshd.net.writes import release_file
 from meshd.protocol.snapshot.catalog import Catalog, PackedSnapshot
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.merkle import Limits
@@ -36,13 +39,14 @@ class _File:
     def __init__(self, directory: Path) -> None:
         path = directory / f".spool-{os.urandom(8).hex()}"
         self.descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        weakref.finalize(self, os.close, self.descriptor)
+        weakref.finalize(self, release_file, partial(os.close, self.descriptor)).atexit = False
         path.unlink()
         self.size = 0
+        self._directory = directory
 
     def append(self, data: bytes) -> int:
         """Returns the position of the data."""
-        if os.pwrite(self.descriptor, data, self.size) != len(data):
+        if DISKS.change(self._directory, lambda: os.pwrite(self.descriptor, data, self.size)) != len(data):
             raise OSError(0, "No space left on device")
         self.size += len(data)
         return self.size - len(data)
@@ -119,7 +123,7 @@ class Spool:
     def _store(self, pack: SpooledPack, compressed: bytes) -> None:
         try:
             if self._file is None and self.directory is not None:
-                self._file = _File(self.directory)
+                self._file = DISKS.change(self.directory, partial(_File, self.directory))
             pack.store(compressed, self._file)
         except OSError as error:
             if not self._warned:
@@ -153,7 +157,7 @@ class Spool:
             return
         assert self.directory is not None
         try:
-            self._file = _File(self.directory)
+            self._file = DISKS.change(self.directory, partial(_File, self.directory))
             for pack in self.packs.values():
                 if not pack.lost:
                     pack.store(pack.compressed(), self._file)

@@ -2,7 +2,7 @@
 
 All keys, tokens, certificates and stored configurations use this module. Directories have the mode 0700, and files
 0600. A file gets its name only after it is complete and flushed (temporary file, ``fsync``, ``rename``), so that the
-old content stays after a crash or with a full disk. The functions block; the files are small.
+old content stays after a crash or with a full disk. The functions block, at most as long as ``net/disk.py`` allows.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ import re
 import secrets
 import stat
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 from meshd.errors import DirectoryError
+from meshd.net.disk import DISKS
 from meshd.units import MIB
 
 MAX_FILE_SIZE = 4 * MIB
@@ -40,8 +42,8 @@ def ensure_directory(path: Path) -> Path:
     try:
         # ``parents=True`` would leave the parents open to others, and one of them may become a private directory later.
         for missing in reversed([parent for parent in path.parents if not parent.exists()]):
-            missing.mkdir(mode=0o700, exist_ok=True)
-        path.mkdir(mode=0o700, exist_ok=True)
+            make_directory(missing)
+        make_directory(path)
         status = path.stat()
         if status.st_uid != os.geteuid():
             raise DirectoryError(
@@ -69,6 +71,12 @@ def ensure_directory(path: Path) -> Path:
             f"the directory cannot be used as a private directory: {error.strerror}", origin=str(path)
         ) from error
     return path
+
+
+def make_directory(path: Path) -> None:
+    """Create one private directory, unless it exists. Raises OSError."""
+    if not path.is_dir():
+        DISKS.change(path.parent, lambda: path.mkdir(mode=0o700, exist_ok=True))
 
 
 def _is_opened_by_kubelet(status: os.stat_result) -> bool:
@@ -119,19 +127,20 @@ def user_name(number: int) -> str:
         return str(number)
 
 
-def write(path: Path, data: bytes) -> None:
-    """Replace a file's content atomically.
+def write(path: Path, data: bytes, *, flush: bool = True) -> None:
+    """Replace a file's content atomically. ``flush``: whether to wait until it is on disk.
 
     Raises:
         OSError: the disk is full, read-only, ...; the old content stays.
     """
-    temporary = write_temporary(path, data)
+    temporary = write_temporary(path, data, flush=flush)
     try:
-        temporary.replace(path)
+        DISKS.change(path.parent, lambda: temporary.replace(path))
     except OSError:
         _unlink(temporary)
         raise
-    flush_directory(path.parent)
+    if flush:
+        flush_directory(path.parent)
 
 
 def write_all(directory: Path, files: Mapping[str, bytes]) -> None:
@@ -151,7 +160,7 @@ def write_all(directory: Path, files: Mapping[str, bytes]) -> None:
             written[name] = write_temporary(directory / name, data, flush=False)
         os.sync()
         for name in files:
-            written[name].replace(directory / name)
+            DISKS.change(directory, partial(written[name].replace, directory / name))
             del written[name]
     finally:
         for temporary in written.values():
@@ -167,7 +176,7 @@ def create(path: Path, data: bytes) -> bool:
     """
     temporary = write_temporary(path, data)
     try:
-        os.link(temporary, path)
+        DISKS.change(path.parent, lambda: os.link(temporary, path))
     except FileExistsError:
         return False
     finally:
@@ -204,10 +213,15 @@ def stamp(path: Path) -> tuple[int, ...]:
 def remove(path: Path) -> bool:
     """Delete a file. Return False if it does not exist."""
     try:
-        path.unlink()
+        DISKS.change(path.parent, path.unlink)
     except (FileNotFoundError, NotADirectoryError):
         return False
     return True
+
+
+def touch(path: Path, now: float) -> None:
+    """Set the timestamps of a file. Raises OSError."""
+    DISKS.change(path.parent, lambda: os.utime(path, (now, now)))
 
 
 def temporary_path(path: Path) -> Path:
@@ -228,6 +242,12 @@ def write_temporary(path: Path, data: bytes, *, flush: bool = True, mode: int = 
         OSError: the disk rejected the write. The hidden file is removed.
     """
     temporary = temporary_path(path)
+    write_new = partial(_write_new, temporary, data, mode, flush=flush)
+    DISKS.change(path.parent, write_new, undo=lambda _: temporary.unlink())
+    return temporary
+
+
+def _write_new(temporary: Path, data: bytes, mode: int, *, flush: bool) -> None:
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -238,7 +258,6 @@ def write_temporary(path: Path, data: bytes, *, flush: bool = True, mode: int = 
     except BaseException:
         _unlink(temporary)
         raise
-    return temporary
 
 
 def delete_unfinished_files(directory: Path) -> None:
@@ -261,11 +280,15 @@ def _is_alive(pid: int) -> bool:
 
 def _unlink(path: Path) -> None:
     with contextlib.suppress(OSError):
-        path.unlink()
+        DISKS.change(path.parent, path.unlink)
 
 
 def flush_directory(path: Path) -> None:
-    """Wait until the names of a directory's files are on disk."""
+    """Wait until the names of a directory's files are on disk. Raises only ``DiskStalled``."""
+    DISKS.change(path, lambda: _flush_directory(path))
+
+
+def _flush_directory(path: Path) -> None:
     # The rename must also survive a power failure. Some file systems do not support this.
     with contextlib.suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -22,6 +22,7 @@ import attrs
 
 from meshd.certs.files import ensure_directory
 from meshd.errors import ConfigError, MeshdError
+from meshd.net.disk import DISKS
 
 MAX_FIELD_LENGTH = 512
 """Characters of one value. The limit prevents a peer from filling the disk with long values."""
@@ -111,16 +112,15 @@ class AuditLog:
         if self._incomplete:
             # After a full disk the last line may be incomplete. The new record must begin on a line of its own.
             line = b"\n" + line
-        self._failed = True
         try:
             # A single write that is shorter than PIPE_BUF is not mixed with an append by another process.
-            written = os.write(self._descriptor, line)
+            written = DISKS.change(self._path.parent, lambda: os.write(self._descriptor, line))
         except OSError as error:
+            self._failed = True
             raise AuditWriteError(f"the audit log {self._path} cannot be written: {error.strerror}") from error
-        self._incomplete = written != len(line)
-        if self._incomplete:
+        self._failed = self._incomplete = is_short = written != len(line)
+        if is_short:
             raise AuditWriteError(f"the audit log {self._path} cannot be written: the disk is full")
-        self._failed = False
 
     def probe(self) -> str:
         """Return why the file cannot be written; "" if it can. After a failure, this writes an event to find it out."""
@@ -145,8 +145,9 @@ class AuditLog:
             OSError: the new file cannot be opened. The old file stays in use.
         """
         descriptor = _open(self._path)
-        os.close(self._descriptor)
-        self._descriptor = descriptor
+        # The number stays valid, because a thread may be about to write.
+        os.dup2(descriptor, self._descriptor, inheritable=False)
+        os.close(descriptor)
         self._incomplete = False
 
     def close(self) -> None:
@@ -155,7 +156,8 @@ class AuditLog:
 
 
 def _open(path: Path) -> int:
-    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
+    return DISKS.change(path.parent, lambda: os.open(path, flags, 0o600), undo=os.close)
 
 
 def _ends_within_a_line(path: Path) -> bool:

@@ -145,7 +145,11 @@ def process_problems() -> Problems:
 def report_bug(error: BaseException, owner: Owner = Owner.REQUEST, name: str = "", **fields: object) -> None:
     """Log and count a bug, and show it in ``meshd check``. The caller ends the owner."""
     subject = f"{owner} ({name})" if name else str(owner)
-    count = process_problems().add_bug(error, subject)
+    try:
+        count = trio.from_thread.run_sync(lambda: process_problems().add_bug(error, subject))
+    except RuntimeError:
+        # This is no worker thread.
+        count = process_problems().add_bug(error, subject)
     # Powers of two show that it goes on.
     if count <= MAX_TRACEBACKS or count.bit_count() == 1:
         _log.error("a bug in meshd ended a %s", subject, exc_info=error, extra={**fields, "count": count})

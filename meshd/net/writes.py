@@ -12,10 +12,11 @@ import threading
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from time import perf_counter
-from typing import ClassVar, Final
+from typing import ClassVar, Final, TypeVar
 
 import trio
 
+from meshd.net.disk import DISKS, THREAD
 from meshd.net.owners import Owner, report_bug
 
 MAX_WRITE_WAIT: Final = 0.05
@@ -24,6 +25,26 @@ MAX_WAIT_SHARE: Final = 0.05
 """The share of the time that callers may wait for one thread."""
 EXIT_TIMEOUT: Final = 2.0
 """Seconds for which a process that ends waits for one thread."""
+
+T = TypeVar("T")
+
+
+def limit_writes() -> None:
+    """Give each change of a file a deadline from now on, because the process serves."""
+    if WriteThread.enabled:
+        DISKS.start_thread = trio.lowlevel.start_thread_soon
+
+
+async def run_write(write: Callable[[], T], limiter: trio.CapacityLimiter | None = None) -> T:
+    """Run a function that writes with ``DISKS`` in a worker thread, and wait for its result.
+
+    Cancellation: is delayed, so the caller knows whether the data is written.
+    """
+    if not WriteThread.enabled:
+        return write()
+    with trio.CancelScope(shield=True):
+        return await trio.to_thread.run_sync(write, limiter=limiter)
+    raise AssertionError("nothing cancels this scope")
 
 
 class WriteThread:
@@ -103,6 +124,7 @@ class WriteThread:
         return self._is_started
 
     def _run(self) -> None:
+        THREAD.may_block = True
         while (write := self._take()) is not None:
             try:
                 write()
@@ -129,3 +151,14 @@ class WriteThread:
 
 STATE_WRITES: Final = WriteThread()
 """For the state directory of a proxy or node agent."""
+_RELEASES: Final = WriteThread()
+
+
+def release_file(close: Callable[[], object]) -> None:
+    """Close a file without a name in a thread. This frees its blocks, so it needs the disk."""
+
+    def release() -> None:
+        with suppress(OSError):
+            close()
+
+    _RELEASES.submit(release, release)

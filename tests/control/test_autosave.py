@@ -14,7 +14,7 @@ async def test_a_change_is_written_until_that_succeeds(autojump_clock, failures,
     events, save = [trio.Event() for _ in range(20)], Mock(side_effect=[OSError("full")] * failures + [None])
     events[-1].set()
     with trio.move_on_after(seconds):
-        await save_on_change(events.pop, save, "nodes")
+        await save_on_change(events.pop, lambda: save, "nodes")
     assert save.call_count == failures + 1
 
 
@@ -24,3 +24,18 @@ def test_a_missing_or_invalid_file_is_no_value(tmp_path):
     assert [load_json(tmp_path / "a", kind, 9, "") for kind in (int, str)] == [1, None]
     (tmp_path / "a").write_text('{"number": 1, "of_a_later_release": 2}')
     assert load_json(tmp_path / "a", Step) == Step(1)
+
+
+async def test_a_bug_and_a_change_during_the_write_cause_another_write(autojump_clock, nursery, expected_bugs):
+    events = [trio.Event()]
+
+    def change():
+        events[-1].set()
+        events.append(trio.Event())
+
+    writes = [lambda: None, change, lambda: 1 / 0]
+    nursery.start_soon(save_on_change, lambda: events[-1], writes.pop, "nodes")
+    await trio.sleep(1)
+    change()
+    await trio.sleep(10)
+    assert (writes, expected_bugs().count("saving the nodes")) == ([], 1)

@@ -72,3 +72,9 @@ async def test_a_bug_in_the_event_of_a_socket_resets_it(expected_bugs):
             with pytest.raises(ConnectionResetError):
                 await client.recv(1)
     assert "LookupError" in expected_bugs()
+
+
+async def test_a_bug_in_a_worker_thread_is_counted(expected_bugs):
+    await trio.to_thread.run_sync(report_bug, LookupError(), Owner.RESOURCE, "a")
+    assert [text for _, text in process_problems().rows()] == ["resource (a): LookupError"]
+    assert "LookupError" in expected_bugs()

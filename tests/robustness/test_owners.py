@@ -3,9 +3,7 @@
 A first round of traffic finds the kinds, so new ones are tested without a change here.
 """
 
-import inspect
 from contextlib import suppress
-from itertools import count
 
 import pytest
 import trio
@@ -17,6 +15,7 @@ from meshd.net.owners import SIMULATED_PROBLEMS, name_of
 from meshd.net.timers import Timers
 from meshd.testing import echo, respond, run_mesh
 from tests.robustness.failed_parts.mesh import open_failing_mesh
+from tests.support.fakes.bugs import PARENTS, Injected, all_tasks, fail, failing_once, kind_of
 
 pytestmark = pytest.mark.slow
 
@@ -61,39 +60,6 @@ metadata: {name: newest}
 spec: {selector: {matchLabels: {app: bystander}}, action: DENY, rules: [{to: [{operation: {paths: [%s]}}]}]}
 """
 BODY = bytes(range(256)) * 1024
-PARENTS = {"Process._run", "Proxy._run_feed", "Engine.run", "BackgroundTasks.run", "Timers.run"}
-"""These only wait for other tasks or for the end of the process."""
-
-
-class Injected(Exception):
-    pass
-
-
-def fail():
-    raise Injected
-
-
-def failing_once(function):
-    calls = count()
-    return lambda *arguments: function(*arguments) if next(calls) else fail()
-
-
-def kind_of(task):
-    """The outermost function of a task, or of the innermost job in it."""
-    name, coroutine = "", task.coro
-    while inspect.iscoroutine(coroutine):
-        name = "" if coroutine.__qualname__ in {"run_job", "run_owned"} else name or coroutine.__qualname__
-        if coroutine.__qualname__ == "accept_next":
-            return "accept"
-        coroutine = coroutine.cr_await
-    return name
-
-
-def all_tasks():
-    tasks = [trio.lowlevel.current_root_task()]
-    for task in tasks:
-        tasks.extend(child for nursery in task.child_nurseries for child in nursery.child_tasks)
-    return sorted(tasks, key=lambda task: task._counter)
 
 
 class Injector(trio.abc.Instrument):

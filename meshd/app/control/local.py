@@ -7,11 +7,13 @@ scripts and curl. meshd's own commands use the local descriptor, which works for
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
 
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs import files
 from meshd.control import discovery
 from meshd.control.api.listener import ApiListener
 from meshd.control.ca.authority import Authority
@@ -95,4 +97,5 @@ async def serve_owner(deps: ProcessDependencies, handler: Handler, state: Path) 
     try:
         await ApiListener(handler, deps.timers).serve(network.hold_listener(sock, Address(str(path), 0)))
     finally:
-        path.unlink(missing_ok=True)
+        with suppress(OSError):
+            files.remove(path)

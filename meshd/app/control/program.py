@@ -58,6 +58,7 @@ from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
+from meshd.net.writes import limit_writes
 from meshd.protocol.messages.health import HealthResponse
 
 if TYPE_CHECKING:
@@ -251,6 +252,7 @@ class ControlPlane:
         )
         servers = tuple(self._servers(listeners, health))
         self.started = True
+        limit_writes()
         async with trio.open_nursery() as control_nursery:
             for task in tasks:
                 control_nursery.start_soon(run_job, task)
@@ -292,7 +294,7 @@ class ControlPlane:
         if listeners.webhooks is not None:
             yield partial(self._serve_webhooks, listeners.webhooks)
         if is_kubernetes(settings.store):
-            yield self._serve_gateway_api
+            yield partial(run_job, self._serve_gateway_api)
 
     def _create_console(self) -> OperatorApi:
         components, mesh = self.components, self.components.api.mesh

@@ -40,12 +40,14 @@ from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
 from meshd.net.abc import Listener, Network, Resolver, Work
 from meshd.net.address import Address, is_loopback, is_wildcard_host
+from meshd.net.disk import DISKS, WRITE_TIMEOUT
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.handover import TransferableResources
 from meshd.net.network import open_socket_network
 from meshd.net.owners import Contained, Owner, run_job
 from meshd.net.timers import Timers
+from meshd.net.writes import limit_writes
 
 if TYPE_CHECKING:
     # Only a proxy with a control plane needs this.
@@ -152,6 +154,11 @@ def freeze_loaded_objects() -> None:
     gc.enable()
 
 
+def _begin_serving() -> None:
+    BYTECODE.keep()
+    limit_writes()
+
+
 def _collect_loaded() -> None:
     """Free the garbage of loading modules, also among the excluded objects.
 
@@ -196,6 +203,8 @@ async def _main(program: Program) -> None:
         process_nursery.start_soon(run)
         await stop.wait()
         await program.drain()
+        # The last writes delay no request.
+        DISKS.loop_timeout = WRITE_TIMEOUT
         process_nursery.cancel_scope.cancel()
 
 
@@ -218,7 +227,7 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
                 rng,
                 wall_clock,
                 resources=resources,
-                on_ready=BYTECODE.keep,
+                on_ready=_begin_serving,
                 on_loaded=_collect_loaded,
                 listens=linux.is_listening,
                 max_open_files=open_files.current_limit(),

@@ -47,6 +47,7 @@ from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket, Channel
 from meshd.net.owners import process_problems, run_job
+from meshd.net.writes import limit_writes
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import decoder, merkle
 from meshd.protocol.snapshot.listener import DownstreamTls
@@ -404,6 +405,7 @@ async def _main(sock: socket.socket) -> None:
     counts = SharedCounts(first.descriptors[0], WorkerPosition(start.index, start.count), ahead=ahead)
     os.close(first.descriptors[0])
     trio.lowlevel.add_instrument(counts)
+    limit_writes()
     async with open_dependencies() as deps:
         await Worker(channel, deps, counts, start).run()
 

@@ -42,7 +42,7 @@ from meshd.children import MIN_UPTIME, RestartBackoff
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
 from meshd.net.linux import require_linux
-from meshd.net.owners import run_job
+from meshd.net.owners import Contained, Owner, run_job
 from meshd.policy.limits.leases.ledger import NoLeaseStore
 from meshd.protocol.messages.problems import OWN_PROCESS
 from meshd.protocol.messages.proxy import write
@@ -280,10 +280,12 @@ class WorkerSupervisor:
         backoff = RestartBackoff()
         while True:
             started = trio.current_time()
-            try:
-                exit_reason = await worker.run_once()
-            except OSError as error:
-                exit_reason = f"it cannot be started: {describe_os_error(error)}"
+            exit_reason = "a bug in meshd"
+            with Contained(Owner.JOB, "worker"):
+                try:
+                    exit_reason = await worker.run_once()
+                except OSError as error:
+                    exit_reason = f"it cannot be started: {describe_os_error(error)}"
             if self._ending:
                 return
             self._totals.forget(worker.position.index)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +24,7 @@ import attrs
 import trio
 
 from meshd.capture.docker.kernel import Kernel
-from meshd.net.owners import Contained, Owner, run_owned
+from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.shares import Slots
 from meshd.units import SECONDS
 
@@ -101,26 +101,25 @@ class LookupGate:
         try:
             # A lookup handles its own errors.
             async with trio.open_nursery() as nursery:
-                while True:
-                    await trio.lowlevel.wait_readable(self._group)
-                    with suppress(OSError):
-                        file, process = _EVENT.unpack(os.read(self._group, _EVENT.size))
-                        identifier = self._find_held(process)
-                        if identifier and self._waiting.take(identifier):
-                            nursery.start_soon(
-                                run_owned,
-                                Contained(Owner.REQUEST, "DNS"),
-                                self._delay,
-                                file,
-                                identifier,
-                                self._held[identifier],
-                            )
-                        else:
-                            self._allow(file)
+                await run_job(self._receive_loop, nursery)
         finally:
             os.close(self._group)
             self._group = -1
             self._held.clear()
+
+    async def _receive_loop(self, nursery: trio.Nursery) -> None:
+        while True:
+            await trio.lowlevel.wait_readable(self._group)
+            with suppress(OSError), ExitStack() as unanswered:
+                file, process = _EVENT.unpack(os.read(self._group, _EVENT.size))
+                unanswered.callback(self._allow, file)
+                identifier = self._find_held(process)
+                if identifier and self._waiting.take(identifier):
+                    released = self._held[identifier]
+                    nursery.start_soon(
+                        run_owned, Contained(Owner.REQUEST, "DNS"), self._delay, file, identifier, released
+                    )
+                    unanswered.pop_all()
 
     def _find_held(self, process: int) -> str:
         """The container whose lookup this is, or "". Its sidecar opens the same file."""

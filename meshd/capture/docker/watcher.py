@@ -161,6 +161,8 @@ class EngineWatcher:
             await run_job(self._run_passes, nursery)
 
     async def _run_passes(self, nursery: trio.Nursery) -> None:
+        # After a bug, the event for a new interface may be lost.
+        self._interfaces = None
         while True:
             self._wake, before = trio.Event(), (self._hold, *self._find_health_errors())
             await self._try_pass(nursery)

@@ -16,7 +16,7 @@ import hashlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
@@ -50,6 +50,7 @@ from meshd.net import clock_jumps
 from meshd.net.clients.http import ClientContext
 from meshd.net.dns.resolver import domain_of, zone_of
 from meshd.net.owners import BUG_TTL, Contained, Owner, run_job
+from meshd.net.writes import run_write
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.units import SECONDS
 
@@ -354,8 +355,8 @@ class AutomaticCertificates:
 
         old = record.certificate
         try:
-            self._files.prepare()
-            self._files.write(record)
+            await run_write(self._files.prepare)
+            await run_write(partial(self._files.write, record))
             account = await self._find_account(record)
             recommends = bool((await self._authority.directory()).renewal_info)
             logger.info("ordering a certificate", extra={"host": host, "authority": self._authority.url})
@@ -428,12 +429,12 @@ class AutomaticCertificates:
                     logger.warning("the authority no longer accepts the account, so a new one is created")
             account = account or await self._register(old, record)
             if old is None or account.url != old.url or account.key is not old.key:
-                self._files.write_account(account)
+                await run_write(partial(self._files.write_account, account))
                 logger.info("created an account", extra={"authority": self._authority.url, "account": account.url})
             if account.contact != self._account_settings.contact:
                 try:
                     account = await change_contact(self._authority, account, self._account_settings.contact)
-                    self._files.write_account(account)
+                    await run_write(partial(self._files.write_account, account))
                 except AcmeError as error:
                     # Certificates are more important than the address. The next order tries it again.
                     logger.warning("the email address of the account is not changed: %s", error)
@@ -460,7 +461,7 @@ class AutomaticCertificates:
         key = self._files.read_key()
         if key is None or (old is not None and key.public == old.key.public):
             key = AccountKey.create()
-            self._files.write_key(key)
+            await run_write(partial(self._files.write_key, key))
         try:
             account = await register(self._authority, key, account_settings.contact, account_settings.external)
         except AcmeError as error:
@@ -468,7 +469,7 @@ class AutomaticCertificates:
             self._refusal, self._refused_at, self._refusals = error, now, self._refusals + 1 if same_kind else 1
             if error.kind == UNAUTHORIZED:
                 # The key may belong to a deactivated account.
-                self._files.write_key(AccountKey.create())
+                await run_write(partial(self._files.write_key, AccountKey.create()))
             raise
         self._refusal = None
         return account

@@ -47,6 +47,7 @@ from meshd.control.registry.status import NodeKey
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError
 from meshd.net.clients.liveness import run_first
+from meshd.net.disk import DiskStalled
 from meshd.net.http.abc import ServerStream, read_all
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.timers import next_tick
@@ -207,7 +208,7 @@ class ControlApi:
         except SharedStateUnavailable as error:
             # Another control plane may be able to decide immediately, so the response has no retry time.
             return refusal_response(Refusal(503, "not_agreed", str(error)))
-        except AuditWriteError as error:
+        except (AuditWriteError, DiskStalled) as error:
             return refusal_response(Refusal(503, "not_written", str(error), retry_after=FULL_DISK_RETRY))
 
     def _limits_for(self, path: str, caller: Caller) -> ApiLimits:
@@ -297,6 +298,7 @@ class ControlApi:
         caller, issuer = request.caller, self._context.issuer
         if self._context.review is not None and caller.may_be_of_cluster:
             caller = await issuer.confirm_account(caller, self._context.review, trio.current_time())
+        await issuer.redeem_early(caller, message, trio.current_time())
 
         def issue() -> CertificateResponse:
             # The agreement may bring a ban from another control plane.
@@ -382,7 +384,7 @@ async def serve_request(stream: ServerStream, answer: Callable[[ServerStream], A
         await respond(stream, refusal_response(refusal))
     except ConfigError as error:
         await respond(stream, refusal_response(Refusal(400, "bad_request", str(error))))
-    except AuditWriteError as error:
+    except (AuditWriteError, DiskStalled) as error:
         await respond(stream, refusal_response(Refusal(503, "not_written", str(error))))
     except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
         stream.abort(error)

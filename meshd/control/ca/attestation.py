@@ -110,7 +110,7 @@ class NodeAttestation:
                 self._audit.write("node_proven", node=node, by=by, peer=peer)
                 return self._tokens.create("", "", ttl=TOKEN_TTL, node=node, prune=prune)[1]
 
-            token = await self._agreement.settle(create_token)
+            token = await self._agreement.settle(create_token, only_files=True)
         except IdentityError as error:
             self._audit.write("node_refused", node=message.node, peer=peer, why=str(error))
             raise Refusal(403, "identity_refused", str(error), hint=JOIN_TOKEN_HINT) from error

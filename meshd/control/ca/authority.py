@@ -209,7 +209,7 @@ class Authority:
                 if self._lists is not None and (revocations := self._lists.read(self.signer)):
                     previous.check_unrevoked(revocations)
                 if (name := root_id(previous.bundle.roots[0])) != self.root and name in self._roots.remembered():
-                    self._roots.remember(self.signer.bundle.roots[0])
+                    self._roots.remember_unused(self.signer.bundle.roots[0])
                     self.signer, self.root, self.next_signer = previous, name, self.signer
                     return
         files.remove(self.state / PREVIOUS_CA)
@@ -292,7 +292,7 @@ class Authority:
         if self.source.distributes_root or ca.bundle.roots[0] == self.signer.bundle.roots[0]:
             self._sign_with(ca)
         else:
-            self._roots.remember(ca.bundle.roots[0])
+            self._roots.remember_unused(ca.bundle.roots[0])
             # After a restart, the source has only the new key. A root can cross-sign it; an intermediate must be kept.
             cross_sign_root(self._roots, self.signer, ca.bundle.roots[0])
             if not self.signer.summary.self_signed:
@@ -504,10 +504,7 @@ def _cross_sign_from_own(own_ca: OwnCa, authority: Authority, roots: Roots) -> N
 
 def _record_former_roots(roots: Roots, state: Path) -> None:
     """Older releases did not store when the certificates of a former root end. Find it in the audit log."""
-    if (state / PREVIOUS_CA).exists():
-        # The writer of this file has recorded them, and the next root has not signed yet.
-        return
-    unknown = [name for name in roots.remembered() if roots.last_expiry(name) is None]
+    unknown = [name for name in roots.remembered() if roots.has_unknown_use(name)]
     if unknown and (latest := latest_expiry(state / AUDIT_LOG)):
         for name in unknown:
             roots.note(name, latest)

@@ -31,6 +31,7 @@ from meshd.control.ca.authority import Authority
 from meshd.control.ca.bans import NODE
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.ca.tokens import TokenStore
+from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.errors import IdentityError
 from meshd.net import clock_jumps
 from meshd.net.token_bucket import Buckets, Rate
@@ -156,6 +157,18 @@ class Issuer:
             bundle.foreign,
             bundle.banned,
         )
+
+    async def redeem_early(self, caller: Caller, request: CertificateRequest, now: float) -> None:
+        """Mark a join token as used in a thread, so that ``issue`` need not wait for a flush. Raises AuditWriteError."""
+        agreement = self._authority.agreement
+        has_token = caller.bearer and caller.account is None and not self.is_local(caller)
+        # In a shared state, the mark and the certificate are one transaction.
+        if not has_token or not isinstance(agreement, SingleControlPlane):
+            return
+        if not (self._requests.wait_for(caller.key, now) or self._failures.wait_for(caller.peer.host, now)):
+            # ``issue`` finds the same error, and records it.
+            with suppress(IdentityError):
+                await agreement.settle(lambda: self._redeem(caller, request), only_files=True)
 
     def record_use(self, caller: Caller) -> None:
         """Record the certificate of a registered proxy, so that a ban of its name finds it.

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -122,7 +123,8 @@ class JwtAuthority:
     def _remove_keys(self, *, before: int) -> None:
         for path in self._directory.glob("*.pem"):
             if path.stem.isdecimal() and int(path.stem) < before:
-                files.remove(path)
+                with suppress(OSError):
+                    files.remove(path)
 
 
 def _load_key(data: bytes) -> _Key:

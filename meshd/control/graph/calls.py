@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import parse_qsl
@@ -22,6 +23,7 @@ from meshd.control.api.proxy.handlers import ProxyApi
 from meshd.control.api.requests import Request, Response, Routes, uncached_response
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
+from meshd.net.writes import run_write
 from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE
@@ -141,24 +143,31 @@ class RecordedCallsApi:
             while True:
                 await trio.sleep(SAVE_INTERVAL + SAVE_PAUSE * len(self.record))
                 self.record.forget(self._wall_clock())
-                self._save(await _collect_in_slices(self._lines()))
+                if self._changed:
+                    lines = await _collect_in_slices(self._lines())
+                    # Calls that arrive during the write need another one.
+                    self._changed = False
+                    if not await run_write(partial(self._save, lines)):
+                        self._changed = True
         finally:
-            self._save(list(self._lines()))
+            if self._changed:
+                self._save(list(self._lines()))
 
     def _lines(self) -> Iterator[bytes]:
-        return (write(each) for each in dump_entries(self.record)) if self._changed else iter(())
+        return (write(each) for each in dump_entries(self.record))
 
-    def _save(self, lines: list[bytes]) -> None:
-        if self._path is None or not self._changed:
-            return
+    def _save(self, lines: list[bytes]) -> bool:
+        if self._path is None:
+            return True
         try:
             files.write(self._path, b"\n".join(lines))
-            self._changed = False
         except OSError as error:
             log.warning(
                 "the record of calls cannot be written to disk; the control plane retries",
                 extra={"file": str(self._path), "error": error.strerror or str(error)},
             )
+            return False
+        return True
 
 
 async def _collect_in_slices(items: Iterator[T]) -> list[T]:

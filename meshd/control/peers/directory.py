@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
 import attrs
+import trio
 
 from meshd.certs import files
 from meshd.control.peers.table import Peer, Record, parse_peer
+from meshd.net.writes import run_write
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 
 
@@ -23,6 +26,7 @@ class DirectoryRoster:
     wall_clock: Callable[[], float]
     _peers: frozenset[Peer] = attrs.field(default=frozenset(), init=False)
     """The result of the last read."""
+    _limiter: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(1), init=False)
 
     async def read(self) -> Sequence[Record]:
         records = []
@@ -35,15 +39,18 @@ class DirectoryRoster:
         return records
 
     async def renew(self, peer: Peer) -> None:
-        path, now = self._path(peer.name), self.wall_clock()
+        await run_write(partial(self._renew, peer, self.wall_clock()), self._limiter)
+
+    def _renew(self, peer: Peer, now: float) -> None:
+        path = self._path(peer.name)
         if peer not in self._peers:
             # A state directory that was removed must not be created again without its CA.
-            self.directory.mkdir(mode=0o700, exist_ok=True)
+            files.make_directory(self.directory)
             files.write(path, write(peer))
-        os.utime(path, (now, now))
+        files.touch(path, now)
 
     async def remove(self, name: str) -> None:
-        files.remove(self._path(name))
+        await run_write(partial(files.remove, self._path(name)), self._limiter)
 
     def close(self) -> None:
         """There are no connections."""

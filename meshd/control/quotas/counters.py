@@ -26,9 +26,10 @@ from typing import Any, BinaryIO, Final
 import trio
 
 from meshd.certs import files
-from meshd.control.autosave import save_on_change
+from meshd.control.autosave import Write, save_on_change
 from meshd.control.quotas.leases import Accounts, HolderRow, Row
 from meshd.errors import ConfigError
+from meshd.net.disk import DISKS
 from meshd.net.owners import run_job
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.filters import Quota
@@ -115,7 +116,7 @@ class QuotaUsageFile:
         if not self._size:
             self._make_directory()
         for _ in range(LOCK_ATTEMPTS):
-            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+            descriptor = DISKS.change(self._path.parent, self._open, undo=os.close)
             with os.fdopen(descriptor, "r+b", buffering=0) as file:
                 # The previous owner of the lock may have replaced the file.
                 if _try_lock(file) and os.fstat(descriptor).st_ino == self._path.stat().st_ino:
@@ -123,6 +124,9 @@ class QuotaUsageFile:
                     return
             time.sleep(LOCK_PAUSE)  # noqa: TID251 - the last save runs after the cancellation
         raise OSError(errno.EWOULDBLOCK, "another process has locked the file", str(self._path))
+
+    def _open(self) -> int:
+        return os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
     def add(self, file: BinaryIO, rows: Iterable[Row | HolderRow]) -> None:
         """Append changes to the locked file, after ``read_from``.
@@ -132,7 +136,7 @@ class QuotaUsageFile:
         """
         # After a crash the last line may be incomplete. The next row must begin on a line of its own.
         data = b"\n" + encode_rows(rows)
-        if file.write(data) != len(data):
+        if DISKS.change(self._path.parent, lambda: file.write(data)) != len(data):
             # The written lines would be read as the use at another process.
             file.truncate(self._size)
             raise OSError(errno.ENOSPC, "No space left on device", str(self._path))
@@ -140,6 +144,9 @@ class QuotaUsageFile:
 
     def flush(self) -> None:
         """Wait until the lines are on the disk. Raises OSError."""
+        DISKS.change(self._path.parent, self._flush)
+
+    def _flush(self) -> None:
         with self._path.open("rb") as file:
             # macOS has only fsync.
             getattr(os, "fdatasync", os.fsync)(file.fileno())
@@ -284,12 +291,12 @@ class SharedQuotas:
             # A report can arrive in the same moment as the cancellation.
             if self._changed.is_set():
                 with suppress(OSError):
-                    self._save()
+                    self._prepare_save()()
 
     async def _maintain(self) -> None:
         # Both tasks handle the expected error: the disk rejects writes.
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run_job, save_on_change, lambda: self._changed, self._save, "quotas")
+            nursery.start_soon(run_job, save_on_change, lambda: self._changed, self._prepare_save, "quotas")
             next_cleanup = trio.current_time() + MINUTES
             while True:
                 await trio.sleep(CHECK_INTERVAL)
@@ -339,12 +346,11 @@ class SharedQuotas:
                 if self._during_rewrite is not None:
                     self._during_rewrite += changes
 
-    def _save(self) -> None:
+    def _prepare_save(self) -> Write:
         self._changed = trio.Event()
         with self._transaction():
             pass
-        if self._file is not None:
-            self._file.flush()
+        return self._file.flush if self._file is not None else lambda: None
 
     async def _rewrite(self, file: QuotaUsageFile) -> None:
         """Rewrite the file in slices, so that proxies do not wait for a hundred thousand lines."""

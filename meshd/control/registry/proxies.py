@@ -21,11 +21,12 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
+from meshd.certs import files
 from meshd.config.documents.source import ListedClusters, SourceSet
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import load_json, save_json, save_on_change
+from meshd.control.autosave import Write, encode_json, load_json, save_on_change
 from meshd.control.registry.pods import PodIndex
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, has_failed, scope_of, status_row
@@ -519,12 +520,18 @@ class NodeFile:
 
         After a crash, proxies with unsaved registrations register again.
         """
-        await save_on_change(lambda: self._nodes.changed, self._save, "registrations")
+        await save_on_change(lambda: self._nodes.changed, self._prepare_save, "registrations")
 
-    def _save(self) -> None:
-        save_json(self._path, tuple[_SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes))
-        if self._nodes.is_from_backup and all(node.last_seen for node in self._nodes):
-            self._path.with_name(RESTORED_MARK).unlink(missing_ok=True)
+    def _prepare_save(self) -> Write:
+        data = encode_json(tuple[_SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes))
+        is_confirmed = self._nodes.is_from_backup and all(node.last_seen for node in self._nodes)
+
+        def write() -> None:
+            files.write(self._path, data)
+            if is_confirmed:
+                files.remove(self._path.with_name(RESTORED_MARK))
+
+        return write
 
 
 def _to_saved_node(node: Node) -> _SavedNode:

@@ -7,13 +7,15 @@ passed, also after a restart of the control plane. An injected proxy stays only 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import attrs
 import trio
 
+from meshd.certs import files
 from meshd.config.model.hosts import matches_pod_of_proxy, select_proxies, service_aliases, service_host
-from meshd.control.autosave import load_json, save_json, save_on_change
+from meshd.control.autosave import Write, encode_json, load_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
 from meshd.control.sources.sidecars.workloads import Workload
@@ -163,16 +165,17 @@ class SilentNodes:
 
     async def run(self) -> None:
         """Write the file shortly after every change, until cancelled."""
-        await save_on_change(lambda: self._changed, self._save, "silent nodes")
+        await save_on_change(lambda: self._changed, self._prepare_save, "silent nodes")
 
     def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
         self.on_change()
 
-    def _save(self) -> None:
-        if self._path is not None:
-            save_json(self._path, tuple[_SilentProxy, ...], tuple(self._silent.values()))
+    def _prepare_save(self) -> Write:
+        if self._path is None:
+            return lambda: None
+        return partial(files.write, self._path, encode_json(tuple[_SilentProxy, ...], tuple(self._silent.values())))
 
 
 def _matches_name(node: NodeStatus, name: str, namespace: str, *, by_pod: bool) -> bool:

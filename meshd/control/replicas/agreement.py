@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
+import trio
+
 from meshd.control.audit import AuditWriteError
+from meshd.net.writes import run_write
 
 T = TypeVar("T")
 
@@ -24,13 +27,14 @@ class SharedStateUnavailable(AuditWriteError):
 class Agreement(Protocol):
     """Changes a state directory as if the mesh had only one control plane."""
 
-    async def settle(self, action: Callable[[], T]) -> T:
+    async def settle(self, action: Callable[[], T], *, only_files: bool = False) -> T:
         """Run a function, and return when its result is valid for all control planes.
 
         Errors of ``action`` are raised unchanged.
 
         Args:
             action: Reads and writes the state directory. It is called again when another control plane was faster.
+            only_files: Whether it uses no other mutable state, so that it can run in a thread.
 
         Raises:
             SharedStateUnavailable: the result is unknown. Either nothing has changed, or a retry repeats the action safely.
@@ -52,8 +56,11 @@ class SingleControlPlane:
     Every write takes effect immediately.
     """
 
-    async def settle(self, action: Callable[[], T]) -> T:
-        return action()
+    def __init__(self) -> None:
+        self._limiter = trio.CapacityLimiter(1)
+
+    async def settle(self, action: Callable[[], T], *, only_files: bool = False) -> T:
+        return await run_write(action, self._limiter) if only_files else action()
 
     async def wait_log(self) -> None:
         """Return immediately, because there is only one audit log."""

@@ -49,6 +49,8 @@ class QuotaUsageSync:
     name: str
     """A name that is different after each start of a control plane."""
     _waiting: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    _early: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    """The own keys from before the first ``catch_up``, whose response may lack them."""
     _number: int = attrs.field(default=0, init=False)
     _read_keys: set[str] | None = attrs.field(default=None, init=False)
     """None before the first ``catch_up``."""
@@ -90,7 +92,10 @@ class QuotaUsageSync:
 
     def _enqueue_text(self, end: int, text: bytes) -> None:
         self._number += 1
-        self._waiting[f"{USAGE_PREFIX}{end:011d}-{self.name}-{self._number}"] = text
+        name = f"{USAGE_PREFIX}{end:011d}-{self.name}-{self._number}"
+        self._waiting[name] = text
+        if self._read_keys is None:
+            self._early[name] = text
 
     async def _write(self) -> None:
         try:
@@ -145,8 +150,11 @@ class QuotaUsageSync:
             return
         sums: defaultdict[tuple[str, str, int], int] = defaultdict(int)
         lowered = sums.copy()
-        for name, value in items.items():
-            for row in self._rows(name, value):
+        if self.accounts.delta is not None:
+            self._enqueue(self.accounts.delta.take(every=True))
+        early, self._early = self._early, {}
+        for name in items | early:
+            for row in read_rows(early[name]) if name in early else self._rows(name, items[name]):
                 sums[row.name, row.key, row.begun] += row.used
                 lowered[row.name, row.key, row.begun] += max(0, -row.used)
         for (name, key, begun), used in sums.items():

@@ -29,6 +29,7 @@ import os
 import secrets
 from base64 import b64decode
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +43,7 @@ from meshd.control.replicas.client import KeyValueClient
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.clients.etcd import Compare, Event
+from meshd.net.disk import DISKS
 from meshd.units import KIB
 
 log = logging.getLogger(__name__)
@@ -128,6 +130,7 @@ class StateFiles:
     _synced_stamps: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _changed_stamps: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _unreadable: set[str] = attrs.field(factory=set, init=False)
+    _unwritten: dict[str, bytes | None] = attrs.field(factory=dict, init=False, repr=False)
     _times: tuple[int, ...] = attrs.field(default=(), init=False)
 
     def may_have_changed(self) -> bool:
@@ -138,7 +141,9 @@ class StateFiles:
         return self._directory_times() != self._times
 
     def differences(self) -> dict[str, bytes | None]:
-        """Return the local files that differ from etcd; None for missing files."""
+        """Return the local files that differ from etcd; None for missing files. Raises OSError."""
+        # A file that the disk has rejected would look like a local change, and undo the change of another control plane.
+        self._write({})
         found: dict[str, bytes | None] = {}
         self._times = self._directory_times()
         local = dict(self._scan())
@@ -166,13 +171,9 @@ class StateFiles:
         found |= {name: None for name in self.known.keys() - local.keys() if not name.startswith(REPORTS_PREFIX)}
         return found
 
-    def assume_empty(self) -> None:
-        """Assume that etcd contains no files, so that ``differences`` returns all local files."""
-        self.known, self._synced_stamps = {}, {}
-
     def contents(self) -> dict[str, bytes]:
         """Return the local files for a new state."""
-        self.assume_empty()
+        self.known, self._synced_stamps = {}, {}
         # A report needs a lease. Without one it would stay, and every rotation would wait for its control plane.
         return {
             name: data
@@ -214,6 +215,7 @@ class StateFiles:
         Raises:
             OSError: they cannot be written.
         """
+        self._write({})
         self.known, self._synced_stamps = dict(contents), {}
         others = self.differences()
         others |= {
@@ -236,7 +238,7 @@ class StateFiles:
         for name in self.known:
             if name.startswith(REPORTS_PREFIX):
                 with contextlib.suppress(OSError):
-                    os.utime(self.state / name, (now, now))
+                    files.touch(self.state / name, now)
 
     def _note(self, name: str, data: bytes | None) -> None:
         self._synced_stamps.pop(name, None)
@@ -262,6 +264,11 @@ class StateFiles:
                         yield f"{directory}/{name}", (found.st_mtime_ns, found.st_ino, found.st_size)
 
     def _write(self, changes: Mapping[str, bytes | None]) -> None:
+        self._unwritten |= changes
+        self._write_files(self._unwritten)
+        self._unwritten = {}
+
+    def _write_files(self, changes: Mapping[str, bytes | None]) -> None:
         before = {
             directory: _mtime(self.state / directory) for directory in {name.partition("/")[0] for name in changes}
         }
@@ -279,17 +286,17 @@ class StateFiles:
             path = self.state / directory
             if directory in OPTIONAL_DIRECTORIES:
                 with contextlib.suppress(OSError):
-                    path.rmdir()
+                    DISKS.change(self.state, path.rmdir)
             # Two changes within one clock tick leave the directory's time unchanged, and a reader would miss the second
             # one.
             if time and _mtime(path) == time:
-                os.utime(path, ns=(time, time + 1))
+                DISKS.change(self.state, partial(os.utime, path, ns=(time, time + 1)))
 
     def _replace(self, name: str, data: bytes) -> None:
         path = self.state / name
         if not path.parent.exists():
             files.ensure_directory(path.parent)
-        files.write_temporary(path, data, flush=self.flush).replace(path)
+        files.write(path, data, flush=self.flush)
 
 
 def _mtime(path: Path) -> int:

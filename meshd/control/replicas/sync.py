@@ -65,7 +65,7 @@ class SyncMark:
 
     def write(self, state: Path) -> None:
         """Write the mark into a directory. Raises OSError."""
-        files.write_temporary(state / FILE, json.dumps(attrs.asdict(self)).encode(), flush=False).replace(state / FILE)
+        files.write(state / FILE, json.dumps(attrs.asdict(self)).encode(), flush=False)
 
 
 def read_mark(state: Path) -> SyncMark | None:

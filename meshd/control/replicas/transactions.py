@@ -89,7 +89,7 @@ class Replica:
     _saved_at: float = attrs.field(default=-FULL_CHECK_INTERVAL, init=False)
     _advanced: trio.Event = attrs.field(factory=trio.Event, init=False)
 
-    async def settle(self, action: Callable[[], T]) -> T:
+    async def settle(self, action: Callable[[], T], *, only_files: bool = False) -> T:  # noqa: ARG002
         transaction = _Transaction(action)
         self._pending.append(transaction)
         self._wake.set()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,7 +22,7 @@ from meshd.config.model.findings import LIMIT_REACHED, Finding
 from meshd.config.model.hosts import namespace_of, service_aliases
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import load_json, save_json, save_on_change
+from meshd.control.autosave import Write, encode_json, load_json, save_on_change
 from meshd.control.sources.sidecars.history import SavedHistory, SidecarHistory
 from meshd.control.sources.tombstones import (
     DeclaredServices,
@@ -185,7 +186,7 @@ class ServiceMemory:
 
     async def run(self) -> None:
         """Write the file shortly after every change, until cancelled."""
-        await save_on_change(lambda: self._changed, self._save, "known services")
+        await save_on_change(lambda: self._changed, self._prepare_save, "known services")
 
     def _drop(self, key: ServiceKey) -> None:
         self._known.pop(key, None)
@@ -197,15 +198,16 @@ class ServiceMemory:
         self._changed.set()
         self._changed = trio.Event()
 
-    def _save(self) -> None:
+    def _prepare_save(self) -> Write:
         texts = self._json_cache.map("services", _to_json, tuple(self._known.values()))
-        files.write(self._path, f"[{', '.join(texts)}]".encode())
+        contents = {self._path.name: f"[{', '.join(texts)}]".encode()}
         if self._clusters or self._path.with_name(CLUSTERS_FILE).exists():
             clusters = [(host, cluster) for (host, _), cluster in self._clusters.items()]
-            files.write(self._path.with_name(CLUSTERS_FILE), json.dumps(clusters).encode())
+            contents[CLUSTERS_FILE] = json.dumps(clusters).encode()
         history, path = self.sidecars.saved, self._path.with_name(SIDECARS_FILE)
         if history != SavedHistory() or path.exists():
-            save_json(path, SavedHistory, history)
+            contents[SIDECARS_FILE] = encode_json(SavedHistory, history)
+        return partial(files.write_all, self._path.parent, contents)
 
 
 def _changed_services(before: tuple[DeclaredServices, Mesh], after: tuple[DeclaredServices, Mesh]) -> set[ServiceKey]:

@@ -186,4 +186,4 @@ class EnvoyPatcher:
         for each in unused:
             if each.path and each not in self._downloads.values():
                 with suppress(OSError):
-                    Path(each.path).unlink()
+                    files.remove(Path(each.path))

@@ -12,19 +12,26 @@ import contextlib
 import io
 import os
 import tempfile
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.disk import DISKS
 from meshd.net.http.abc import Body
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers
+from meshd.net.writes import release_file, run_write
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import Exchange, SpoolSpace
 
 PIECE_SIZE: Final = 256 * 1024
 """The bytes of one body that are in memory."""
+MAX_THREADS: Final = 4
+"""Uploads must not take the threads of other work."""
+_LIMITER: Final = trio.lowlevel.RunVar[trio.CapacityLimiter]("threads for request bodies")
 
 
 class SpooledBody:
@@ -48,19 +55,27 @@ class SpooledBody:
         """A body with a length has no trailers."""
         return None
 
-    def write(self, data: bytes) -> bool:
-        """Append to the file. Returns False if there is no room."""
+    async def write(self, data: bytes) -> bool:
+        """Append to the file. Returns False if there is no room, or if the disk does not respond."""
         if len(data) > self._space.free:
             return False
-        try:
-            self._file = self._file or _open_file()
-            if os.pwrite(self._file.fileno(), data, self.size) < len(data):
-                return False
-        except OSError:
-            return False
-        self.size += len(data)
+        # Other bodies are written at the same time.
         self._space.free -= len(data)
-        return True
+        written = 0
+        try:
+            with contextlib.suppress(OSError):
+                written = await run_write(partial(self._append, data), _limiter())
+        finally:
+            self._space.free += len(data) - written
+        self.size += written
+        return written == len(data)
+
+    def _append(self, data: bytes) -> int:
+        """Returns the length of the data, or 0 if the disk is full."""
+        directory = Path(tempfile.tempdir or os.environ.get("TMPDIR") or "/tmp")  # noqa: S108 - ``gettempdir`` writes
+        file = self._file = self._file or DISKS.change(directory, _open_file, undo=io.FileIO.close)
+        written = DISKS.change(directory, lambda: os.pwrite(file.fileno(), data, self.size))
+        return written if written == len(data) else 0
 
     def receive_nowait(self) -> bytes:
         if self._file is not None and self._position < self.size:
@@ -90,8 +105,13 @@ class SpooledBody:
         """Delete the file."""
         self._space.free += self.size
         if self._file is not None:
-            with contextlib.suppress(OSError):
-                self._file.close()
+            release_file(self._file.close)
+
+
+def _limiter() -> trio.CapacityLimiter:
+    limiter = _LIMITER.get(trio.CapacityLimiter(MAX_THREADS))
+    _LIMITER.set(limiter)
+    return limiter
 
 
 def _open_file() -> io.FileIO:
@@ -114,7 +134,7 @@ async def measure_body(exchange: Exchange, space: SpoolSpace) -> None:
     spooled = SpooledBody(space)
     body.call_at_close(spooled.close)
     try:
-        while not body.source.ended and spooled.write(body.unsent):
+        while not body.source.ended and await spooled.write(body.unsent):
             body.replace(b"")
             await exchange.hold_body(PIECE_SIZE, part=True)
         if body.source.ended:

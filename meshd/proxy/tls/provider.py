@@ -228,7 +228,13 @@ class CertificateCheck:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
-            await self._examine(self._next)
+            try:
+                await self._examine(self._next)
+            except BaseException:
+                # After a bug, the next run checks everything again.
+                self._last, self._verdicts = Snapshot(), {}
+                self._changed.set()
+                raise
 
     async def _examine(self, snapshot: Snapshot) -> None:
         self._follow(snapshot)

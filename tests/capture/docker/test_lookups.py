@@ -11,6 +11,7 @@ import trio
 
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.lookups import LookupGate
+from tests.support.fakes.bugs import failing_once
 from tests.support.system.programs import needs_linux
 
 pytestmark = needs_linux
@@ -51,8 +52,11 @@ async def test_only_the_lookup_waits_until_the_release(gate):
     assert results == ["resolv.conf"]
 
 
-async def test_the_container_continues_after_the_timeout(gate):
+async def test_the_container_continues_after_a_bug_and_after_the_timeout(gate, monkeypatch, expected_bugs):
     gate.timeout = 0
+    monkeypatch.setattr(LookupGate, "_find_held", failing_once(LookupGate._find_held))
+    assert await read(gate, "resolv.conf") == "resolv.conf"
+    assert "Injected" in expected_bugs()
     assert await read(gate, "resolv.conf") == "resolv.conf"
     assert not gate.holds(":/")
 

@@ -22,6 +22,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, StartError
 from meshd.protocol.messages.docker import ContainerService, EngineReport
 from meshd.protocol.messages.proxy import read, write
 from tests.support.builders.containers import LABELLED, NETWORKS, container, state_of
+from tests.support.fakes import bugs
 from tests.support.fakes.docker import FakeMachine
 from tests.support.system.programs import needs_linux
 
@@ -511,3 +512,15 @@ async def test_a_report_fits_into_a_message_and_names_what_is_missing(engine, co
     assert report.services == (services if has_services else None)
     assert any("owners of hosts" in each for each in report.warnings) != has_services
     assert bool(report.warnings) == bool(problems)
+
+
+async def test_a_bug_in_a_task_leaves_no_container_open_or_waiting(engine, machine, autojump_clock, expected_bugs):
+    await engine.start_agent()
+    kinds = {kind for kind in bugs.waiting_tasks() if kind.startswith("EngineWatcher.")}
+    for kind in kinds:
+        await bugs.fail_task(kind)
+    await engine.start("db")
+    assert is_captured(machine) or not elements(machine)
+    await trio.sleep(1)
+    assert (elements(machine), is_captured(machine)) == ({"veth-db"}, True)
+    assert expected_bugs().count("job (EngineWatcher.") == len(kinds & bugs.waiting_tasks().keys()) == 4

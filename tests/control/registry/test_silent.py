@@ -143,7 +143,7 @@ async def test_its_workload_stays_on_the_map_after_a_restart(
 ) -> None:
     kept = SilentNodes(tmp_path / "silent.json", wall)
     kept.note(register(nodes, "a", labels=(("version", "v1"),)), wall())
-    kept._save()
+    kept._prepare_save()()
     again = SilentNodes(tmp_path / "silent.json", wall)
     again.load()
     assert [(each.id, each.kind) for each in again.workloads] == [("default/reviews-v1", "sidecar")]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from meshd.control.quotas.leases import Accounts
@@ -106,3 +107,20 @@ async def test_a_replica_reads_and_follows_the_used_amounts(autojump_clock, nurs
     first.use("bob", 40)
     await trio.sleep(10)
     assert [second.use(key, 0, "other") for key in ("ann", "bob")] == [70, 60]
+
+
+@pytest.mark.parametrize("seconds", [0, 3])
+async def test_the_use_before_the_first_read_counts_once(autojump_clock, nursery, seconds):
+    etcd = FakeEtcd()
+    old, new = Counter(etcd, "old"), Counter(etcd, "new")
+    nursery.start_soon(old.run)
+    nursery.start_soon(new.quota_sync.run)
+    await trio.sleep(0.1)
+    old.use("alice", 60)
+    await trio.sleep(3)
+    new.use("alice", 30, "another proxy")
+    await trio.sleep(seconds)
+    await new.quota_sync.catch_up()
+    await trio.sleep(3)
+    await new.quota_sync.catch_up()
+    assert new.accounts.used(DAILY, NOON) == old.accounts.used(DAILY, NOON) == {"alice": 90}

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from unittest.mock import Mock
 
 import pytest
 
-from meshd.control.replicas.state import Encryption
+from meshd.control.replicas.state import Encryption, StateFiles
 from meshd.errors import ConfigError
 
 FIRST, SECOND = (b64encode(bytes([number]) * 32).decode() for number in (1, 2))
@@ -45,3 +46,13 @@ def test_what_somebody_else_has_put_there_is_refused(change: object) -> None:
 def test_what_is_no_key_is_told(text: str, why: str) -> None:
     with pytest.raises(ConfigError, match=f"{why}.*/dev/urandom"):
         Encryption.of(text)
+
+
+def test_a_file_that_the_disk_has_rejected_is_no_local_removal(tmp_path, monkeypatch):
+    folder = StateFiles(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr("meshd.certs.files.write_temporary", Mock(side_effect=OSError("full")))
+        for step in (lambda: folder.take({"tokens/a.used": b"{}"}), folder.differences):
+            with pytest.raises(OSError, match="full"):
+                step()
+    assert (folder.differences(), (tmp_path / "tokens/a.used").exists()) == ({}, True)

@@ -69,7 +69,7 @@ async def test_a_full_disk_loses_only_the_length(upload, autojump_clock, monkeyp
 async def test_all_bodies_share_a_limit_and_a_lost_file_is_no_end(monkeypatch):
     space = SpoolSpace(10)
     first, second = SpooledBody(space), SpooledBody(space).follow_with(b"", whole_body(b"rest"))
-    assert (first.write(b"x" * 6), second.write(b"x" * 6), first.ended) == (True, False, False)
+    assert (await first.write(b"x" * 6), await second.write(b"x" * 6), first.ended) == (True, False, False)
     monkeypatch.setattr(os, "pread", lambda *_: fail())
     with pytest.raises(ConnectionLost):
         await first.receive()

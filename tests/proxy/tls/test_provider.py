@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import logging
+from unittest.mock import Mock
 
 import attrs
+import trio
 import trio.testing
 
 from meshd.certs.tls import contexts, servers
-from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.net.owners import run_job
+from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChainMatch
-from meshd.protocol.snapshot.root import SecretRef
+from meshd.protocol.snapshot.root import SecretRef, Snapshot
+from meshd.proxy.tls.provider import CertificateCheck
 from tests.support.builders.snapshots import cluster, forward, gateway, gateway_to, route
 from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, IdentityHolder, issue, proxy_tls, web_secret
 from tests.support.mesh.engine import RunningProxy
@@ -88,3 +92,12 @@ async def test_a_change_loads_only_changed_certificates(nursery, autojump_clock,
     await trio.sleep(2 * 86400)
     assert await loads(*chains) == 0
     assert sum("expired" in each for each in warnings(caplog)) == 3
+
+
+async def test_a_check_with_a_bug_is_repeated(autojump_clock, nursery, caplog, expected_bugs):
+    check = CertificateCheck(Mock(examine=Mock(side_effect=[LookupError, "no roots"])), lambda: 0.0)
+    nursery.start_soon(run_job, check.run)
+    check.submit(Snapshot(clusters=(Cluster("a", tls=UpstreamTls(TlsMode.SIMPLE)),)))
+    await trio.sleep(1)
+    assert "TLS cannot work: no roots" in caplog.text
+    assert "LookupError" in expected_bugs()

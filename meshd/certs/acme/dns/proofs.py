@@ -23,6 +23,7 @@ import trio
 from meshd.certs.acme.dns.abc import RECORD_TTL, DnsLookup, DnsProvider, TxtRecord
 from meshd.certs.acme.problems import DNS_DELAY, PRIVATE_VIEW_HINT, AcmeError
 from meshd.certs.acme.storage import StateFiles
+from meshd.net.writes import run_write
 from meshd.text import to_base64url
 from meshd.units import MINUTES, SECONDS
 
@@ -101,7 +102,7 @@ class DnsProofs:
                 record.name.partition(".")[2],
             )
         async with self._changing:
-            self._files.write_dns(record)
+            await run_write(lambda: self._files.write_dns(record))
             await self._provider.add(record)
         logger.info("created a TXT record", extra={"host": host, "record": record.name, "zone": record.zone})
 
@@ -153,7 +154,7 @@ class DnsProofs:
         async with self._changing:
             try:
                 await self._provider.remove(record)
-                self._files.remove_dns(record)
+                await run_write(lambda: self._files.remove_dns(record))
             except AcmeError as error:
                 logger.warning("the TXT record %s stays until the next attempt: %s", record.name, error)
             else:

@@ -191,7 +191,9 @@ class BanApi:
     async def _ban(self, request: Request, operator: Operator) -> Response:
         message = await trio.to_thread.run_sync(self._editor.resolve, read(BanRequest, request.body))
         agreement = self._context.authority.agreement
-        ban = await agreement.settle(lambda: self._editor.begin(message.what, message.node, message.reason))
+        ban = await agreement.settle(
+            lambda: self._editor.begin(message.what, message.node, message.reason), only_files=True
+        )
         # Other control planes may have issued certificates until now.
         await agreement.wait_log()
         try:
@@ -208,7 +210,7 @@ class BanApi:
             self._context.record("banned", by=operator.name, kind=row.kind, name=row.name, reason=row.reason)
             return row
 
-        row = await agreement.settle(finish)
+        row = await agreement.settle(finish, only_files=True)
         return _bans_response(await trio.to_thread.run_sync(self._editor.with_similar_names, row))
 
     async def _unban(self, request: Request, operator: Operator) -> Response:
@@ -220,7 +222,7 @@ class BanApi:
             return row
 
         try:
-            return _bans_response(await self._context.authority.agreement.settle(unban))
+            return _bans_response(await self._context.authority.agreement.settle(unban, only_files=True))
         except NotBanned as error:
             raise Refusal(400, "not_banned", str(error)) from error
 

@@ -39,7 +39,9 @@ from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address, is_loopback
+from meshd.net.disk import DISKS, DiskStalled
 from meshd.net.owners import Problems, process_problems
+from meshd.net.writes import run_write
 from meshd.protocol.messages.health import (
     CONTROL,
     ERROR,
@@ -72,6 +74,9 @@ START_TIMEOUT: Final = 25.0
 """Seconds for the first response of a source."""
 RETRY_PERIOD: Final = 10.0
 """Seconds for which a source or the shared state may fail before this is a problem. Its server may be restarting."""
+DISK_PROBE_TIMEOUT: Final = 2.0
+"""Seconds for a write without a flush. Clients of the check and of the metrics wait for it."""
+STALLED_DISK_HINT: Final = "check its disk or file server, and whether its file system is frozen"
 DISK_HINT: Final = "free space on its disk, or correct its permissions"
 
 VAULT_FAULTS: Final = {
@@ -110,17 +115,25 @@ def check_vault(error: Exception | None) -> Line:
     return Line(CONTROL, ERROR, f"Vault {cause}, so the mesh's CA cannot be renewed", (str(error),), hint)
 
 
-def check_directory(state: Path, audit: AuditLog) -> Iterator[Line]:
+def _probe_directory(state: Path) -> int:
+    """Write a file, and return the free space."""
+    with tempfile.TemporaryFile(dir=state, buffering=0) as file:
+        file.write(os.urandom(4096))
+    return shutil.disk_usage(state).free
+
+
+async def check_directory(state: Path, audit: AuditLog) -> list[Line]:
     """Write to the state directory. Every certificate needs a line in the audit log there."""
     text = "the state directory cannot be written, so no certificate is issued or renewed"
     try:
-        with tempfile.TemporaryFile(dir=state, buffering=0) as file:
-            file.write(os.urandom(4096))
-        free = shutil.disk_usage(state).free
+        free = await run_write(lambda: DISKS.change(state, lambda: _probe_directory(state), timeout=DISK_PROBE_TIMEOUT))
     except OSError as error:
-        yield Line(CONTROL, ERROR, text, (f"{state}: {error.strerror}",), DISK_HINT)
-        return
-    yield from report(CONTROL, ERROR, text, (audit.probe(),), DISK_HINT)
+        hint = STALLED_DISK_HINT if isinstance(error, DiskStalled) else DISK_HINT
+        return [Line(CONTROL, ERROR, text, (f"{state}: {error.strerror}",), hint)]
+    return [*report(CONTROL, ERROR, text, (audit.probe(),), DISK_HINT), *_check_space(state, free)]
+
+
+def _check_space(state: Path, free: int) -> Iterator[Line]:
     if free < LOW_DISK_SPACE:
         text = "the disk of the state directory is almost full; then no certificate is issued or renewed"
         yield Line(CONTROL, WARNING, text, (f"{state}: {free // MIB} MiB are free",), "free space on this disk")
@@ -355,7 +368,7 @@ class Health:
         async with self._probing:
             if self._probed_at < started - max_age:
                 vault = () if self.vault is None else (check_vault(await self.vault()),)
-                directory = check_directory(self.context.authority.state, self.audit)
+                directory = await check_directory(self.context.authority.state, self.audit)
                 self._probed = (*label(Check.SIGNER, vault), *label(Check.STATE_DIRECTORY, directory))
                 self._probed_at = trio.current_time()
         return self._probed

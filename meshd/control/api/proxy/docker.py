@@ -18,7 +18,8 @@ from meshd.control.api.proxy.identities import matches_node
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
 from meshd.control.audit import AuditLog
 from meshd.control.ca.attestation import PRUNE_INTERVAL
-from meshd.control.ca.authority import Authority
+from meshd.control.ca.authority import BANS_DIRECTORY, Authority
+from meshd.control.ca.bans import Bans
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
@@ -83,7 +84,8 @@ class DockerApi:
             )
             if spiffe.path == CONTROL_PATH:
                 raise IdentityError("no container may have the identity of the control plane")
-            self.authority.bans.check(str(spiffe))
+            # The cache of the authority's bans belongs to the event loop.
+            Bans(self.authority.state / BANS_DIRECTORY, self.authority.wall_clock).check(str(spiffe))
             token, text = self.tokens.create(
                 message.namespace, message.service_account, ttl=TOKEN_TTL, prune=prune, machine=node
             )
@@ -96,7 +98,8 @@ class DockerApi:
             return text
 
         try:
-            return uncached_response(write(JoinToken(node, await self.authority.agreement.settle(create))))
+            text = await self.authority.agreement.settle(create, only_files=True)
+            return uncached_response(write(JoinToken(node, text)))
         except IdentityError as error:
             raise Refusal(403, "identity_refused", str(error)) from error
 

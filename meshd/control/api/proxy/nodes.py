@@ -12,6 +12,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -32,6 +33,7 @@ from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.registry.status import AGENT_TIMEOUT, absent_agents
 from meshd.errors import IdentityError
 from meshd.net.token_bucket import Buckets, Rate
+from meshd.net.writes import run_write
 from meshd.protocol.messages.node import (
     MAX_NODE_ENTRIES,
     REPORT_INTERVAL,
@@ -179,17 +181,20 @@ class NodeAgentApi:
         try:
             while True:
                 await trio.sleep(SAVE_INTERVAL)
-                self._save()
+                if (lost := self._lost()) != self._saved:
+                    await run_write(partial(self._save, lost))
         finally:
-            self._save()
+            self._save(self._lost())
 
-    def _save(self) -> None:
+    def _lost(self) -> tuple[_SavedAgent, ...]:
         self._prune()
-        lost = tuple(
+        return tuple(
             _SavedAgent(node, agent.at, agent.certificate_expiry, agent.address, tuple(sorted(agent.known)))
             for node, agent in self._agents.items()
             if not self._is_connected(node)
         )
+
+    def _save(self, lost: tuple[_SavedAgent, ...]) -> None:
         if self._path is not None and lost != self._saved:
             # The next call tries again, and the state directory has its own check.
             with suppress(OSError):

@@ -5,6 +5,7 @@ A root that has signed stays trusted until it is removed, because certificates b
 be:
 
 - ``ID.retired``: remove the root when the last certificate below it has expired.
+- ``ID.unused``: the root was trusted before it signed. Without ``in-use/ID``, no certificate is below it.
 - ``ID.vouched``: cross-signed certificates from earlier roots. They are sent with every certificate below this root.
   Proxies that missed a change of roots, or joined with an old root, can then still verify the certificates.
 
@@ -36,6 +37,7 @@ from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.certs.x509.roots import split_pem
 from meshd.errors import ConfigError, IdentityError
+from meshd.net.disk import DISKS
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import NotText, read_text
 
@@ -73,12 +75,17 @@ def lock_roots(state: Path) -> Iterator[None]:
     """Lock the roots of a state directory against changes by other tasks and processes that use this lock."""
     descriptor = os.open(state, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        # Some network file systems do not support locks. There the last write wins.
-        with contextlib.suppress(OSError):
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        # The owner of the lock may wait for the disk.
+        DISKS.change(state, lambda: _lock(descriptor))
         yield
     finally:
         os.close(descriptor)
+
+
+def _lock(descriptor: int) -> None:
+    # Some network file systems do not support locks. There the last write wins.
+    with contextlib.suppress(OSError):
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
 
 
 class Roots:
@@ -124,6 +131,15 @@ class Roots:
         """
         files.create(self.directory / f"{root_id(root)}.pem", root.encode("ascii"))
 
+    def remember_unused(self, root: str) -> None:
+        """The same for a root that waits until the proxies trust it."""
+        files.create(self.directory / f"{root_id(root)}.unused", b"")
+        self.remember(root)
+
+    def has_unknown_use(self, name: str) -> bool:
+        """Whether a root may have signed certificates whose expiry is not stored."""
+        return self.last_expiry(name) is None and not (self.directory / f"{name}.unused").exists()
+
     def remembered(self) -> dict[str, str]:
         """Return the former, present and next signing roots by ID."""
         found = {}
@@ -140,7 +156,7 @@ class Roots:
         Raises:
             OSError: it cannot be removed.
         """
-        for kind in ("pem", "vouched", "retired"):
+        for kind in ("pem", "vouched", "retired", "unused"):
             files.remove(self.directory / f"{name}.{kind}")
         files.remove(self._in_use / name)
         self._expiries.pop(name, None)

@@ -18,7 +18,6 @@ import contextlib
 import json
 import logging
 import math
-import os
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
@@ -138,7 +137,7 @@ class Reports:
         if report != self._written or not self._report_file.exists():
             files.write(self._report_file, json.dumps(attrs.asdict(report)).encode())
         self._written, self._written_at = report, now
-        os.utime(self._report_file, (now, now))
+        files.touch(self._report_file, now)
         for path in self._directory.glob("*.json"):
             # The proxies of a stopped control plane have found another one, or register again when it returns.
             if path != self._report_file and not self._is_alive(path):
@@ -147,8 +146,7 @@ class Reports:
     def end(self) -> None:
         """Mark this control plane as stopped. Its last report stays."""
         with contextlib.suppress(OSError):
-            then = self._wall_clock() - REPORT_TTL
-            os.utime(self._report_file, (then, then))
+            files.touch(self._report_file, self._wall_clock() - REPORT_TTL)
 
     def read(self) -> LatestReports:
         """Read the reports of all control planes."""
