@@ -24,7 +24,7 @@ def fail_tasks(gateway, pid, kinds):
     until(lambda: not file.exists() or gateway.process.poll() is not None)
 
 
-@pytest.mark.parametrize("mode", [pytest.param("workers", marks=pytest.mark.long)])
+@pytest.mark.parametrize("mode", [pytest.param("workers", marks=pytest.mark.long), "envoy"])
 def test_a_supervisor_survives_a_bug_in_each_task(tmp_path, mode, expected_bugs):
     config = tmp_path / "ingress.yaml"
     config.write_text(answering(8080, "before"))

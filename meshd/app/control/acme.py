@@ -82,7 +82,7 @@ class StoredLease:
         if self._until - LEASE_TTL <= self.wall_clock() < self._until - LEASE_TTL / 2:
             return True
         try:
-            self._until = await self.agreement.settle(self._take)
+            self._until = await self.agreement.settle(self._take, only_files=True)
         except (SharedStateUnavailable, ConfigError, OSError) as error:
             logger.warning("this control plane orders no certificates for now: %s", error)
             self._until = 0.0

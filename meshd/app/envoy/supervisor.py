@@ -270,7 +270,7 @@ class EnvoyDataPlane:
                 envoy_nursery.start_soon(run_job, self._poll_counters)
                 envoy_nursery.start_soon(run_job, self._probe)
                 envoy_nursery.start_soon(run_job, self._engine.certificate_check.run)
-                envoy_nursery.start_soon(self._manager.run, self._restarted.inc)
+                envoy_nursery.start_soon(run_job, self._manager.run, self._restarted.inc)
                 task_status.started()
         finally:
             self._admin.close()
@@ -281,7 +281,9 @@ class EnvoyDataPlane:
         node = self._snapshot.telemetry.node
         file = Path(self._sockets.folder) / "bootstrap.json"
         bootstrap_config = bootstrap(self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS))
-        files.write(file, json.dumps(bootstrap_config).encode())
+        # A restart must not need the disk.
+        if files.read(file) != (data := json.dumps(bootstrap_config).encode()):
+            files.write(file, data, flush=False)
         self._metrics.begin()
         return command(self._program, str(file), workers=self.count, level=self._level)
 

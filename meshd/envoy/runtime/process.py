@@ -23,6 +23,7 @@ from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import XdsServer
 from meshd.errors import StartError, describe_os_error
 from meshd.net.http.abc import ServerStream
+from meshd.net.owners import Contained, Owner
 from meshd.units import KIB, SECONDS
 
 logger = logging.getLogger(__name__)
@@ -214,7 +215,10 @@ class EnvoyManager:
         backoff = RestartBackoff()
         while True:
             started = trio.current_time()
-            exit_reason = await self._run_once()
+            exit_reason = "a bug in meshd"
+            with Contained(Owner.JOB, "Envoy"):
+                exit_reason = await self._run_once()
+            self.waiting = "Envoy has ended"
             if self.ending:
                 return
             on_restart()
@@ -230,7 +234,7 @@ class EnvoyManager:
         """Run one Envoy until it ends. Returns how it ended."""
         self.xds, self.process, self._applied_serial, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
         exit_reason = ""
-        # Every failure in this nursery is a bug. The end of an Envoy is not a failure.
+        # A bug in this nursery ends the Envoy, which may have missed a policy.
         async with trio.open_nursery() as process_nursery:
             process_nursery.start_soon(self._configure, self.xds)
             try:
@@ -238,7 +242,6 @@ class EnvoyManager:
             except OSError as error:
                 exit_reason = f"it cannot be started: {describe_os_error(error)}"
             process_nursery.cancel_scope.cancel()
-        self.waiting = "Envoy has ended"
         return exit_reason
 
     async def end(self) -> None:

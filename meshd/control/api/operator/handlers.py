@@ -280,7 +280,7 @@ class OperatorApiHandlers:
             self._context.record("token_created", by=operator.name, token=token.id, identity=row.identity)
             return row, secret
 
-        row, secret = await self._context.authority.agreement.settle(make)
+        row, secret = await self._context.authority.agreement.settle(make, only_files=True)
         response = TokenResponse(secret, row, self._context.authority.pin)
         return uncached_response(write(response))
 
@@ -292,7 +292,7 @@ class OperatorApiHandlers:
             if not self._context.tokens.revoke(message.id):
                 raise Refusal(400, "no_token", f"there is no join token with the ID {message.id[:32]!r}")
 
-        await self._context.authority.agreement.settle(revoke)
+        await self._context.authority.agreement.settle(revoke, only_files=True)
         return await self._tokens(request, operator)
 
 
