@@ -60,6 +60,7 @@ async def test_a_control_plane_in_kubernetes_starts_each_task_again(
     cluster, spared = FakeCluster(), bugs.waiting_tasks()
     cluster.monitor, cluster.types = monitor, {"networking.istio.io": ("virtualservices", "VirtualService")}
     cluster.watch = partial(watch_secrets, cluster.watch)
+    monkeypatch.setattr("meshd.control.sources.kubernetes.source.ApiServer", lambda *_: cluster)
     settings = ControlSettings(
         store=cluster.install(monkeypatch, tmp_path),
         state=tmp_path / "state",
