@@ -16,7 +16,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help install uninstall demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "%-17s %s\n", $$1, $$2}'
@@ -28,6 +28,12 @@ $(VENV)/.run: pyproject.toml constraints.txt tools/venv.sh
 $(VENV)/.dev: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh $(GROUPS)
 	@touch $@ $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
+
+install: ## the command meshd in ~/.local/bin or PREFIX/bin; with compiled modules if there is a C compiler
+	@python=$$(tools/venv.sh --python) && exec "$$python" -m tools.install $(ARGS)
+
+uninstall: ## remove what `make install` has installed
+	@python=$$(tools/venv.sh --python) && exec "$$python" -m tools.install --uninstall
 
 demo: $(VENV)/.run ## Bookinfo on a mesh, on this machine: make demo ARGS=--check
 	@$(BIN)/meshd demo $(ARGS)
@@ -160,7 +166,7 @@ docs-reference: $(VENV)/.dev ## write the generated pages of docs/reference, and
 
 lock: ## bring uv.lock and constraints.txt up to date (needs uv); ARGS=--upgrade takes the newest versions
 	uv lock $(ARGS)
-	uv export --frozen --no-hashes --no-emit-project --no-annotate --no-header --all-groups --quiet > constraints.txt
+	uv export --frozen --no-hashes --no-emit-project --no-annotate --no-header --all-groups --all-extras --quiet > constraints.txt
 
 clean: ## remove what was made
 	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage .coverage.*

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import sysconfig
 import tomllib
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.metadata import distribution
@@ -50,6 +51,7 @@ OPTIMIZING_FLAGS = (
     # A request calls thousands of Python's functions. Each call then needs one jump less.
     "-fno-plt",
 )
+LINKING_FLAGS = ("-bundle", "-undefined", "dynamic_lookup") if sys.platform == "darwin" else ("-shared", "-Wl,-O1")
 
 
 def settings(source: Path) -> dict[str, Any]:
@@ -92,7 +94,25 @@ def header_flags(directories: list[str], python: Path) -> list[str]:
     return [*flags, "-idirafter", str(python.parent)]
 
 
-def compile_modules(modules: list[str], target: Path, python_headers: Path, suffix: str, *, optimize: bool) -> None:
+def limit_jobs(limit: int | None) -> int:
+    """Use at most this many CPUs, and return their number. gcc's linker starts one job for each CPU that it may use."""
+    if sys.platform != "linux":
+        return len(range(os.cpu_count() or 1)[:limit])
+    cpus = sorted(os.sched_getaffinity(0))[:limit]
+    os.sched_setaffinity(0, cpus)
+    return len(cpus)
+
+
+def compile_modules(
+    modules: list[str],
+    target: Path,
+    python_headers: Path,
+    suffix: str,
+    *,
+    optimize: bool,
+    jobs: int,
+    report: Callable[[str], None],
+) -> None:
     """Write the library and its index into a directory. The modules are below the current directory."""
     # mypyc reads the first suffix when it is imported, and writes it into ``__file__`` of each module.
     EXTENSION_SUFFIXES.insert(0, suffix)
@@ -105,6 +125,7 @@ def compile_modules(modules: list[str], target: Path, python_headers: Path, suff
     library = target.resolve() / f"{LIBRARY}{suffix}"
     with TemporaryDirectory(prefix="meshd-compiler-") as folder:
         work = Path(folder)
+        report(f"translating {len(modules)} modules to C")
         shared, *loaders = mypycify(
             # Type errors of other modules, which differ between versions of Python, must not stop the build.
             [
@@ -128,11 +149,15 @@ def compile_modules(modules: list[str], target: Path, python_headers: Path, suff
         sources.sort(key=lambda source: (work / source).stat().st_size, reverse=True)
 
         def run(*arguments: str | Path) -> None:
-            subprocess.run([*shlex.split(os.environ.get("CC", "cc")), *arguments], cwd=work, check=True)
+            subprocess.run([*shlex.split(os.environ.get("CC") or "cc"), *arguments], cwd=work, check=True)
 
-        with ThreadPoolExecutor(os.cpu_count()) as pool:
-            list(pool.map(lambda source: run(*compiling, "-c", source, "-o", f"{source}.o"), sources))
-        run(*flags, "-shared", "-Wl,-O1", *(f"{source}.o" for source in sources), "-o", library)
+        with ThreadPoolExecutor(jobs) as pool:
+            results = pool.map(lambda source: run(*compiling, "-c", source, "-o", f"{source}.o"), sources)
+            for count, _ in enumerate(results, 1):
+                if count % 10 == 0:
+                    report(f"compiled {count} of {len(sources)} files")
+        report("optimizing and linking, the longest step")
+        run(*flags, *LINKING_FLAGS, *(f"{source}.o" for source in sources), "-o", library)
     lines = (checksum(str(library), modules), *modules, "")
     Path(f"{library}{INDEX_SUFFIX}").write_text("\n".join(lines), "ascii")
     # The library contains mypyc's functions for the run time.
@@ -148,9 +173,27 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="do not optimize, which is enough for tests")
     parser.add_argument("--headers", type=Path, default=sysconfig.get_path("include"), help="the directory of Python.h")
     parser.add_argument("--suffix", default=EXTENSION_SUFFIXES[0], help="the end of the names of extension modules")
+    parser.add_argument("--max-jobs", type=int, help="use at most this many CPUs, to save memory")
+    parser.add_argument("--progress", action="store_true", help="print each step")
     given = parser.parse_args()
+
+    def report(step: str) -> None:
+        if given.progress:
+            print(f"    {step}", flush=True)
+
     modules = settings(Path.cwd())["modules"]
-    compile_modules(modules, given.directory, given.headers, given.suffix, optimize=not given.quick)
+    try:
+        compile_modules(
+            modules,
+            given.directory,
+            given.headers,
+            given.suffix,
+            optimize=not given.quick,
+            jobs=limit_jobs(given.max_jobs),
+            report=report,
+        )
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"{error.cmd[0]} failed with the exit code {error.returncode}")
 
 
 if __name__ == "__main__":

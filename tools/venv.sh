@@ -2,6 +2,9 @@
 # Make .venv and install meshd in it (editable), with compiled bytecode.
 #   tools/venv.sh            what it needs to run
 #   tools/venv.sh dev bench  also these dependency groups of pyproject.toml
+#   tools/venv.sh --copy     a copy of meshd that works without this directory
+#   tools/venv.sh --add ...  only install these packages
+#   tools/venv.sh --python   only print the command of a suitable Python
 # uv is used when it is there; else Python's own venv and pip. Versions are those of uv.lock (constraints.txt for pip).
 set -eu
 cd "$(dirname "$0")/.."
@@ -13,7 +16,7 @@ fail() {
 }
 
 find_python() {
-    for candidate in "${PYTHON:-python3}" python3.14 python3.13 python3.12 python3.11; do
+    for candidate in "${PYTHON:-python3}" python3.14 python3.13 python3.12 python3.11 python3.15; do
         if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             echo "$candidate"
             return
@@ -38,29 +41,61 @@ make_venv() {
     fail "Python cannot make a virtual environment here: sudo apt-get install python3-venv"
 }
 
-install() {
-    arguments=""
-    for group in $groups; do arguments="$arguments --group $group"; done
+add() {
     if command -v uv >/dev/null; then
-        # shellcheck disable=SC2086
-        uv pip install --quiet --python "$venv/bin/python" --compile-bytecode -c constraints.txt $arguments -e . && return
+        uv pip install --quiet --python "$venv/bin/python" --refresh-package meshd-service-mesh -c constraints.txt "$@" && return
         echo "meshd: uv could not install; trying pip" >&2
-        "$venv/bin/python" -m ensurepip >/dev/null 2>&1 || true
     fi
+    [ -e "$venv/bin/pip3" ] || "$venv/bin/python" -m ensurepip >/dev/null 2>&1 || true
     # Dependency groups came with pip 25.1.
-    "$venv/bin/python" -m pip install --quiet --upgrade "pip>=25.1"
-    # shellcheck disable=SC2086
-    "$venv/bin/python" -m pip install --quiet --no-compile -c constraints.txt $arguments -e .
-    # pip would compile with one processor. Some packages contain files for other versions of Python, which do not compile.
-    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" >/dev/null 2>&1 || true
+    case " $* " in *" --group "*) "$venv/bin/python" -m pip install --quiet "pip>=25.1" ;; esac
+    "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile -c constraints.txt "$@"
 }
 
-groups="$*"
-# Half a minute without a word looks like a program that hangs.
-echo "meshd: preparing $venv; this takes a while, but only once" >&2
-[ -x "$venv/bin/python" ] || make_venv
-install
-# An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
-"$venv/bin/python" -m compileall -q -j 0 meshd
-# What attrs writes for them is kept as well.
-"$venv/bin/python" -m meshd.internals.bytecode
+# shellcheck disable=SC2086
+add_libraries() {
+    required=$("$venv/bin/python" tools/requirements.py required)
+    optional=$("$venv/bin/python" tools/requirements.py optional)
+    for group in "$@"; do required="$required --group $group"; done
+    add --only-binary "$(echo $optional | tr ' ' ,)" $required $optional >/dev/null 2>&1 && return
+    add $required || fail "a required library could not be installed: see the end of docs/install/packages.md"
+    for library in $optional; do
+        add --only-binary $library $library >/dev/null 2>&1 && continue
+        problem=$("$venv/bin/python" -c 'from tools.requirements import compiler_problem; print(compiler_problem())')
+        if [ -z "$problem" ]; then
+            echo "meshd: building $library, which has no wheel for this Python" >&2
+            add $library >"$venv/$library.log" 2>&1 && continue
+            problem="its build failed (see $venv/$library.log)"
+        fi
+        echo "meshd: continuing without the optional library $library: it has no wheel, and $problem" >&2
+    done
+}
+
+compile_bytecode() {
+    # pip would compile with one processor. Some packages contain files for other versions of Python, which do not compile.
+    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" "$@" >/dev/null 2>&1 || true
+}
+
+# The build hook need not try the optional libraries again.
+export MESHD_WHEEL_OPTIONAL=0
+case ${1:-} in
+--python) find_python ;;
+--add) shift && add "$@" ;;
+--copy)
+    make_venv
+    add_libraries
+    add --no-deps .
+    compile_bytecode
+    ;;
+*)
+    # Half a minute without a word looks like a program that hangs.
+    echo "meshd: preparing $venv; this takes a while, but only once" >&2
+    [ -x "$venv/bin/python" ] || make_venv
+    add_libraries "$@"
+    add --no-deps -e .
+    # An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
+    compile_bytecode meshd
+    # What attrs writes for them is kept as well.
+    "$venv/bin/python" -m meshd.internals.bytecode
+    ;;
+esac

@@ -30,7 +30,8 @@ ABOUT_PIP = ("RECORD", "INSTALLER", "REQUESTED", "direct_url.json")
 
 def install(wheel: Path, constraints: Path, target: Path, architecture: Architecture) -> None:
     """Install a wheel and its dependencies into an empty directory, for all versions of Python."""
-    pip(target, PYTHONS[0], architecture, "--constraint", str(constraints), str(wheel))
+    # pip evaluates markers for the Python that runs it, so only the extra ensures the optional libraries.
+    pip(target, PYTHONS[0], architecture, "--constraint", str(constraints), f"{wheel}[all]")
     found = [each for each in distributions(path=[str(target)]) if _tags(each) and FOR_ONE_PYTHON.search(_tags(each))]
     names = [f"{each.name}=={each.version}" for each in found]
     for python in PYTHONS[1:]:
