@@ -8,14 +8,16 @@ For another type of processor, name a cross compiler, and give ``--headers`` and
 from __future__ import annotations
 
 import argparse
+import io
 import os
 import shlex
 import subprocess
 import sys
 import sysconfig
 import tomllib
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager, redirect_stdout
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.metadata import distribution
 from pathlib import Path
@@ -51,6 +53,7 @@ OPTIMIZING_FLAGS = (
     # A request calls thousands of Python's functions. Each call then needs one jump less.
     "-fno-plt",
 )
+REPORT_INTERVAL = 30
 LINKING_FLAGS = ("-bundle", "-undefined", "dynamic_lookup") if sys.platform == "darwin" else ("-shared", "-Wl,-O1")
 
 
@@ -94,6 +97,18 @@ def header_flags(directories: list[str], python: Path) -> list[str]:
     return [*flags, "-idirafter", str(python.parent)]
 
 
+@contextmanager
+def output_after_failure() -> Iterator[None]:
+    """Hide what is printed, unless the block fails. Users cannot act on mypyc's warnings."""
+    output = io.StringIO()
+    try:
+        with redirect_stdout(output):
+            yield
+    except BaseException:
+        print(output.getvalue(), end="")
+        raise
+
+
 def limit_jobs(limit: int | None) -> int:
     """Use at most this many CPUs, and return their number. gcc's linker starts one job for each CPU that it may use."""
     if sys.platform != "linux":
@@ -126,20 +141,21 @@ def compile_modules(
     with TemporaryDirectory(prefix="meshd-compiler-") as folder:
         work = Path(folder)
         report(f"translating {len(modules)} modules to C")
-        shared, *loaders = mypycify(
-            # Type errors of other modules, which differ between versions of Python, must not stop the build.
-            [
-                "--follow-imports=silent",
-                f"--cache-dir={os.devnull}",
-                *(f"{module.replace('.', '/')}.py" for module in modules),
-            ],
-            opt_level="2" if optimize else "0",
-            debug_level="0",
-            # Several files are faster only if the optimization needs more time than the headers.
-            multi_file=optimize,
-            target_dir=folder,
-            group_name="meshd",
-        )
+        with output_after_failure():
+            shared, *loaders = mypycify(
+                # Type errors of other modules, which differ between versions of Python, must not stop the build.
+                [
+                    "--follow-imports=silent",
+                    f"--cache-dir={os.devnull}",
+                    *(f"{module.replace('.', '/')}.py" for module in modules),
+                ],
+                opt_level="2" if optimize else "0",
+                debug_level="0",
+                # Several files are faster only if the optimization needs more time than the headers.
+                multi_file=optimize,
+                target_dir=folder,
+                group_name="meshd",
+            )
         headers = header_flags(["." if each == folder else each for each in shared.include_dirs], python_headers)
         flags = (*FLAGS, *shared.extra_compile_args, *(OPTIMIZING_FLAGS if optimize else QUICK_FLAGS))
         compiling = (*flags, *headers, *cold_error_paths(work))
@@ -149,15 +165,22 @@ def compile_modules(
         sources.sort(key=lambda source: (work / source).stat().st_size, reverse=True)
 
         def run(*arguments: str | Path) -> None:
-            subprocess.run([*shlex.split(os.environ.get("CC") or "cc"), *arguments], cwd=work, check=True)
+            # gcc writes the paths of temporary files into a Makefile, so they must have no spaces.
+            variables = os.environ | {"TMPDIR": "."}
+            subprocess.run(
+                [*shlex.split(os.environ.get("CC") or "cc"), *arguments], cwd=work, env=variables, check=True
+            )
 
         with ThreadPoolExecutor(jobs) as pool:
             results = pool.map(lambda source: run(*compiling, "-c", source, "-o", f"{source}.o"), sources)
             for count, _ in enumerate(results, 1):
                 if count % 10 == 0:
                     report(f"compiled {count} of {len(sources)} files")
-        report("optimizing and linking, the longest step")
-        run(*flags, *LINKING_FLAGS, *(f"{source}.o" for source in sources), "-o", library)
+            report("optimizing and linking, which takes three times as long")
+            linking = pool.submit(run, *flags, *LINKING_FLAGS, *(f"{source}.o" for source in sources), "-o", library)
+            while wait([linking], timeout=REPORT_INTERVAL).not_done:
+                report("still optimizing")
+            linking.result()
     lines = (checksum(str(library), modules), *modules, "")
     Path(f"{library}{INDEX_SUFFIX}").write_text("\n".join(lines), "ascii")
     # The library contains mypyc's functions for the run time.

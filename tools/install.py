@@ -88,7 +88,7 @@ def add_compiled_modules(venv: Path, memory: int) -> str:
 
 
 def check(venv: Path) -> None:
-    """Load all modules, which also shortens later starts, and send requests through a mesh in memory."""
+    """Load all modules, which also writes their bytecode, and send requests through a mesh in memory."""
     say("testing the installation")
     run(venv / "bin" / "python", "-I", "-m", "meshd.internals.bytecode")
     run(venv / "bin" / "meshd", "test", CASES, quiet=True)

@@ -71,11 +71,6 @@ add_libraries() {
     done
 }
 
-compile_bytecode() {
-    # pip would compile with one processor. Some packages contain files for other versions of Python, which do not compile.
-    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" "$@" >/dev/null 2>&1 || true
-}
-
 # The build hook need not try the optional libraries again.
 export MESHD_WHEEL_OPTIONAL=0
 case ${1:-} in
@@ -85,7 +80,6 @@ case ${1:-} in
     make_venv
     add_libraries
     add --no-deps .
-    compile_bytecode
     ;;
 *)
     # Half a minute without a word looks like a program that hangs.
@@ -93,8 +87,10 @@ case ${1:-} in
     [ -x "$venv/bin/python" ] || make_venv
     add_libraries "$@"
     add --no-deps -e .
+    # pip would compile with one processor. Some packages contain files for other versions of Python, which do not compile.
+    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" >/dev/null 2>&1 || true
     # An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
-    compile_bytecode meshd
+    "$venv/bin/python" -m compileall -q -j 0 meshd
     # What attrs writes for them is kept as well.
     "$venv/bin/python" -m meshd.internals.bytecode
     ;;

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import attrs
@@ -136,3 +137,9 @@ class FilterContext:
     """Runs a slow function without blocking the event loop."""
     random_bytes: Callable[[int], bytes] = os.urandom
     """For values that clients must not predict."""
+
+    def report_problem(self, resource: str, part: str, problem: str) -> None:
+        """Report a problem until a snapshot no longer has it."""
+        if self.surroundings is not None:
+            report = partial(self.surroundings.on_problem, resource, part)
+            self.kept.find(("problem", resource, part), lambda: report(problem), lambda _: report(""))

@@ -20,6 +20,7 @@ import trio
 
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
+from meshd.optional import BROTLI_LIBRARY, library_problem
 from meshd.policy.compression.rules import (
     add_vary,
     can_be_compressed,
@@ -67,8 +68,16 @@ def start_gzip() -> Compress:
 def start_brotli() -> Compress:
     """Begin a body with Brotli, at the level of ingress-nginx. The window has 64 KB."""
     # Only gateways with ``enable-brotli`` need this library.
-    compressor = import_module("brotlicffi").Compressor(quality=4, lgwin=16)
+    compressor = import_module(BROTLI_LIBRARY).Compressor(quality=4, lgwin=16)
     return lambda data, end: compressor.process(bytes(data)) + (compressor.finish() if end else compressor.flush())
+
+
+def check_brotli(resource: str, context: FilterContext) -> bool:
+    """Whether this proxy has Brotli. If not, the problem is logged and reported."""
+    if problem := library_problem(BROTLI_LIBRARY):
+        context.kept.find(("no-brotli",), lambda: _log.warning("Brotli %s", problem))
+        context.report_problem(resource, "brotli", f"Brotli {problem}")
+    return not problem
 
 
 def find_zstd(load: Callable[[str], Any] = import_module) -> Callable[[], Compress] | None:
@@ -170,7 +179,7 @@ class Compressor:
         else:
             for rule in zstd_rules:
                 _report_missing_zstd(rule, context)
-        if any(BROTLI in each.algorithms for _, each in rules):
+        if any(BROTLI in each.algorithms and check_brotli(rule.resource, context) for rule, each in rules):
             self._algorithms[BROTLI] = start_brotli
         # All listeners and configurations of the process share these sets.
         self._active_bodies: dict[str, WeakSet[CompressedBody]] = {
@@ -222,14 +231,7 @@ class Compressor:
 def _report_missing_zstd(rule: HeaderRule, context: FilterContext) -> None:
     """Log the missing algorithm once for each resource. While a resource names the algorithm, also report it."""
     is_explicit = rule.compression is not None and ZSTD in rule.compression.algorithms
-    surroundings = context.surroundings if is_explicit else None
-
-    def report(problem: str) -> None:
-        if surroundings is not None:
-            surroundings.on_problem(rule.resource, "compression", problem)
-
-    def begin() -> None:
-        _log.log(logging.WARNING if is_explicit else logging.INFO, "%s: %s", rule.resource, NO_ZSTD)
-        report(NO_ZSTD)
-
-    context.kept.find(("no-zstd", rule.resource, is_explicit), begin, lambda _: report(""))
+    level = logging.WARNING if is_explicit else logging.INFO
+    context.kept.find(("no-zstd", rule.resource, level), lambda: _log.log(level, "%s: %s", rule.resource, NO_ZSTD))
+    if is_explicit:
+        context.report_problem(rule.resource, "compression", NO_ZSTD)

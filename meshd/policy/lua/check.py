@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
+from meshd.optional import LUA_LIBRARY, library_problem
 from meshd.policy.lua.api import MISSING_METHODS
 from meshd.policy.lua.sandbox import MISSING_GLOBALS, syntax_error
 from meshd.policy.lua.syntax import tokens
@@ -36,6 +37,8 @@ def script_problem(code: str) -> str:
     """The reason why meshd cannot run a script, or "". It completes "a script that"."""
     if len(code) > MAX_SCRIPT_LENGTH:
         return f"has more than {MAX_SCRIPT_LENGTH // 1024} KiB"
+    if problem := library_problem(LUA_LIBRARY):
+        return problem
     if error := syntax_error(code):
         return f"has a syntax error ({error})"
     matches = list(tokens(code))

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from meshd.net.log_limit import LogLimit
+from meshd.optional import LUA_LIBRARY, library_problem
 from meshd.policy.context import FilterContext, NotRunInExplanations
 from meshd.policy.lua.api import API
 from meshd.policy.lua.chunks import ScriptedBody
@@ -191,6 +192,8 @@ def make_script(specification: LuaScript, context: FilterContext, side: int) -> 
     if context.surroundings is None:
         reason = "its Lua script may change or refuse the request; explanations do not run it"
         return None if side else NotRunInExplanations("lua", specification.resource, reason)
+    if problem := library_problem(LUA_LIBRARY):
+        context.report_problem(specification.resource, "lua", f"requests are refused, because Lua {problem}")
     key = (LuaScript, specification.resource, specification.code)
     script = context.kept.find(key, lambda: Script(specification, context))
     if not script.needs_filter(side):

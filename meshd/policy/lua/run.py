@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, Protocol
-
-from lupa.luajit21 import lua_type
 
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
@@ -14,6 +13,10 @@ from meshd.policy.lua.sandbox import ScriptAborted, ScriptError
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.request.exchange import Exchange, Reply, Subrequest
 from meshd.units import MIB
+
+# Without lupa, no script starts.
+with suppress(ImportError):
+    from lupa.luajit21 import lua_type
 
 MAX_WRITTEN_SIZE: Final = 256 * 1024
 """The bytes of all headers that one call writes: four times Envoy's limit for a received head."""

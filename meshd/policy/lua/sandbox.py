@@ -8,14 +8,18 @@ it raises ``ScriptError`` or ``ScriptAborted``.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from importlib.resources import files
 from typing import Any, Final, Protocol
 
 import attrs
-from lupa.luajit21 import LuaError, LuaRuntime
 
+from meshd.optional import LUA_LIBRARY, library_problem
 from meshd.policy.lua.search import find_matches
 from meshd.units import MIB
+
+with suppress(ImportError):
+    from lupa.luajit21 import LuaError, LuaRuntime
 
 MAX_INSTRUCTIONS: Final = 10_000_000
 """Instructions between two waits of a script. They need about 0.1 s; a check of a token in Lua needs 1 % of them."""
@@ -87,6 +91,8 @@ def _deny(*_: object) -> None:
 
 
 def _runtime() -> Any:
+    if problem := library_problem(LUA_LIBRARY):
+        raise ScriptAborted(f"it {problem}")
     return LuaRuntime(
         encoding=None,
         register_eval=False,
@@ -112,7 +118,7 @@ class Sandbox:
 
     Raises:
         ScriptError: the code outside the functions fails.
-        ScriptAborted: this code reaches a limit.
+        ScriptAborted: this code reaches a limit, or lupa is missing.
     """
 
     def __init__(self, code: str, api: Api, seed: float) -> None:

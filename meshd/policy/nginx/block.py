@@ -103,7 +103,7 @@ class Block:
         self._hash_key = compile_text(location.hash_key, names)
         self._body_filters = [
             *((BodyEditor(location.substitutions, names),) if location.substitutions else ()),
-            *((Compressor(location.codings, context),) if location.codings else ()),
+            *((Compressor(location.codings, location.resource, context),) if location.codings else ()),
         ]
 
     def read_groups(self, request: NginxRequest) -> None:

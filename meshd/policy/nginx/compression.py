@@ -16,6 +16,7 @@ from meshd.policy.compression.filter import (
     GZIP,
     MAX_CONCURRENT_RESPONSES,
     CompressedBody,
+    check_brotli,
     start_brotli,
     start_gzip,
 )
@@ -34,8 +35,10 @@ _ACCEPTED: Final = {
 class Compressor:
     """The codings of one location."""
 
-    def __init__(self, codings: Iterable[Coding], context: FilterContext) -> None:
-        self._codings = [each for each in codings if each.name in _ALGORITHMS]
+    def __init__(self, codings: Iterable[Coding], resource: str, context: FilterContext) -> None:
+        self._codings = [
+            each for each in codings if each.name == GZIP or (each.name == BROTLI and check_brotli(resource, context))
+        ]
         self._active_bodies: dict[str, WeakSet[CompressedBody]] = {
             each.name: context.kept.find(("compressed-responses", each.name), WeakSet) for each in self._codings
         }

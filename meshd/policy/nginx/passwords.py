@@ -14,12 +14,12 @@ import re
 from functools import partial
 from typing import Final, NamedTuple
 
-import bcrypt
 import passlib.hash
 import trio
 
 from meshd.caches import put_or_reset
 from meshd.net.shares import Slots
+from meshd.optional import BCRYPT_LIBRARY, library_problem
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.request.exchange import Exchange, Reply
@@ -52,6 +52,8 @@ def verify(password: bytes, hashed: str) -> bool:
         if hashed.startswith("{PLAIN}"):
             return hmac.compare_digest(password, hashed.removeprefix("{PLAIN}").encode())
         if _BCRYPT.fullmatch(hashed):
+            import bcrypt
+
             return bcrypt.checkpw(password[:_BCRYPT_BYTES], hashed.encode())
         handler = next((each for each in _HANDLERS if each.identify(hashed)), None)
         return handler is not None and not _MANY_ROUNDS.match(hashed) and bool(handler.verify(password, hashed))
@@ -121,6 +123,8 @@ class BasicAuthentication:
         digest = hashlib.sha256(hashed.encode() + b":" + password).digest()
         if digest in verifier.correct:
             return None
+        if _BCRYPT.fullmatch(hashed) and (problem := library_problem(BCRYPT_LIBRARY)):
+            return self._unavailable(f"this user's hash {problem}")
         if not verifier.waiting.take(self._location.passwords):
             return self._unavailable("too many requests wait for this: try again later")
         try:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
-from typing import Final
+from functools import lru_cache, partial
+from typing import Final, NoReturn
 
 from meshd.errors import ConfigError
+from meshd.optional import PCRE_LIBRARY, library_problem
 from meshd.protocol.snapshot.regex import MatchLimitError, captures, full_match
 
 MAX_STEPS_PER_BYTE: Final = 4
@@ -58,7 +59,14 @@ def match_path(pattern: str) -> Callable[[bytes], object]:
     return lambda text: find(text) is not None
 
 
+def _refuse(message: str, _text: bytes) -> NoReturn:
+    raise MatchLimitError(message)
+
+
 def _compile(pattern: str) -> Finder:
+    if problem := library_problem(PCRE_LIBRARY):
+        # An error at this point would reject the proxy's whole configuration.
+        return partial(_refuse, f"the regular expression {pattern[:100]!r} {problem}")
     import pcre2
 
     @lru_cache

@@ -2,7 +2,7 @@
 # A real Docker engine on the machine of tests/support/servers/node.sh, which has namespaces of its own and no route out.
 #   BASE=DIRECTORY [NODE=2] docker.sh up | run COMMAND... | reboot | down
 # Machine 1 has the address 10.200.0.1, and machine 2 has 10.200.0.2. When dockerd ends, it starts again.
-# It needs root, cgroup v1 or systemd, and in PATH the programs that tests/support/servers/docker.py lists.
+# It needs root, writable cgroups, and in PATH the programs that tests/support/servers/docker.py lists.
 # Programs in BASE/nodeN/bin precede those in PATH, and each start of dockerd reads BASE/nodeN/etc/daemon.json.
 # shellcheck source=tests/support/servers/node.sh
 source "$(dirname "$(readlink -f "$0")")/node.sh"

@@ -41,8 +41,10 @@ def reason_against_namespaces() -> str:
     if os.geteuid() != 0:
         return "needs root"
     if Path("/sys/fs/cgroup/cgroup.controllers").exists():
-        if not Path("/run/systemd/system").is_dir():
-            return "needs systemd, which delegates the control groups of version 2"
+        # Only the host's root cgroup has no type. No other one may have both processes and controllers for children.
+        owns_root = os.access("/sys/fs/cgroup", os.W_OK) and not Path("/sys/fs/cgroup/cgroup.type").exists()
+        if not owns_root and not Path("/run/systemd/system").is_dir():
+            return "needs systemd, or a container with --privileged --cgroupns=host"
     elif not os.access("/sys/fs/cgroup/memory/cgroup.procs", os.W_OK):
         return "needs writable control groups"
     return "" if Path("/proc/sys/net/bridge").is_dir() else "needs a module of the kernel: modprobe br_netfilter"

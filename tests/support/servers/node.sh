@@ -3,7 +3,7 @@
 # own. The cluster has no route out, and changes no setting of the machine.
 #   BASE=DIRECTORY [NODE=2] node.sh up | run COMMAND... | reboot | down
 # Node 1 has the API server. Node 2 is optional: it starts after node 1, and ends before it. `down` kills a node.
-# It needs root, cgroup v1 or systemd, and in PATH the programs that tests/support/servers/node.py lists.
+# It needs root, writable cgroups, and in PATH the programs that tests/support/servers/node.py lists.
 set -euo pipefail
 SELF=$(readlink -f "$0")
 BASE=${BASE:?set BASE to a writable directory}
@@ -13,7 +13,7 @@ D=$BASE/node$NODE NS=$CLUSTER-node$NODE OWN=10.200.0.$NODE
 FIRST=$BASE/node1 IP=10.200.0.1 P=$BASE/node1/etc/pki
 ENV=(env -i "BASE=$BASE" "NODE=$NODE" "PATH=$PATH:/usr/sbin" "HOME=$BASE/home" "KUBECONFIG=$FIRST/etc/admin.conf" LANG=C.UTF-8)
 HIERARCHIES="cpu cpuacct cpuset memory devices freezer blkio pids systemd unified"
-SCOPE=/sys/fs/cgroup/system.slice/$NS.scope
+SCOPE=/sys/fs/cgroup/$NS.scope; [ ! -d /run/systemd/system ] || SCOPE=/sys/fs/cgroup/system.slice/$NS.scope
 CGROUP_VERSION=1; [ ! -e /sys/fs/cgroup/cgroup.controllers ] || CGROUP_VERSION=2
 
 retry() { for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.3; done; echo "gave up: $*" >&2; return 1; }
@@ -30,6 +30,8 @@ make_cgroups() {
     done
 }
 
+delegate() { sed -E 's/[^ ]+/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control"; }  # CGROUP
+
 up() {
     mkdir -p "$D"/{etc,log,varlib,varlog,opt,libexec,cni,pv} "$BASE/home"
     ip netns add $NS
@@ -40,8 +42,13 @@ up() {
     local scope=()
     if [ $CGROUP_VERSION = 1 ]; then
         make_cgroups
-    else  # Only a group without processes can have controllers for its children, so the caller's own group is of no use.
+    elif [ -d /run/systemd/system ]; then  # Only a group without processes can have controllers for its children, so the caller's own group is of no use.
         scope=(systemd-run --quiet --collect --scope --unit="$NS" --slice=system.slice -p Delegate=yes -p TasksMax=infinity -p CPUWeight=400 unshare --cgroup)
+    else  # A container that sees the host's cgroups, such as a job on GitHub.
+        delegate /sys/fs/cgroup
+        mkdir "$SCOPE"; echo "$SCOPE" >"$D/cgroups"; echo 400 >"$SCOPE/cpu.weight"
+        # shellcheck disable=SC2016
+        scope=(sh -ec 'echo $$ >"$0/cgroup.procs"; exec unshare --cgroup "$@"' "$SCOPE")
     fi
     rm -f "$D/log/node.log"
     setsid "${scope[@]}" "${ENV[@]}" bash "$SELF" enter >"$D/log/node.log" 2>&1 </dev/null &
@@ -61,7 +68,7 @@ enter() {
         cgroup=(--cgroup)
     else  # The scope is already the root of the cgroup namespace.
         mkdir "$SCOPE/init"; echo $$ >"$SCOPE/init/cgroup.procs"
-        sed -E 's/[^ ]+/+&/g' "$SCOPE/cgroup.controllers" >"$SCOPE/cgroup.subtree_control"
+        delegate "$SCOPE"
     fi
     exec nsenter --net=/run/netns/$NS unshare --mount --propagation private --pid --fork --kill-child \
         --mount-proc --uts --ipc "${cgroup[@]}" bash "$SELF" init
@@ -276,7 +283,7 @@ down() {
     if [ "$NODE" = 2 ]; then ip -n "$CLUSTER-node1" link delete to-node2 || true; fi
     if pid=$(node_pid); then kill -KILL "$pid"; fi  # PID 1 of the node: the kernel ends all its processes
     for _ in $(seq 30); do kill -0 "$(cat "$D/pid")" 2>/dev/null || break; sleep 1; done
-    if [ $CGROUP_VERSION = 1 ]; then
+    if [ $CGROUP_VERSION = 1 ] || [ ! -d /run/systemd/system ]; then
         while read -r own; do retry find "$own" -depth -type d -exec rmdir {} + || true; done <"$D/cgroups"
     else  # systemd removes an empty scope by itself, but the next `up` must not come earlier.
         systemctl stop "$NS.scope" 2>/dev/null || true

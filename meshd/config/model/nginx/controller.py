@@ -27,7 +27,7 @@ from meshd.config.model.nginx.snippets import (
     translate,
 )
 from meshd.config.model.nginx.support import KEYS
-from meshd.config.model.nginx.syntax import Directive, is_pattern, to_re2
+from meshd.config.model.nginx.syntax import Directive, is_pattern, library_hint, to_re2
 from meshd.config.model.resource import ServerAdditions
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.nginx_controller import REPLACEMENT
@@ -306,7 +306,9 @@ def _blocked_clients(settings: Annotations, name: str, variable: str) -> Iterato
         else:
             pattern = f"(?i:{to_re2(entry[2:])})" if entry.startswith("~*") else f"(?:{to_re2(entry[1:])})"
         if not is_pattern(pattern):
-            settings.report_unsupported(name, "with an unsupported regular expression", RefusalScope.PATHS)
+            settings.report_unsupported(
+                name, f"with an unsupported regular expression{library_hint(pattern)}", RefusalScope.PATHS
+            )
         elif patterns and len(joined := f"{patterns[-1]}|{pattern}") <= MAX_REGEX_SIZE and not needs_pcre(joined):
             patterns[-1] = joined
         else:

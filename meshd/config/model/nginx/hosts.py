@@ -24,7 +24,7 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.settings import BackendTls, Settings
 from meshd.config.model.nginx.snippets import SnippetLocation, ordered_locations, whole_path_regex
-from meshd.config.model.nginx.syntax import is_pattern, to_re2
+from meshd.config.model.nginx.syntax import is_pattern, library_hint, to_re2
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.config.yaml.document import Path
@@ -314,7 +314,7 @@ def _regex(path: str, location: Location) -> StringMatch | None:
     if is_pattern(path) and is_pattern(pattern):
         return StringMatch(regex=pattern)
     annotations = location.settings.annotations
-    feature = "a path that is not a supported regular expression"
+    feature = f"a path that is not a supported regular expression{library_hint(path)}"
     annotations.add(
         UnsupportedPart((*location.field_path, "path"), feature, alternative="a valid expression of PCRE"),
         RefusalScope.PATHS,

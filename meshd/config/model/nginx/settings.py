@@ -18,7 +18,7 @@ from meshd.config.model.nginx.lookups import known_variables
 from meshd.config.model.nginx.result import Backend
 from meshd.config.model.nginx.snippets import Level, Snippet, declared_variables, join_snippets, read_snippet, translate
 from meshd.config.model.nginx.support import ANNOTATIONS
-from meshd.config.model.nginx.syntax import Directive, is_pattern, parse_directives
+from meshd.config.model.nginx.syntax import Directive, is_pattern, library_hint, parse_directives
 from meshd.config.model.secrets import PASSWORD_FILE, PASSWORD_MAP
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import accepts_unenforced
@@ -404,7 +404,9 @@ def _client_certificate(annotations: Annotations) -> tuple[str, ClientCertificat
     subject = annotations.text("auth-tls-match-cn", scope=RefusalScope.HOSTS)
     if subject and not (secret and mode in ("on", "optional") and is_pattern(subject)):
         annotations.report_unsupported(
-            "auth-tls-match-cn", "without a verified certificate and a valid expression", RefusalScope.HOSTS
+            "auth-tls-match-cn",
+            f"without a verified certificate and a valid expression{library_hint(subject)}",
+            RefusalScope.HOSTS,
         )
         subject = ""
     certificate = ClientCertificate(

@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.optional import PCRE_LIBRARY, library_problem
 from meshd.protocol.snapshot.pcre import find_groups, needs_pcre
 
 MAX_DEPTH: Final = 8
@@ -111,10 +112,16 @@ def to_re2(pattern: str) -> str:
     return _END_ANCHOR.sub(lambda match: r"(?:\n?$)" if match[0] == "$" else match[0], pattern)
 
 
+def library_hint(pattern: str) -> str:
+    """The end of a message about a pattern that needs a missing library; "" for all others."""
+    problem = len(pattern) <= MAX_PATTERN_SIZE and needs_pcre(pattern) and library_problem(PCRE_LIBRARY)
+    return f" (syntax beyond RE2 {problem})" if problem else ""
+
+
 def is_pattern(pattern: str) -> bool:
     """Whether gateways can match a regular expression of nginx."""
     try:
-        return len(pattern) <= MAX_PATTERN_SIZE and find_groups(pattern) is not None
+        return len(pattern) <= MAX_PATTERN_SIZE and not library_hint(pattern) and find_groups(pattern) is not None
     except ConfigError:
         return False
 
@@ -127,7 +134,7 @@ def read_pattern(pattern: str, *, ignores_case: bool = False) -> str:
     """
     if is_pattern(pattern) and is_pattern(converted := ("(?i)" if ignores_case else "") + to_re2(pattern)):
         return converted
-    raise ConfigError(f"{pattern[:100]} is not a supported regular expression")
+    raise ConfigError(f"{pattern[:100]} is not a supported regular expression{library_hint(pattern)}")
 
 
 def parse_time(text: str) -> int:
