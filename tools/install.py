@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[1]
 VENV_SCRIPT = ROOT / "tools" / "venv.sh"
 CASES = ROOT / "examples" / "testing" / "request-routing.yaml"
 MEMORY_PER_JOB = 1000 * 1000 * 1000
-"""Bytes. mypyc and each process of gcc need somewhat less."""
+"""Bytes. mypyc and each process of gcc need up to 480 MB, and mypyc keeps its memory while gcc runs."""
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
