@@ -54,6 +54,8 @@ WAVES = {
 }
 MAX_CLIENTS = 11_000
 """More than a listener accepts."""
+MAX_UNREAD_RESPONSES = 1500
+"""More would fill the TCP buffers of the whole machine."""
 MAX_STREAMS = 22_000
 LONG_POLLS = 30
 PROBES = 20
@@ -128,6 +130,8 @@ def run_wave(name: str, gateway: Gateway, timeout: float) -> tuple[float, float]
     """Print the result of a wave. Returns the waits for the other host during it, and for its own host after it."""
     port, pid = gateway.port, gateway.pid
     count, polls = 3 * gateway.limit // 2 // (20_000 + len(WAVES[name])), select.poll()
+    if name == "unread-responses":
+        count = min(MAX_UNREAD_RESPONSES, count)
     count = min(MAX_STREAMS, 2 * count) // STREAMS if name == "http2" else min(MAX_CLIENTS, count)
     with ExitStack() as bystanders:
         with ExitStack() as clients:

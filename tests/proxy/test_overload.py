@@ -264,6 +264,20 @@ async def test_a_full_listener_concerns_only_its_own_users(nursery, autojump_clo
     assert (await proxy.client.get(other, "/a")).status == 200
 
 
+@pytest.mark.parametrize("limit", ["connections", "connections_per_listener"])
+async def test_unfinished_heads_cannot_keep_all_connections(nursery, autojump_clock, monkeypatch, limit):
+    monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
+    proxy = await RunningProxy.start(nursery, two_teams(), limits=ProxyLimits(**{limit: 32}))
+    await proxy.upstream(A, behaviour=hang)
+    await hold(proxy, b"/b/hang", 2)
+    await hold(proxy, b"", 30)
+    await trio.sleep(1)
+    assert proxy.engine.open_connections() == 32
+    await trio.sleep(2)
+    assert (await proxy.get("/b")).status == 200
+    assert proxy.engine.upstreams["b"].usage.active == 2
+
+
 async def test_unfinished_heads_make_room(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, HELLO, **kept_memory(lambda: proxy))
     await hold(proxy, b"", 150)

@@ -136,6 +136,16 @@ class Drain:
             elif (until := watcher.idle_until()) is not None:
                 yield until, watcher.end_idle
 
+    def in_use(self) -> set[Connection]:
+        """The connections that are not idle, including those with an unfinished head."""
+        found: set[Connection] = set()
+        for watcher in self._watchers:
+            if isinstance(watcher, Drain):
+                found.update(watcher.in_use())
+            elif watcher.idle_until() is None:
+                found.update(watcher.buffered())
+        return found
+
     def blocked(self) -> list[BlockedExchange]:
         """The exchanges of all connections that wait for a receiver."""
         return [exchange for watcher in self._watchers for exchange in watcher.blocked()]

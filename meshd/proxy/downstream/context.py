@@ -71,8 +71,8 @@ class DownstreamContext:
     admission: ConnectionLimits
     admitted: dict[Connection, AdmittedConnection] = attrs.Factory(dict)
     """The task of each connection adds and removes its entry. ``review.py`` reads them."""
-    connections: dict[Connection, ConnectionAcceptor] = attrs.Factory(dict)
-    """All connections, also before their handshake, the oldest first."""
+    connections: dict[Connection, tuple[ConnectionAcceptor, float]] = attrs.Factory(dict)
+    """All connections, also before their handshake, the oldest first, each with its acceptor and start time."""
     refused_callers: RefusedCallers = attrs.field(init=False)
 
     @refused_callers.default

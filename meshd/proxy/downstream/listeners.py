@@ -235,7 +235,7 @@ class Acceptor:
         counters.accepted.labels(name).inc()
         try:
             self._context.active_config.overload.spend(NEW_WORK_SIZE)
-            self._context.connections[connection] = self
+            self._context.connections[connection] = self, trio.current_time()
             await self._dispatch(connection)
         except trio.Cancelled:
             # The deadline of a drain. A reset shows the client that the response is incomplete.

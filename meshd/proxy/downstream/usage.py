@@ -22,7 +22,7 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
     blocked = {id(each.stream) for drain in drains for each in drain.blocked()}
     buffered = {connection: size for drain in drains for connection, size in drain.buffered().items()}
     # A connection that has changed from HTTP to TCP has a second ``info``, but the same ``peer``.
-    acceptors = {id(each.peer): acceptor for each, acceptor in context.connections.items()}
+    acceptors = {id(each.peer): acceptor for each, (acceptor, _) in context.connections.items()}
     busy: set[int] = set()
     for exchange in reversed(context.deps.backlog.running):
         if isinstance(exchange, ProxyExchange):
@@ -49,7 +49,8 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
                 info = admitted.info
                 size, acceptor = _connection_size(info) + REQUEST_SIZE, acceptors.get(id(info.peer))
                 yield Work(tcp.destination(), size, 1, 1, tcp.started(), tcp.scope.cancel, acceptor, info.listener)
-    for connection in context.connections:
+    in_use = {connection for drain in drains for connection in drain.in_use()}
+    for connection, (acceptor, started) in context.connections.items():
         found = context.admitted.get(connection)
         if found is not None:
             # A TLS connection that has changed from HTTP to TCP has a second entry.
@@ -60,7 +61,10 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
                 if found is None
                 else _connection_size(found.info) + buffered.get(found.connection, 0)
             )
-            yield Work(NO_DESTINATION, size, 0, 0, 0.0, partial(_end_connection, context, connection))
+            # Unlike an idle connection, an unfinished handshake or head makes no room by itself.
+            is_unfinished = found is None or found.connection in in_use
+            end = partial(_end_connection, context, connection)
+            yield Work(NO_DESTINATION, size, int(is_unfinished), 0, started, end, acceptor)
 
 
 def _has_socket(exchange: ProxyExchange) -> bool:
