@@ -97,7 +97,7 @@ class ProxyLimits:
     relay_pipes: int = 64
     """Pipes through which the kernel transfers bytes between two connections without TLS, without a copy (Linux). A fast
     transfer uses one pipe (two file descriptors) while its receiver is slower. Further transfers are copied, which
-    needs 2.5 times the processor time. Linux allows a user to fill 64 pipes (pipe-user-pages-soft). 0: copy
+    needs 2.5 times the CPU time. Linux allows a user to fill 64 pipes (pipe-user-pages-soft). 0: copy
     everything."""
     recorded: int = 1 * MIB
     """Bytes for the last requests and connections that each process remembers for `meshd tap` and `meshd why`. One

@@ -98,24 +98,30 @@ Readiness checks and metrics still work.
 
 | pool | counted by | rule |
 |---|---|---|
-| memory, including requests that wait for an authorizer | destination | From 90 % of `memory`, running work has a budget, which falls to 5 % at the limit. Above the budget, the largest users are refused, and from 95 % they lose their newest requests, and an HTTP/2 connection starts at most 32 at once. Connections without a request get a quarter of it. Service is back when the work has gone, even if resident memory stays high. |
-| client connections, file descriptors | destination | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. Idle connections to servers get half of the free descriptors. |
+| memory, including requests that wait for an authorizer | destination | From 90 % of `memory`, running work has a budget, which falls to 5 % at the limit. Above the budget, the largest users are refused, and from 95 % they lose their newest requests, and an HTTP/2 connection starts at most 32 at once. Connections without a request get a quarter of it. Idle connections to servers get what is left, at least an eighth. Service is back when the work has gone, even if resident memory stays high. |
+| client connections (also of each listener), file descriptors | destination; unfinished heads and handshakes are one user | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. Idle connections to servers get half of the free descriptors. |
 | CPU for new TLS clients (Linux; also the control plane) | server name | If a tenth of the clients give up in the accept queue, others are reset before the handshake: those of the most requested names after 0.1 s in the queue, the rest after 0.5 s. Until then, all wait. |
+| CPU for a burst of requests | HTTP/2 connection, cluster | Other work runs after about 512 new streams, and after 32 new connections of a cluster. |
 | resolver threads | DNS zone | 8 for a zone, 24 for a domain, 24 for all names that have timed out, 64 in total. Further queries wait. |
 | `dns-questions` | domain | A user may hold eight times as much as is still free, so at most 89 %. |
 | `waiting-calls` | destination | the same |
+| `destinations` | caller and port | the same |
+| metric series | caller's namespace and service | the same; further series count as `overflow` |
+| DNS lookups that wait for a Docker sidecar | container | the same; further ones do not wait |
 | password checks of Ingresses | Secret | the same, and locations take turns |
-| connections to the control plane | identity, otherwise address | the same |
+| connections and waiting polls at the control plane | identity, otherwise address | the same |
 | requests, certificates and nodes at the control plane | identity, node, address | [a limit for each](control-api.md#limits) |
-| the node agent's threads for attestation | Unix user | 4 of 16 |
-| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, no request is mirrored, and large uploads are not kept for a retry. |
+| the node agent's threads for attestation; its connections | Unix user | 4 of 16; 1,000 of 4,000 |
+| `dns-connections` | domain; idle connections are one user | The largest user loses its oldest connection. |
+| ACME orders | DNS zone | 3 of 4, and domains take turns |
+| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, while it grows or requests and mirrors use 2.5 % of it, no request is mirrored, and large uploads are not kept for a retry. |
 | caches, compressors, `relay-pipes`, `h2-window-budget`, temporary files | not counted | Requests continue without them. |
-| metric series, log lines, `recorded` | not counted | Further series count as `overflow`; lines and records are dropped. |
-| `destinations`, `dns-connections`, ACME orders | not counted | First come, first served. |
+| log lines, `recorded`, the control plane's recorded calls | not counted | New lines and old records are dropped. |
+| 16 access log files, 50,000 remembered services, 64 concurrent checks of open connections after a policy change | not counted | First come, first served. |
 
 At the connection limit, the proxy closes idle connections, first those that would time out next.
 If none is idle, new clients wait for `connection-wait`, and are then refused until a connection ends.
-With `--envoy`, Envoy's overload manager replaces the first three rules.
+With `--envoy`, Envoy's overload manager replaces the first four rules.
 
 ## Collectors
 

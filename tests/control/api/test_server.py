@@ -359,6 +359,28 @@ async def test_draining_answers_waiting_polls(control: RunningControl, autojump_
 
 
 @pytest.mark.slow
+async def test_one_identity_cannot_take_all_polls(control: RunningControl, autojump_clock: MockClock) -> None:
+    polling, statuses = control.api.polling, []
+    polling._limits = attrs.evolve(polling._limits, max_waiting=9, max_waiting_per_node=9)
+
+    async def poll(identity, etag) -> None:
+        client = Client(control, identity)
+        answer = await client.ask("GET", "/v1/config", meshd_node="n1", if_none_match=etag, prefer="wait=5")
+        statuses.append(answer.status)
+
+    async with trio.open_nursery() as polls:
+        for account, count, waiting in (("reviews", 9, 8), ("ratings", 1, 9)):
+            identity = identity_of(control, account)
+            proxy = Client(control, identity)
+            await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+            etag = (await proxy.ask("GET", "/v1/config", meshd_node="n1")).headers.get(b"etag").decode()
+            for _ in range(count):
+                polls.start_soon(poll, identity, etag)
+            await trio.sleep(1)
+            assert polling.waiting == waiting
+    assert statuses.count(429) == 1
+
+
 async def test_polls_of_one_node_are_bounded(control: RunningControl, autojump_clock: MockClock) -> None:
     identity = identity_of(control)
     proxy = Client(control, identity)

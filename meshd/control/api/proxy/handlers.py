@@ -7,6 +7,7 @@ only the parts of its own last versions, and only the secrets that its present c
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
@@ -27,6 +28,7 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.http.headers import Headers
+from meshd.net.shares import is_share_used
 from meshd.protocol.messages.certs import CERTIFICATES_HEADER, CertificateReport
 from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
 from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER
@@ -148,6 +150,7 @@ class ProxyApi:
     """Returns the value of ``CALLS_HEADER``, b"" for none. ``ApiContext`` describes the fields above."""
     broadcasts: ProxyRequests = attrs.field(factory=ProxyRequests, init=False)
     _waiting: dict[NodeKey, int] = attrs.field(factory=dict, init=False)
+    _waiting_by_identity: Counter[str] = attrs.field(factory=Counter, init=False)
     waiting: int = attrs.field(default=0, init=False)
     """The number of waiting polls."""
     _draining: bool = attrs.field(default=False, init=False)
@@ -350,7 +353,8 @@ class ProxyApi:
         return published.version if published and not is_old else ""
 
     async def _wait_change(self, node: Node, versions: frozenset[str], wait: float) -> PublishedConfig | None:
-        if self.waiting >= self._limits.max_waiting:
+        identity = node.key.spiffe_id
+        if is_share_used(self._waiting_by_identity[identity], self._limits.max_waiting - self.waiting):
             raise Refusal(429, "too_many_polls", "too many polls are waiting", retry_after=5 * SECONDS)
         if self._waiting.get(node.key, 0) >= self._limits.max_waiting_per_node:
             raise Refusal(
@@ -371,11 +375,15 @@ class ProxyApi:
             return present.scope if present and (present.scope.reads, present.scope.packs) == (reads, packs) else None
 
         self._waiting[node.key] = self._waiting.get(node.key, 0) + 1
+        self._waiting_by_identity[identity] += 1
         self.waiting += 1
         try:
             return await self._publisher.wait(scope_of, versions, wait)
         finally:
             self.waiting -= 1
+            self._waiting_by_identity[identity] -= 1
+            if not self._waiting_by_identity[identity]:
+                del self._waiting_by_identity[identity]
             self._waiting[node.key] -= 1
             if not self._waiting[node.key]:
                 del self._waiting[node.key]
