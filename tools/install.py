@@ -200,8 +200,8 @@ def main() -> None:
     parser.add_argument("--uninstall", action="store_true", help="remove the installation")
     options = parser.parse_args()
     prefix = Prefix(Path(os.environ.get("PREFIX") or "~/.local").expanduser().absolute())
-    # pip would omit the libraries in PYTHONPATH, and gcc would look for the job server of make.
-    for name in ("PYTHONPATH", "MAKEFLAGS"):
+    # pip would omit libraries, gcc would look for the job server of make, and each start would compile modules again.
+    for name in ("PYTHONPATH", "MAKEFLAGS", "PYTHONDONTWRITEBYTECODE"):
         os.environ.pop(name, None)
     for number in STOP_SIGNALS:
         if signal.getsignal(number) != signal.SIG_IGN:
