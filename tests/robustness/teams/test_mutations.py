@@ -150,6 +150,11 @@ def test_the_unchanged_resources_are_valid():
     assert all(each and not each.stands_in for each in DOCUMENTS)
 
 
+def test_a_long_type_of_a_filter_is_unknown():
+    path = ("spec", "configPatches", 0, "patch", "value", "typed_config", "@type")
+    assert Mesh.of(Mutation(len(DOCUMENTS) - 1, path, "a" * 70_000 + ".cors.v3.Cors").documents()).refusals
+
+
 @sizes(60, len(MUTATIONS))
 @pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
 async def test_the_changes_of_the_other_team_arrive(nursery, clock, tmp_path, attributes, count):

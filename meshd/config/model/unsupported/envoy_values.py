@@ -34,6 +34,8 @@ _HARMLESS_TYPES: Final = re.compile(
     r"|google\.protobuf\."
 )
 """Families of extensions that are no filters."""
+MAX_TYPE_LENGTH: Final = 256
+"""Envoy has no longer name of a type, and the search in one would take quadratic time."""
 _EXTENSION: Final = re.compile(r"(\w+?)(?:\.v\d\w*|\.config)?\.[A-Z][\w.]*$")
 """The last part of a type's package: ``cors`` in ``envoy.extensions.filters.http.cors.v3.Cors``."""
 _ISTIO_WASM: Final = re.compile(
@@ -130,7 +132,7 @@ def _extension_protects(name: str, settings: Any) -> bool:
     if _HARMLESS_TYPES.match(kind):
         return False
     # Envoy selects an extension by its type. Then its name can be any text.
-    typed = _EXTENSION.search(kind)
+    typed = _EXTENSION.search(kind) if len(kind) <= MAX_TYPE_LENGTH else None
     extension = _normalize_name(typed[1] if typed else kind or name.rpartition(".")[2])
     if extension == "lua":
         scripts = tuple(_scripts(settings))
