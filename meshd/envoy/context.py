@@ -16,9 +16,9 @@ from meshd.envoy.routes.servers import ServerNames
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.values import Json, ReportOmission
 from meshd.protocol.snapshot.cluster import Cluster, Hashing, Peer
-from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.listener import HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.route import RouteTable
+from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 from meshd.units import SECONDS
 
 CONFIGURATION_CLUSTER: Final = "meshd-configuration"
@@ -129,6 +129,18 @@ class TranslationContext:
     def hashing(self) -> Mapping[str, Hashing]:
         """The hash settings of clusters, by their names."""
         return {name: each.hashing for name, each in self.clusters.items() if each.hashing}
+
+    @cached_property
+    def _virtual_hosts(self) -> Mapping[tuple[str, str], VirtualHost]:
+        tables = self.tables.items()
+        return {(name, host.name): host for name, table in tables for host in reversed(table.virtual_hosts)}
+
+    def route_table(self, manager: HttpManager) -> RouteTable:
+        """The routes that a chain's requests can take. The chain of a service does not depend on the others at its port."""
+        if not manager.virtual_host:
+            return self.tables[manager.route_table]
+        host = self._virtual_hosts.get((manager.route_table, manager.virtual_host))
+        return RouteTable(manager.route_table, () if host is None else (host,))
 
     @cached_property
     def servers(self) -> Mapping[str, ServerNames]:

@@ -305,7 +305,7 @@ def _destination_filters(clusters: set[str], context: TranslationContext, *, by_
 def _tables(manager: HttpManager, context: TranslationContext) -> tuple[RouteTable, ...]:
     if manager.route_by_port:
         return tuple(context.tables.values())
-    return (context.tables[manager.route_table],)
+    return (context.route_table(manager),)
 
 
 def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:

@@ -32,7 +32,14 @@ def foreign_setting_error(what: str, origin: str) -> ConfigError:
 
 
 def check_listener(listener: Listener, omit: ReportOmission) -> None:
-    """Report the fields of a listener."""
+    """Report the fields of a listener.
+
+    Raises:
+        ConfigError: It has a TLS host of ingress-nginx.
+    """
+    # Its routes are unsupported too, but each such chain would get its own copy of the refusals of all hosts.
+    if any(each.http is not None and each.http.shares_hosts and each.match.server_names for each in listener.chains):
+        raise ConfigError("Envoy does not support the Ingresses of ingress-nginx: start this gateway without --envoy")
     if listener.keepalive is not None or listener.proxy_protocol_optional:
         omit(_PATCHES)
 

@@ -30,7 +30,6 @@ from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.secrets import find_secret
 from meshd.config.yaml.loader import Loader
 from meshd.envoy.context import EnvoyLimits, EnvoySockets
-from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import MAX_SECRET_SIZE
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
@@ -74,13 +73,10 @@ async def lines_of_a_start(nursery, name, count):
         sent = encode(compile_snapshot(mesh, scope))
         snapshot = decode(sent.manifest, sent.parts.__getitem__)
         proxy.apply(snapshot)
-        try:
-            SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "").translate(
-                snapshot, proxy.engine.addresses, None
-            )
-            SecretTranslator().translate(snapshot, None, {})
-        except ConfigError:
-            assert not name.startswith("certificates-"), "only other kinds may be unsupported in Envoy"
+        translator = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "")
+        translator.translate(snapshot, proxy.engine.addresses, None, isolate=True)
+        SecretTranslator().translate(snapshot, None, {})
+    assert not (translator.isolation.errors and name.startswith("certificates-")), "Envoy supports these kinds"
     assert snapshot.listeners
     return lines
 
@@ -97,7 +93,10 @@ def test_each_kind_with_an_effect_has_a_mesh():
 async def test_a_start_grows_with_the_resources(nursery, monkeypatch, name):
     monkeypatch.setattr("meshd.envoy.routes.servers.MAX_LISTED_SERVERS", 1)
     few, many = [await lines_of_a_start(nursery, name, count) for count in (COUNT, 2 * COUNT)]
-    assert not {place: count for place, count in many.items() if count > max(3 * few[place], 1.5 * COUNT**2)}
+    faster = [
+        f"{file}:{line}" for (file, line), count in many.items() if count > max(3 * few[file, line], 1.5 * COUNT**2)
+    ]
+    assert not faster, "\n".join(faster)
 
 
 @pytest.mark.slow

@@ -383,7 +383,7 @@ class Routing:
             raise ConfigError(f"there is no route table {http.route_table!r}")
         elif http.virtual_host:
             result = single_virtual_host_configuration(
-                context.tables[http.route_table], http.virtual_host, context.omit, hashing=hashing
+                context.route_table(http), http.virtual_host, context.omit, hashing=hashing
             )
         else:
             result = route_configuration(context.tables[http.route_table], context.omit, hashing=hashing)
