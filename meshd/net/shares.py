@@ -22,6 +22,11 @@ def is_share_used(held: int, free: int) -> bool:
     return held >= MAX_HELD_PER_FREE * free
 
 
+def with_reserve(limit: int) -> int:
+    """The capacity of which one user gets ``limit``. Nobody is refused while less than ``limit`` is in use."""
+    return limit + max(0, limit - 1) // MAX_HELD_PER_FREE
+
+
 class Slots:
     """Counts the slots of a pool. The fewer are free, the fewer one user may hold."""
 

@@ -86,7 +86,8 @@ class ProxyLimits:
     dns_retry: float = 2 * SECONDS
     """Time until the next DNS query after a failed one. It doubles with each failure up to ``dns_refresh``."""
     destinations: int = 1024
-    """Maximum number of different addresses outside the mesh to which the proxy has connections at the same time."""
+    """Maximum number of different addresses outside the mesh to which the proxy has connections at the same time.
+    An eighth more is reserved for other callers and ports."""
     drain_timeout: float = 30 * SECONDS
     """Time in which current requests can finish when the proxy stops or a listener is removed. Then the proxy aborts
     them. Set it with the flag --drain-timeout, without --limit."""

@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.net.shares import Slots, count_evictions, largest_users
+from meshd.net.shares import Slots, count_evictions, largest_users, with_reserve
 
 USERS = st.sampled_from("abcd")
 
@@ -49,3 +49,10 @@ def test_users_of_similar_size_are_refused_together():
 def test_a_user_within_its_share_of_the_budget_is_not_refused():
     assert largest_users({"a": 10, "b": 6, "c": 2}, budget=14) == {"a"}
     assert largest_users({"a": 10, "b": 6, "c": 2}, budget=13) == {"a", "b"}
+
+
+def test_the_reserve_takes_nothing_from_a_single_user():
+    for limit in (*range(40), 1024):
+        slots = Slots(with_reserve(limit))
+        assert sum(slots.take("a") for _ in range(limit + 1)) == limit
+        assert slots.take("b") == (limit > 8)

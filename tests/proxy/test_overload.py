@@ -10,6 +10,7 @@ import trio
 import trio.testing
 
 from meshd.errors import OVERLOAD, ConnectionLost, MeshdError
+from meshd.net.http.h2.server import MAX_STARTING_STREAMS
 from meshd.net.http.headers import ResponseHead
 from meshd.net.owners import process_problems
 from meshd.protocol.snapshot.matches import Percent
@@ -17,6 +18,7 @@ from meshd.protocol.snapshot.route import Mirror, RetryPolicy
 from meshd.proxy.limits import Memory, ProxyLimits
 from tests.support.builders.snapshots import HELLO, A, B, cluster, forward, gateway, gateway_to, route, tcp
 from tests.support.fakes.backends import answer, read_body
+from tests.support.fakes.http2 import POST, Peer
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
 
@@ -196,6 +198,28 @@ async def test_bursts_of_many_connections_start_over_many_rounds(nursery, autoju
     assert proxy.engine.deps.window_budget.starting_streams == 0
 
 
+@pytest.mark.parametrize("is_closed", [False, True])
+async def test_deferred_input_keeps_its_order_or_is_refused(nursery, autojump_clock, is_closed):
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    upstream, client = await proxy.upstream(A), Peer(await proxy.connect(), client=True)
+    nursery.start_soon(client.run)
+    await client.start()
+    await trio.sleep(1)
+    budget = proxy.engine.deps.window_budget
+    budget.starting_streams += MAX_STARTING_STREAMS
+    stream_id = await client.request(POST, bytes(1000), end=False)
+    await most_per_round(lambda: len(upstream.requests), 0)
+    await client.send(stream_id, b"end", end_stream=True)
+    if is_closed:
+        for acceptor in proxy.engine._admission.acceptors:
+            for _, end in list(acceptor.drain_signal.idle()):
+                end()
+    budget.starting_streams -= MAX_STARTING_STREAMS
+    await trio.sleep(1)
+    assert [each.last_stream_id for each in client.goaways] == ([0] if is_closed else [])
+    assert [each.body for each in upstream.requests] == ([] if is_closed else [bytes(1000) + b"end"])
+
+
 async def start_with_full_memory(nursery, snapshot):
     """A proxy after an overload: its memory is resident, but free."""
     limits, memory = ProxyLimits(memory=10 * MIB), FakeMemory(10 * MIB).memory
@@ -264,13 +288,16 @@ async def test_a_full_listener_concerns_only_its_own_users(nursery, autojump_clo
     assert (await proxy.client.get(other, "/a")).status == 200
 
 
+@pytest.mark.parametrize("data", [b"", b"GET", b"PRI * HT", burst(1)[:-1]], ids=["silent", "h1", "preface", "h2"])
 @pytest.mark.parametrize("limit", ["connections", "connections_per_listener"])
-async def test_unfinished_heads_cannot_keep_all_connections(nursery, autojump_clock, monkeypatch, limit):
+async def test_unfinished_heads_cannot_keep_all_connections(nursery, autojump_clock, monkeypatch, limit, data):
     monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
     proxy = await RunningProxy.start(nursery, two_teams(), limits=ProxyLimits(**{limit: 32}))
     await proxy.upstream(A, behaviour=hang)
     await hold(proxy, b"/b/hang", 2)
-    await hold(proxy, b"", 30)
+    for _ in range(30):
+        await proxy.connect(data)
+        await trio.sleep(0.02)
     await trio.sleep(1)
     assert proxy.engine.open_connections() == 32
     await trio.sleep(2)

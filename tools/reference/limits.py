@@ -105,19 +105,20 @@ Readiness checks and metrics still work.
 | resolver threads | DNS zone | 8 for a zone, 24 for a domain, 24 for all names that have timed out, 64 in total. Further queries wait. |
 | `dns-questions` | domain | A user may hold eight times as much as is still free, so at most 89 %. |
 | `waiting-calls` | destination | the same |
-| `destinations` | caller and port | the same |
+| `destinations` | caller and port | the same, of the limit plus an eighth |
 | metric series | caller's namespace and service | the same; further series count as `overflow` |
 | DNS lookups that wait for a Docker sidecar | container | the same; further ones do not wait |
 | password checks of Ingresses | Secret | the same, and locations take turns |
 | connections and waiting polls at the control plane | identity, otherwise address | the same |
 | requests, certificates and nodes at the control plane | identity, node, address | [a limit for each](control-api.md#limits) |
 | the node agent's threads for attestation; its connections | Unix user | 4 of 16; 1,000 of 4,000 |
-| `dns-connections` | domain; idle connections are one user | The largest user loses its oldest connection. |
+| `dns-connections` | domain; idle connections are one user | The largest user loses its newest query or oldest idle connection. |
 | ACME orders | DNS zone | 3 of 4, and domains take turns |
 | mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, while it grows or requests and mirrors use 2.5 % of it, no request is mirrored, and large uploads are not kept for a retry. |
 | caches, compressors, `relay-pipes`, `h2-window-budget`, temporary files | not counted | Requests continue without them. |
 | log lines, `recorded`, the control plane's recorded calls | not counted | New lines and old records are dropped. |
-| 16 access log files, 50,000 remembered services, 64 concurrent checks of open connections after a policy change | not counted | First come, first served. |
+| checks of open connections after a policy change | filter chain and port | 64 at a time, and one more for each further user |
+| 16 access log files, 50,000 remembered services | not counted | First come, first served. |
 
 At the connection limit, the proxy closes idle connections, first those that would time out next.
 If none is idle, new clients wait for `connection-wait`, and are then refused until a connection ends.

@@ -147,9 +147,11 @@ class DnsServer:
                 )
 
     def _make_room(self) -> None:
-        """End the oldest connection of the largest user. All idle ones count as one user (RFC 7766, section 6.2.3)."""
-        ((largest, _),) = Counter(self._connections.values()).most_common(1)
-        scope = next(scope for scope, user in self._connections.items() if user == largest)
+        """End a connection of the largest user. All idle ones count as one user (RFC 7766, section 6.2.3)."""
+        # The newest query goes, also among equal users. Otherwise none would get its answer under a steady overload.
+        ((largest, _),) = Counter(reversed(self._connections.values())).most_common(1)
+        scopes = [scope for scope, user in self._connections.items() if user == largest]
+        scope = scopes[-1] if largest else scopes[0]
         del self._connections[scope]
         scope.cancel()
         self._results.labels("limit").inc()

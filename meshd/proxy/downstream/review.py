@@ -8,6 +8,7 @@ A connection also ends if its filter chain still serves other ports, while its o
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
@@ -56,8 +57,13 @@ class ConnectionReview:
     def _begin(self) -> None:
         self._timer = None
         admitted = self._context.admitted
-        connections = iter(list(admitted))
-        for _ in range(min(len(admitted), MAX_PARALLEL_REVIEWS)):
+        groups: dict[tuple[str, str, int], list[Connection]] = {}
+        for connection, each in admitted.items():
+            groups.setdefault((each.info.listener, each.info.chain, each.info.destination_port), []).append(connection)
+        # Each group has one task for itself, because the shared ones may all wait for the authorizer of another.
+        queues = [iter(group) for group in groups.values()]
+        shared = itertools.repeat(itertools.chain(*queues), min(len(admitted), MAX_PARALLEL_REVIEWS) - 1)
+        for connections in (*queues, *shared):
             self._context.active_config.current.start_task(partial(self._review, connections))
 
     async def _review(self, connections: Iterator[Connection]) -> None:

@@ -18,7 +18,7 @@ from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.owners import run_job
-from meshd.net.shares import Slots, is_share_used
+from meshd.net.shares import Slots, is_share_used, with_reserve
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.names import TCP_OFFER
@@ -306,7 +306,7 @@ class PassthroughUpstream(Upstream):
     def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float], *, capacity: int) -> None:
         super().__init__(cluster, connector, uniform)
         self._capacity = capacity
-        self._slots = Slots(capacity)
+        self._slots = Slots(with_reserve(capacity))
         self._users: dict[Host, str] = {}
         self._workloads: dict[tuple[str, int], Endpoint] = {}
         """The known endpoints by address. The port 0 stands for all ports of a pod."""
@@ -352,7 +352,7 @@ class PassthroughUpstream(Upstream):
 
     def _room(self) -> int:
         """Views also take room, except those for callers."""
-        return self._capacity - len(self.hosts) + (len(self.callers.views) if self.callers else 0)
+        return with_reserve(self._capacity) - len(self.hosts) + (len(self.callers.views) if self.callers else 0)
 
     def retire_host(self, host: Host) -> None:
         if host in self._users:

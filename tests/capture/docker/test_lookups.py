@@ -11,6 +11,7 @@ import trio
 
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.lookups import LookupGate
+from meshd.net.shares import Slots
 from tests.support.fakes.bugs import failing_once
 from tests.support.system.programs import needs_linux
 
@@ -50,6 +51,23 @@ async def test_only_the_lookup_waits_until_the_release(gate):
         assert not results
         gate.release(":/")
     assert results == ["resolv.conf"]
+
+
+async def test_one_container_cannot_take_all_waiting_lookups(gate):
+    slots = gate._waiting = Slots(9)
+    finished = trio.Event()
+
+    async def look_up():
+        assert await read(gate, "resolv.conf") == "resolv.conf"
+        finished.set()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(9):
+            nursery.start_soon(look_up)
+        await finished.wait()
+        assert slots.held(":/") == 8
+        gate.release(":/")
+    assert slots.used == 0
 
 
 async def test_the_container_continues_after_a_bug_and_after_the_timeout(gate, monkeypatch, expected_bugs):

@@ -19,6 +19,7 @@ from meshd.proxy.dns.records import NameTable
 from meshd.proxy.dns.server import DnsServer
 from meshd.proxy.limits import DnsLimits
 from meshd.telemetry.metrics.prometheus import Registry
+from tests.support.fakes.backends import RawUpstream
 from tests.support.system.programs import needs_linux
 
 TABLE = NameTable({"reviews": ("10.0.0.1",), "big": tuple(f"10.0.1.{each}" for each in range(1, 101))})
@@ -275,7 +276,26 @@ async def test_the_domain_with_most_tcp_clients_loses_one(autojump_clock, dns):
         await clients[-1].send(struct.pack("!H", len(query)) + query)
         await trio.sleep(0.1)
     assert (await clients.pop().receive()).endswith(bytes([10, 0, 0, 1]))
-    assert [each.receive_nowait() for each in clients] == [None, b"", None, None]
+    assert [each.receive_nowait() for each in clients] == [None, None, None, b""]
+
+
+@pytest.mark.parametrize("domains", [1, 24])
+async def test_tcp_clients_get_answers_at_twice_the_limit(nursery, autojump_clock, dns, domains):
+    await dns.start(silent, limits=DnsLimits(dns_connections=4))
+
+    async def respond_slowly(connection, _):
+        (response,) = answered((await connection.receive())[2:])
+        await trio.sleep(0.75)
+        await connection.send(struct.pack("!H", len(response)) + response)
+
+    await nursery.start(RawUpstream(respond_slowly).run, dns.network, Address(LOOPBACK, dns.server_port))
+    clients = []
+    for number in range(24):
+        query = make_query(f"example{number % domains}.org", Kind.A)
+        clients.append(await dns.network.connect(Address(LOOPBACK, 53)))
+        await clients[-1].send(struct.pack("!H", len(query)) + query)
+        await trio.sleep(0.1)
+    assert sum((each.receive_nowait() or b"").endswith(socket.inet_aton(ELSEWHERE)) for each in clients) >= 4
 
 
 @pytest.mark.parametrize("framed", [b"\0\0", b"\0\x05hello", b"\xff\xff"])

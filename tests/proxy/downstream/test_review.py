@@ -11,6 +11,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.proxy.limits import ProxyLimits
+from tests.support.builders.resources import mesh_config
 from tests.support.fakes.http2 import POST, REQUEST, Peer
 from tests.support.mesh.proxies import CLIENT, HOST, UNDECLARED, start_proxy
 
@@ -150,3 +151,26 @@ async def test_a_chain_that_cannot_be_applied_ends_its_connections(nursery, auto
         await connection.send(late)
     await trio.sleep(1)
     assert not received
+
+
+async def test_an_authorizer_that_hangs_delays_no_other_port(nursery, autojump_clock, monkeypatch):
+    async def hang(*_):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("meshd.proxy.downstream.review.MAX_PARALLEL_REVIEWS", 2)
+    proxy = await start_proxy(nursery, OPEN, UNDECLARED, limits=ProxyLimits(drain_timeout=DRAIN))
+    proxy.login.default = hang
+    for port, count in ((7001, 6), (PORT, 1)):
+        await proxy.running.raw_upstream(f"{HOST}:{port}", hang)
+        for _ in range(count):
+            connection = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(port))
+            connection.wire.captured_from = Address(HOST, port)
+            await connection.send(b"\0first")
+            await trio.sleep(0.2)
+    provider = mesh_config("extensionProviders: [{name: login, envoyExtAuthzGrpc: {service: login.test, port: 80}}]")
+    spec = "action: CUSTOM, provider: {name: login}, rules: [{to: [{operation: {ports: ['7001']}}]}]"
+    proxy.load(provider + OPEN + DENY + policy("AuthorizationPolicy", spec).replace("name: p,", "name: custom,"))
+    await trio.sleep(DRAIN + 0.1)
+    assert 2 <= len(proxy.login.requests) <= 3
+    with pytest.raises(ConnectionLost):
+        connection.receive_nowait()

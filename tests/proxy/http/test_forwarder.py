@@ -772,7 +772,7 @@ async def test_destinations_are_bounded(nursery, autojump_clock):
     assert refused.header("x-envoy-overloaded") == "true"
 
 
-async def test_one_port_cannot_take_all_destinations(nursery, autojump_clock):
+async def test_a_port_at_the_limit_of_destinations_leaves_room_for_others(nursery, autojump_clock):
     snapshot = outbound(route(forward("PassthroughCluster")), clusters=[PASSTHROUGH])
     proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(destinations=9))
     statuses = {}
@@ -781,13 +781,13 @@ async def test_one_port_cannot_take_all_destinations(nursery, autojump_clock):
         statuses[address] = (await proxy.client.get(proxy.address("virtualOutbound"), host=address)).status
 
     for network in ("10.1.1", "10.1.2"):
-        addresses = [*(f"{network}.{number}:80" for number in range(1, 10)), f"{network}.1:9200"]
+        addresses = [*(f"{network}.{number}:80" for number in range(1, 11)), f"{network}.1:9200"]
         async with trio.open_nursery() as clients:
             for address in addresses:
                 await proxy.upstream(address, address, answer(delay=5.0))
                 clients.start_soon(get, address)
                 await trio.sleep(0.1)
-        assert [statuses[each] for each in addresses] == [200] * 8 + [503, 200]
+        assert [statuses[each] for each in addresses] == [200] * 9 + [503, 200]
 
 
 async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_clock):
