@@ -18,6 +18,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -30,6 +31,9 @@ VENV_SCRIPT = ROOT / "tools" / "venv.sh"
 CASES = ROOT / "examples" / "testing" / "request-routing.yaml"
 MEMORY_PER_JOB = 1000 * 1000 * 1000
 """Bytes. mypyc and each process of gcc need up to 480 MB, and mypyc keeps its memory while gcc runs."""
+VENV_PREFIX = "make-install-"
+"""Only directories with this name are deleted. Users may keep their own environments beside them."""
+PACKAGES_FILE = "meshd-packages.json"
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -99,7 +103,9 @@ def fill(venv: Path, packages: list[str], *, plain: bool) -> str:
     say(f"installing meshd and its libraries in {venv}")
     run(VENV_SCRIPT, "--copy", VENV=str(venv), PYTHON=sys.executable)
     if packages:
+        say(f"also installing {shlex.join(packages)} (ARGS=--with alone omits them)")
         run(VENV_SCRIPT, "--add", *packages, VENV=str(venv))
+        (venv / PACKAGES_FILE).write_text(json.dumps(packages), "utf-8")
     reason = "--plain was given" if plain else compiler_problem() or add_compiled_modules(venv, available_memory(venv))
     if reason:
         check(venv)
@@ -128,8 +134,21 @@ class Prefix:
         self.command = directory / "bin" / "meshd"
         self.environments = (directory / "lib" / "meshd").resolve()
 
+    @property
+    def _venv(self) -> Path:
+        return self.command.resolve().parent.parent
+
     def _owns_command(self) -> bool:
-        return self.command.resolve().parent.parent.parent == self.environments
+        return self._venv.parent == self.environments and self._venv.name.startswith(VENV_PREFIX)
+
+    def added_packages(self) -> list[str]:
+        """The value of ``--with`` in the current installation. Python filters still need them after an upgrade."""
+        file = self._venv / PACKAGES_FILE
+        return json.loads(file.read_text("utf-8")) if self._owns_command() and file.exists() else []
+
+    def _backup_path(self) -> Path:
+        paths = (self.command.with_suffix(f".old{number or ''}") for number in count())
+        return next(each for each in paths if not os.path.lexists(each))
 
     @contextmanager
     def _changing(self) -> Iterator[None]:
@@ -146,7 +165,7 @@ class Prefix:
         try:
             yield
         finally:
-            for venv in set(self.environments.glob("venv-*")) - set(self.command.resolve().parents):
+            for venv in set(self.environments.glob(f"{VENV_PREFIX}*")) - {self._venv}:
                 if is_in_use(venv):
                     say(f"running processes use the old installation {venv}; a later run removes it")
                 else:
@@ -159,16 +178,14 @@ class Prefix:
         """Let a function create a new environment, link the command to it, and return the function's result."""
         self.command.parent.mkdir(parents=True, exist_ok=True)
         with self._changing(), TemporaryDirectory(prefix=".meshd-", dir=self.command.parent) as work:
-            venv = self.environments / f"venv-{os.urandom(4).hex()}"
+            venv = self.environments / f"{VENV_PREFIX}{os.urandom(4).hex()}"
             form = fill(venv)
             link = Path(work, "meshd")
             link.symlink_to(venv / "bin" / "meshd")
-            if (self.command.resolve().parent.parent / "pipx_metadata.json").exists():
-                say(
-                    f"replacing pipx's command; `pipx uninstall {self.command.resolve().parents[1].name}` frees its space"
-                )
+            if (self._venv / "pipx_metadata.json").exists():
+                say(f"replacing pipx's command; `pipx uninstall {self._venv.name}` frees its space")
             elif self.command.exists() and not self._owns_command():
-                say(f"the previous command is now {self.command.replace(self.command.with_suffix('.old'))}")
+                say(f"the previous command is now {self.command.replace(self._backup_path())}")
             link.replace(self.command)
         return form
 
@@ -196,7 +213,7 @@ def main() -> None:
     """Run the command line."""
     parser = argparse.ArgumentParser(prog="make install ARGS=", description="PREFIX replaces ~/.local.")
     parser.add_argument("--plain", action="store_true", help="do not compile the request path")
-    parser.add_argument("--with", dest="packages", nargs="+", default=[], help="also install these Python packages")
+    parser.add_argument("--with", dest="packages", nargs="*", help="further Python packages; upgrades keep them")
     parser.add_argument("--uninstall", action="store_true", help="remove the installation")
     options = parser.parse_args()
     prefix = Prefix(Path(os.environ.get("PREFIX") or "~/.local").expanduser().absolute())
@@ -210,7 +227,8 @@ def main() -> None:
         if options.uninstall:
             prefix.uninstall()
             return
-        form = prefix.install(lambda venv: fill(venv, options.packages, plain=options.plain))
+        packages = prefix.added_packages() if options.packages is None else options.packages
+        form = prefix.install(lambda venv: fill(venv, packages, plain=options.plain))
     except KeyboardInterrupt:
         sys.exit("meshd: interrupted")
     except (OSError, subprocess.CalledProcessError) as error:

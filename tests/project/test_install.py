@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from unittest.mock import patch
 
 import pytest
 from packaging.requirements import Requirement
@@ -70,12 +71,38 @@ def test_two_runs_exclude_each_other(prefix):
 
 def test_another_command_is_never_deleted(prefix):
     write_program(prefix.command, "other")
+    write_program(prefix.command.with_suffix(".old"), "backup")
     prefix.uninstall()
     prefix.install(filler("1"))
     assert {each.name: each.read_text() for each in prefix.command.parent.iterdir()} == {
         "meshd": "1",
-        "meshd.old": "other",
+        "meshd.old": "backup",
+        "meshd.old1": "other",
     }
+
+
+def test_the_environments_of_the_user_are_never_deleted(prefix):
+    for name in ("venv", "venv-0.2"):
+        filler(name)(prefix.environments / name)
+    prefix.command.parent.mkdir()
+    prefix.command.symlink_to(prefix.environments / "venv" / "bin" / "meshd")
+    prefix.uninstall()
+    assert (prefix.command.read_text(), installed(prefix)) == ("venv", ["venv", "venv-0.2"])
+
+
+def test_an_upgrade_keeps_added_packages(prefix, tmp_path, monkeypatch):
+    script = tmp_path / "venv.sh"
+    write_program(script, '#!/bin/sh\nmkdir -p "$VENV"; cp -r "${0%/*}/bin" "$VENV"; echo "$*" >"$0.last"')
+    for name in ("meshd", "python"):
+        write_program(tmp_path / "bin" / name, """#!/bin/sh\necho '{"compiled": true}'""")
+    monkeypatch.setattr(install, "VENV_SCRIPT", script)
+    monkeypatch.setattr(install, "STOP_SIGNALS", ())
+    monkeypatch.setattr(install, "is_in_use", lambda _: False)
+    for arguments, last in (("--with a b", "--add a b"), ("", "--add a b"), ("--with", "--copy")):
+        monkeypatch.setattr(sys, "argv", ["install", "--plain", *arguments.split()])
+        with patch.dict(os.environ, PREFIX=str(prefix.command.parents[1])):
+            install.main()
+        assert (tmp_path / "venv.sh.last").read_text().strip() == last
 
 
 def test_says_when_the_shell_would_not_find_the_command(prefix, tmp_path, monkeypatch):
