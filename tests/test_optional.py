@@ -27,6 +27,8 @@ SCRIPT = envoy_filter(
 SNIPPETS = config_map({"allow-snippet-annotations": "true"})
 PATH = ingress({"use-regex": "true"}, "~/x(?!y)")
 CONDITION = SNIPPETS + ingress({"configuration-snippet": 'if ($uri ~ "^/(?!x)") { return 403; }'})
+MAP = config_map({"allow-snippet-annotations": "true", "http-snippet": 'map $uri $bad { "~^/(?!x)" 1; }'})
+MAP += ingress({"configuration-snippet": "if ($bad) { return 403; }"})
 OTHER = ingress(name="other", host="b.test", to="other")
 
 
@@ -48,8 +50,8 @@ def without_libraries(monkeypatch):
 @pytest.mark.parametrize("missing_in", ["proxy", "control plane"])
 @pytest.mark.parametrize(
     ("document", "package"),
-    [(ingress() + "---\n" + SCRIPT, "lupa"), (PATH, "pcre2"), (CONDITION, "pcre2")],
-    ids=["script", "path", "condition"],
+    [(ingress() + "---\n" + SCRIPT, "lupa"), (PATH, "pcre2"), (CONDITION, "pcre2"), (MAP, "pcre2")],
+    ids=["script", "path", "condition", "map"],
 )
 async def test_only_the_feature_fails_closed(mesh, monkeypatch, caplog, document, package, missing_in):
     if missing_in == "proxy":

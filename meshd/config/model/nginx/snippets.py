@@ -21,7 +21,7 @@ from meshd.config.model.nginx.annotations import CIPHERS, Annotations, parse_siz
 from meshd.config.model.nginx.lookups import DEFINITIONS, defined_variable
 from meshd.config.model.nginx.protections import may_refuse
 from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN, Support
-from meshd.config.model.nginx.syntax import Directive, parse_directives, parse_time, read_pattern, walk
+from meshd.config.model.nginx.syntax import Directive, library_hint, parse_directives, parse_time, read_pattern, walk
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import REFUSAL_BODY, REFUSAL_STATUS, accepts_unenforced, refusal_reason
 from meshd.errors import ConfigError
@@ -254,6 +254,11 @@ class _Translator:
 
     def _directive(self, directive: Directive, level: Level) -> Snippet:
         name, arguments = directive.name, directive.arguments
+        if name == "map":
+            # The directives that read its variable can only report an unsupported variable.
+            patterns = (each.name.lstrip("~*") for each in directive.block or () if each.name.startswith("~"))
+            if hint := next(filter(None, map(library_hint, patterns)), ""):
+                self._warn(f"map ${defined_variable(directive)}{hint}")
         if _needs_no_translation(directive, level):
             return Snippet()
         if level is Level.AUTH and name in ("if", "set") and _SUBREQUEST_VARIABLE.search(" ".join(arguments).lower()):
