@@ -13,7 +13,7 @@ from meshd.config.documents.starter import SCHEMA_FILE, starter_files
 from meshd.errors import StartError, describe_os_error
 
 NEXT_STEPS: Final = """\
-Start your application on port 8080, or try: python3 -m http.server 8080 -b 127.0.0.1 -d config
+Start your application on port 8080, or try: python3 -m http.server 8080 -b 127.0.0.1 -d "$(mktemp -d)"
 Then run these commands, each in its own terminal:
 
   meshd control --store ./config
@@ -33,7 +33,7 @@ Next, turn on mutual TLS. Stop the sidecar and the gateway, and start them like 
   curl -plaintext-> gateway :8000 =mutual TLS=> sidecar :15006 -plaintext-> application :8080
 
 Then set `mode: STRICT` in config/mtls.yaml, so that the sidecar refuses plaintext.
-Test each change with `meshd test config`.
+Test each change with `meshd analyze config` and `meshd test config`.
 """
 
 

@@ -37,6 +37,8 @@ def test_it_overwrites_nothing_and_leaves_an_existing_store_alone(tmp_path):
     assert (result.exit_code, result.output.count("already exists")) == (0, 3)
     assert set(tmp_path.rglob("*")) == before
     assert [file.read_text() for file in own] == ["mine", "mine"]
+    # The gateway would publish the store with its Secrets.
+    assert re.search(r"http.server .*? -d (.*)", result.output)[1] == '"$(mktemp -d)"'
 
 
 def test_a_directory_that_cannot_be_created(tmp_path):

@@ -49,6 +49,7 @@ _FILES: Final = {
     "gw.yaml": """\
 # For `meshd gateway --config gw.yaml`: forwards port 8000 to the sidecar.
 # This standalone gateway has no mesh certificate, so it sends plaintext.
+# It does not read config/, so check this file alone: `meshd analyze gw.yaml`.
 """
     + _STANDALONE % (15006, "The sidecar logs its port as virtualInbound."),
     "config/app.yaml": """\
