@@ -46,7 +46,7 @@ class _File:
 
     def append(self, data: bytes) -> int:
         """Returns the position of the data."""
-        if DISKS.change(self._directory, lambda: os.pwrite(self.descriptor, data, self.size)) != len(data):
+        if DISKS.change_quickly(self._directory, lambda: os.pwrite(self.descriptor, data, self.size)) != len(data):
             raise OSError(0, "No space left on device")
         self.size += len(data)
         return self.size - len(data)
@@ -123,7 +123,7 @@ class Spool:
     def _store(self, pack: SpooledPack, compressed: bytes) -> None:
         try:
             if self._file is None and self.directory is not None:
-                self._file = DISKS.change(self.directory, partial(_File, self.directory))
+                self._file = DISKS.change_quickly(self.directory, partial(_File, self.directory))
             pack.store(compressed, self._file)
         except OSError as error:
             if not self._warned:
@@ -157,7 +157,7 @@ class Spool:
             return
         assert self.directory is not None
         try:
-            self._file = DISKS.change(self.directory, partial(_File, self.directory))
+            self._file = DISKS.change_quickly(self.directory, partial(_File, self.directory))
             for pack in self.packs.values():
                 if not pack.lost:
                     pack.store(pack.compressed(), self._file)

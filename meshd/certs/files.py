@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from meshd.errors import DirectoryError
-from meshd.net.disk import DISKS
+from meshd.net.disk import DISKS, DiskStalled
 from meshd.units import MIB
 
 MAX_FILE_SIZE = 4 * MIB
@@ -284,8 +284,10 @@ def _unlink(path: Path) -> None:
 
 
 def flush_directory(path: Path) -> None:
-    """Wait until the names of a directory's files are on disk. Raises only ``DiskStalled``."""
-    DISKS.change(path, lambda: _flush_directory(path))
+    """Wait until the names of a directory's files are on disk."""
+    # Readers already see the change, so it has not failed. Later changes fail until the flush has ended.
+    with contextlib.suppress(DiskStalled):
+        DISKS.change(path, lambda: _flush_directory(path))
 
 
 def _flush_directory(path: Path) -> None:

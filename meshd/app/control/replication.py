@@ -61,6 +61,7 @@ class SharedState:
         """Update the copy, and inform the control plane's parts about changes, until cancelled."""
         replica, rotation = self.replica, components.rotation
         replica.audit = components.audit
+        components.authority.bans.unwritten = replica.copy.folder.unwritten_bans
 
         def on_change(names: frozenset[str]) -> None:
             if any(name.startswith("jwt/") for name in names):

@@ -117,6 +117,8 @@ class Bans:
         """Use a directory. The first ban creates it."""
         self._directory = directory
         self._wall_clock = wall_clock
+        self.unwritten: Callable[[], Mapping[str, bytes]] = dict
+        """The files from other control planes that a full or stalled disk has rejected. They are in force too."""
         self._files: dict[str, Ban] = {}
         self._known: tuple[Ban, ...] = ()
         self._by_key: dict[tuple[str, str], Ban] = {}
@@ -153,9 +155,10 @@ class Bans:
 
         This is read for every request, so it first checks whether the directory has changed.
         """
+        unwritten = self.unwritten()
         try:
             directory = self._stat_directory()
-            if directory == self._directory_version:
+            if directory == self._directory_version and not unwritten:
                 return self._known
             stamp = found = self._stamp()
         except OSError:
@@ -171,6 +174,8 @@ class Bans:
                     # For example, too many open files. The known ban stays in force, and the file is read again next
                     # time.
                     ban, stamp = self._files.get(name), stamp - {each}
+                if name in unwritten:
+                    ban = _parse_ban(unwritten[name], self._directory / name)
                 if ban is not None:
                     bans[name] = ban
             self._files, self._read_stamp = bans, stamp
@@ -179,7 +184,7 @@ class Bans:
             self._by_key |= {(_PREFIX, machine_prefix(ban.name)): ban for ban in self._known if ban.kind == NODE}
             self._by_key |= {ban.key: ban for ban in self._known}
         is_settled = abs(time.time() - directory[0] / 1e9) > MAX_CLOCK_TICK  # noqa: TID251 - the clock of files
-        self._directory_version = directory if stamp is found and is_settled else UNKNOWN_VERSION
+        self._directory_version = directory if stamp is found and is_settled and not unwritten else UNKNOWN_VERSION
         return self._known
 
     def identities(self) -> Mapping[str, str]:
@@ -235,16 +240,14 @@ class Bans:
 
     def _stamp(self) -> Stamp:
         """The names and versions of all files. Raises OSError."""
-        found = []
-        try:
-            with os.scandir(self._directory) as entries:
-                for entry in entries:
-                    with contextlib.suppress(FileNotFoundError):  # The file was removed in the meantime.
-                        status = entry.stat()
-                        found.append((entry.name, status.st_mtime_ns, status.st_ino))
-        except FileNotFoundError:
-            return frozenset()
-        return frozenset(each for each in found if _FILE.fullmatch(each[0]))
+        found = {}
+        with contextlib.suppress(FileNotFoundError), os.scandir(self._directory) as entries:
+            for entry in entries:
+                with contextlib.suppress(FileNotFoundError):  # The file was removed in the meantime.
+                    status = entry.stat()
+                    found[entry.name] = status.st_mtime_ns, status.st_ino
+        found |= {name: (hash(data), 0) for name, data in self.unwritten().items()}
+        return frozenset((name, *version) for name, version in found.items() if _FILE.fullmatch(name))
 
 
 def _read_ban(path: Path) -> Ban | None:
@@ -254,8 +257,10 @@ def _read_ban(path: Path) -> Ban | None:
         OSError: the file cannot be read now.
     """
     source = files.read(path)
-    if source is None:
-        return None
+    return None if source is None else _parse_ban(source, path)
+
+
+def _parse_ban(source: bytes, path: Path) -> Ban | None:
     try:
         return read_json(source, Ban)
     except ConfigError:

@@ -29,7 +29,7 @@ from meshd.certs import files
 from meshd.control.autosave import Write, save_on_change
 from meshd.control.quotas.leases import Accounts, HolderRow, Row
 from meshd.errors import ConfigError
-from meshd.net.disk import DISKS
+from meshd.net.disk import DISKS, DiskStalled
 from meshd.net.owners import run_job
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.filters import Quota
@@ -116,7 +116,7 @@ class QuotaUsageFile:
         if not self._size:
             self._make_directory()
         for _ in range(LOCK_ATTEMPTS):
-            descriptor = DISKS.change(self._path.parent, self._open, undo=os.close)
+            descriptor = DISKS.change_quickly(self._path.parent, self._open, undo=os.close)
             with os.fdopen(descriptor, "r+b", buffering=0) as file:
                 # The previous owner of the lock may have replaced the file.
                 if _try_lock(file) and os.fstat(descriptor).st_ino == self._path.stat().st_ino:
@@ -136,7 +136,7 @@ class QuotaUsageFile:
         """
         # After a crash the last line may be incomplete. The next row must begin on a line of its own.
         data = b"\n" + encode_rows(rows)
-        if DISKS.change(self._path.parent, lambda: file.write(data)) != len(data):
+        if DISKS.change_quickly(self._path.parent, lambda: os.write(file.fileno(), data)) != len(data):
             # The written lines would be read as the use at another process.
             file.truncate(self._size)
             raise OSError(errno.ENOSPC, "No space left on device", str(self._path))
@@ -244,6 +244,8 @@ class SharedQuotas:
         self._changed = trio.Event()
         self._during_rewrite: list[Row | HolderRow] | None = None
         """The lines that the file has got since this process began to rewrite it."""
+        self._late_rows: set[Row | HolderRow] = set()
+        """The rows of a write that has timed out. If they appear in the file, they are not from another process."""
         self._read_problem = ""
         self._read()
 
@@ -327,6 +329,9 @@ class SharedQuotas:
 
     def _restore(self, rows: Iterable[Row | HolderRow]) -> None:
         if found := list(rows):
+            if self._late_rows:
+                self.accounts.mark_stored_late(self._late_rows.intersection(found))
+                self._late_rows.difference_update(found)
             self.accounts.restore(found, trio.current_time())
             if self._during_rewrite is not None:
                 self._during_rewrite += found
@@ -339,12 +344,24 @@ class SharedQuotas:
             return
         with self._file.locked() as file:
             self._restore(self._file.read_from(file))
+            self._late_rows.clear()
             yield
             if changes := self.accounts.changes():
-                self._file.add(file, changes)
-                self.accounts.mark_stored()
+                with self._storing():
+                    self._file.add(file, changes)
                 if self._during_rewrite is not None:
                     self._during_rewrite += changes
+
+    @contextmanager
+    def _storing(self) -> Iterator[None]:
+        """Record the result of a block that writes the changes."""
+        try:
+            yield
+        except DiskStalled as error:
+            if error.has_begun:
+                self._late_rows = set(self.accounts.changes())
+            raise
+        self.accounts.mark_stored()
 
     def _prepare_save(self) -> Write:
         self._changed = trio.Event()
@@ -360,9 +377,8 @@ class SharedQuotas:
             for rows in self.accounts.slices(trio.current_time()):
                 pieces.append(encode_rows(rows))
                 await trio.lowlevel.checkpoint()
-            with self._transaction():
+            with self._transaction(), self._storing():
                 file.replace(b"".join((*pieces, encode_rows((*self._during_rewrite, *self.accounts.changes())))))
-                self.accounts.mark_stored()
         except OSError as error:
             log.warning("the file with the use of quotas cannot be rewritten", extra={"error": error.strerror})
         finally:

@@ -461,6 +461,13 @@ class Accounts:
                 account.stored = round(account.spent)
         self._changed = {}
 
+    def mark_stored_late(self, rows: Iterable[Row | HolderRow]) -> None:
+        """Record that the file has these earlier ``changes``, so that ``restore`` does not add them again."""
+        for row in rows:
+            account = self._account(row.name, row.key)
+            if isinstance(row, Row) and account is not None and account.begun == row.begun:
+                account.stored = row.used
+
     def _account(self, name: str, key: str) -> Account | None:
         return self._limits[name].accounts.get(key) if name in self._limits else None
 

@@ -171,6 +171,11 @@ class StateFiles:
         found |= {name: None for name in self.known.keys() - local.keys() if not name.startswith(REPORTS_PREFIX)}
         return found
 
+    def unwritten_bans(self) -> dict[str, bytes]:
+        """Return the bans from etcd that the disk has rejected, by file name."""
+        unwritten = self._unwritten.items()
+        return {name.removeprefix("bans/"): data for name, data in unwritten if data and name.startswith("bans/")}
+
     def contents(self) -> dict[str, bytes]:
         """Return the local files for a new state."""
         self.known, self._synced_stamps = {}, {}

@@ -24,6 +24,7 @@ from meshd.control.replicas.state import Encryption
 from meshd.control.replicas.sync import read_mark
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import WatchBatch
+from meshd.net.disk import DISKS, DiskStalled
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
@@ -71,6 +72,28 @@ async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(two: Pai
     await trio.sleep(1)
     assert one.log == other.log == 2 * ["certificate_issued"], "both logs tell the same, in one order"
     assert [token.state(0) for token in other.tokens.list()] == 2 * ["used"]
+
+
+async def test_bans_reach_a_control_plane_that_cannot_write(two: Pair, autojump_clock: MockClock, monkeypatch) -> None:
+    one, other = two
+    other.bans.unwritten = other.replica.copy.folder.unwritten_bans
+
+    def change(directory, function, **_):
+        if directory.is_relative_to(other.state):
+            raise DiskStalled(directory)
+        return function()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(DISKS, "change", change)
+        assert not other.bans.all
+        for identity in (WEB, f"{WEB}2"):
+            await one.ban(identity)
+            await trio.sleep(2)
+            assert other.bans.changed()
+            assert identity in other.bans.identities()
+            assert identity in other.bans.text()
+        await one.replica.settle(lambda: one.bans.remove(IDENTITY, f"{WEB}2"))
+    assert await other.replica.settle(other.bans.identities) == {WEB: ""}
 
 
 async def test_a_ban_holds_everywhere_before_the_next_certificate(two: Pair, autojump_clock: MockClock) -> None:
