@@ -43,6 +43,7 @@ pytest_plugins = ["tests.support.builders.corpus", "tests.support.bugs"]
 THOROUGH = "thorough"
 PART = 8
 FEWEST = 5
+THOROUGH_TIMEOUT = 1800
 TESTS = Path(__file__).parent
 EXAMPLES = f"{TESTS.parent / 'examples'}{os.sep}"
 
@@ -184,6 +185,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if item.get_closest_marker("long"):
             item.add_marker(pytest.mark.slow)
     if config.getoption("--hypothesis-profile") == THOROUGH:
+        for item in items:
+            if not item.get_closest_marker("timeout"):
+                item.add_marker(pytest.mark.timeout(THOROUGH_TIMEOUT))
         return
     # Hypothesis also tries the constants of all loaded modules, and these depend on the tests that ran before.
     providers._get_local_constants = providers.Constants
