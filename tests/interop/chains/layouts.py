@@ -93,13 +93,24 @@ class Chain:
             and (kind == "early" or (script.has_request_length and bool(script.upload))),
             "Java 17 hangs at an early response of nginx": (*entry, self.front, kind)
             == ("java", "2", "nginx", "early"),
-            "Java 17 misreads frames that Envoy sends with the 101": (self.client, kind) == ("java", "websocket")
-            and self.has_envoy
-            and not script.reads_first,
+            "Envoy can miss a reset until the response begins": script.phase == "wait" and self._may_miss_reset(script),
             "Envoy ends a WebSocket that HAProxy has half closed": (self.front, self.hops[:2], kind)
             == ("haproxy", "21", "websocket")
             and self.has_envoy,
         }
+
+    def _may_miss_reset(self, script: Script) -> bool:
+        """Whether an Envoy between HTTP/1.1 and HTTP/2 may notice only at its next write that the client has left.
+
+        If a request ends while the shared upstream connection is congested, Envoy stops reading from the client
+        until the response ends. In this state it detects a close, but no reset.
+        """
+        is_envoy = [self.front == "envoy"] * bool(self.front) + [each in self.envoys for each in PROXIES]
+        # The close of a client becomes a reset if it has unread bytes.
+        may_reset = (script.resets and self.client == SCRIPTED) or script.expects or script.phase == "response"
+        return (script.kind, script.quitter) == ("plain", CLIENT) and any(
+            each and self.hops[at : at + 2] == "12" and (at > 0 or may_reset) for at, each in enumerate(is_envoy)
+        )
 
     def adapt(self, script: Script) -> Script:
         """Remove what disturbs other scripts, or is a race with the kernel even without proxies."""
@@ -113,6 +124,10 @@ class Chain:
             # Other clients stop waiting for the 100, and the other proxies send one themselves.
             is_patient=script.is_patient and self.client in (SCRIPTED, "node") and not self.front,
             passes_close=not (self.has_envoy or self.front),
+            # With a length, the server keeps sending after the client has left.
+            has_response_length=script.has_response_length or self._may_miss_reset(script),
+            # Java 17 can misread frames that arrive with the 101.
+            client_begins=self.client == "java",
         )
 
     def _adapt_interim(self, statuses: tuple[int, ...]) -> tuple[int, ...]:

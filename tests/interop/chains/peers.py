@@ -266,6 +266,7 @@ class Answer:
             accept = [(b"sec-websocket-accept", generate_accept_token(key)) for key in keys]
             await self._send_head(Message(status=101, headers=(*UPGRADE, *accept)))
             stream = WebSocket(stream, is_client=False)
+            await _receive(stream, self.seen, int(script.client_begins))
         else:
             await self._send_head(_framed(Message(status=200), None))
         async with trio.open_nursery() as nursery:

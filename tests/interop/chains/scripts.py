@@ -61,6 +61,8 @@ class Script:
     """Whether a client gives up only after all pieces of the response, which no proxy may hold back."""
     passes_close: bool = True
     """Whether the proxies forward the close of a tunnel as a close. Other proxies may take it for a failure."""
+    client_begins: bool = False
+    """Whether the server of a WebSocket waits for the first piece of the upload before it sends."""
 
     def delay(self, step: str) -> float:
         """The seconds before a step."""

@@ -187,16 +187,12 @@ class _Side:
         key = (request.source, request.tls and site.host, request.certificate)
         is_reused = key in self._connections
         if (connection := self._connections.pop(key, None)) is None:
-            connect = partial(self._network.connect, self.listeners[request.tls], source=request.source)
             try:
-                connection = await connect()
+                connection = await self._connect(site, request)
             except ConnectionRefused:
                 # nginx can crash if headers-more removes a header in the request of auth-url. Such sites have a finding.
                 self.start_proxy()
-                connection = await connect()
-            if request.tls:
-                context = self._contexts[request.certificate]
-                connection = await wrap_client(connection, context, server_hostname=site.host)
+                connection = await self._connect(site, request)
         result = self._result = Result(port=connection.local.port)
         lines = (f"{request.method} {request.target} HTTP/1.1", f"Host: {site.host}", *request.headers, "", "")
         with trio.fail_after(PATIENCE), suppress(MeshdError):
@@ -207,6 +203,17 @@ class _Side:
         connection.close()
         # The proxy may have closed the connection after its last response.
         return await self.send(site, request) if is_reused and not (result.status or result.calls) else result
+
+    async def _connect(self, site: Site, request: Request):
+        connect = partial(self._network.connect, self.listeners[request.tls], source=request.source)
+        try:
+            connection = await connect()
+            context = self._contexts[request.certificate]
+            return await wrap_client(connection, context, server_hostname=site.host) if request.tls else connection
+        except MeshdError:
+            # A crash resets the connections that wait to be accepted. Only then is the next one refused.
+            (await connect()).close()
+            raise
 
     def close_connections(self) -> None:
         while self._connections:

@@ -48,7 +48,8 @@ def real_envoy(folder: Path, resources: Mapping[str, Sequence[object]], *flags: 
         envoy_path(),
         "-c",
         str(folder / "envoy.json"),
-        "--use-dynamic-base-id",
+        # With hot restart, Envoy exits when the thread that started it ends (PR_SET_PDEATHSIG).
+        "--disable-hot-restart",
         "--concurrency",
         "1",
         "-l",
