@@ -15,7 +15,7 @@ from meshd.envoy.endpoints import (
     weighs_localities,
 )
 from meshd.envoy.sans import AcceptedIdentities
-from meshd.envoy.tls import ANY_HTTP_OFFER, mesh_client_socket, web_client_socket
+from meshd.envoy.tls import mesh_client_socket, web_client_socket
 from meshd.envoy.unsupported import check_cluster
 from meshd.envoy.values import Json, ReportOmission, any_match, duration, extension, non_empty, typed
 from meshd.protocol.snapshot.cluster import (
@@ -31,7 +31,7 @@ from meshd.protocol.snapshot.cluster import (
     Warmup,
     names_of,
 )
-from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER
+from meshd.protocol.snapshot.names import ANY_HTTP_OFFER, H2_OFFER, HTTP1_OFFER
 
 HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 

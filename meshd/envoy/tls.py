@@ -266,9 +266,6 @@ def _file(path: str) -> Json:
 CONTEXTS: Final = "envoy.extensions.transport_sockets.tls.v3"
 SOCKET: Final = "envoy.transport_sockets.tls"
 
-ANY_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
-"""For clusters that use the protocol of their clients: the first bytes show the protocol."""
-
 
 def opaque_alpn() -> Json:
     """A network filter for chains that forward bytes, before their TCP proxy.

@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.cluster import Discovery, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.protocol.snapshot.names import H2_OFFER
+from meshd.protocol.snapshot.names import ANY_HTTP_OFFER, H2_OFFER, UNREAD_HTTP_OFFER
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
 from tests.support.builders.compiled import compiled
@@ -444,6 +444,25 @@ async def test_every_stream_knows_the_caller_that_the_first_one_names(nursery, a
     lines = mesh.server_side.metrics().splitlines()
     (line,) = [each for each in lines if each.startswith("istio_requests_total{") and 'response_code="200"' in each]
     assert 'source_workload="shop"' in line
+
+
+@pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
+@pytest.mark.parametrize(("offer", "caller"), [(ANY_HTTP_OFFER, "shop"), (UNREAD_HTTP_OFFER, "unknown")])
+async def test_an_envoy_can_name_the_caller_but_an_application_cannot(nursery, autojump_clock, http2, offer, caller):
+    mesh = await SidecarPair().start(nursery)
+    upstream = mesh.client_side.engine.upstreams["ratings"]
+    connection = await upstream.open_tcp(upstream.only, offer)
+    if http2:
+        peer = Peer(connection, client=True)
+        await peer.start()
+        peer.h2.send_headers(1, [*REQUEST, (b"x-meshd-peer-metadata", b"w=shop")], end_stream=True)
+        await peer.flush()
+    else:
+        await connection.send(b"GET / HTTP/1.1\r\nhost: ratings\r\nx-meshd-peer-metadata: w=shop\r\n\r\n")
+    await trio.sleep(1)
+    (line,) = [each for each in mesh.server_side.metrics().splitlines() if each.startswith("istio_requests_total{")]
+    assert 'response_code="200"' in line
+    assert f'source_workload="{caller}"' in line
 
 
 async def test_the_caller_is_named_again_after_a_request_that_the_peer_has_not_read(nursery, autojump_clock):

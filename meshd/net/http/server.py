@@ -89,8 +89,9 @@ async def serve_connection(
         is_proxy,
         header_watch,
     )
-    if protocol == "auto" and connection.tls is not None and connection.tls.alpn:
-        protocol = "h2" if connection.tls.alpn in H2_ALPN else "http/1.1"
+    if protocol == "auto" and connection.tls is not None:
+        alpn = connection.tls.alpn
+        protocol = "h2" if alpn in H2_ALPN else "http/1.1" if "http/1." in alpn else "auto"
     try:
         is_h2 = protocol == "h2"
         if not is_h2:

@@ -47,6 +47,10 @@ TCP_OFFER: Final = ("istio-peer-exchange", "istio")
 UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
 so knows that no proxy has checked the headers."""
+ANY_HTTP_ALPN: Final = "meshd-http"
+ANY_HTTP_OFFER: Final = (*UNREAD_HTTP_OFFER, ANY_HTTP_ALPN)
+"""For Envoy's clusters that use the protocol of their clients. The server selects the last name, which says that a
+proxy has checked the headers. The first bytes show the HTTP version."""
 
 
 def outbound_cluster(port: int, subset: str, host: str) -> str:

@@ -20,6 +20,7 @@ from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
+from meshd.protocol.snapshot.names import ANY_HTTP_ALPN
 from meshd.protocol.snapshot.root import (
     ACME_CERTIFICATE,
     FILE_CERTIFICATE,
@@ -306,16 +307,18 @@ async def _curves(connection: Connection, tls: DownstreamTls) -> tuple[str, ...]
 
 def _mesh_context(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:
     """Context with the workload's own certificate."""
+    # Snapshots lack this name, because older proxies would take it for HTTP/1.1.
+    alpn = (*tls.alpn, ANY_HTTP_ALPN) if tls.alpn and tls.of_the_mesh else tls.alpn
     if tls.revocations or tls.trust_anyone:
         return mesh_server(
             keys.contexts,
-            TlsSettings(tls.alpn, tls.minimum_version, tls.maximum_version, tls.cipher_suites),
+            TlsSettings(alpn, tls.minimum_version, tls.maximum_version, tls.cipher_suites),
             require_client_certificate=tls.require_client_certificate,
             revocations_pem=_client_revocations(keys, tls),
             anyone=tls.trust_anyone,
         )
     return keys.contexts.mesh_server(
-        alpn=tls.alpn,
+        alpn=alpn,
         require_client_certificate=tls.require_client_certificate,
         minimum_version=tls.minimum_version,
         maximum_version=tls.maximum_version,
