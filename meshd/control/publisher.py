@@ -188,11 +188,12 @@ class Publisher(Generic[M, S]):
         return self._entries.get(scope, _NO_ENTRY).generation != self.generation
 
     async def catch_up(self, scopes: Iterable[S]) -> None:
-        """Wait until these scopes are compiled for the present mesh, or for a later one."""
+        """Wait until these scopes are compiled for the present mesh, or for a later one, or are forgotten."""
         generation = self.generation
         for scope in [each for each in scopes if self._request(each) is not None]:
-            while self._entry(scope).generation < generation and (compiled := self._request(scope)) is not None:
-                await compiled.wait()
+            while (entry := self._entries.get(scope)) and entry.generation < generation:
+                if (compiled := self._request(scope)) is not None:
+                    await compiled.wait()
 
     async def latest(self, scope: S, versions: Collection[str]) -> PublishedConfig | None:
         """As ``current``, after ``catch_up``. A caller that has the previous version gets that after a short time."""
@@ -200,12 +201,15 @@ class Publisher(Generic[M, S]):
         if self._request(scope) is not None:
             with trio.move_on_after(STALE_TIMEOUT if previous and previous.version in versions else math.inf):
                 await self.catch_up((scope,))
+                while scope not in self._entries:
+                    await self.catch_up((scope,))
         return self._newest(scope)
 
     def current(self, scope: S) -> PublishedConfig | None:
         """Return the configuration that a scope should run now; None before the first mesh.
 
         While the thread is compiling, this is the previous configuration, or None: see ``is_pending``.
+        Otherwise it compiles in the event loop, so call ``catch_up`` first.
 
         Raises:
             ConfigError: this mesh cannot be compiled for the scope, and there is no older version.

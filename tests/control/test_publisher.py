@@ -237,3 +237,16 @@ async def test_callers_are_served_during_a_slow_compilation(nursery, monkeypatch
         assert results == [None]
         finish.set()
     assert [b"slow" in each.manifest for each in results[1:]] == [True] * 3
+
+
+async def test_waiting_does_not_bring_a_forgotten_scope_back(publisher, nursery):
+    async def work(function):
+        publisher.forget("gone")
+        return function()
+
+    nursery.start_soon(publisher.run, work)
+    await wait_all_tasks_blocked()
+    publisher.publish({"a": snapshot("one"), "gone": snapshot("two")})
+    with trio.fail_after(10):
+        await publisher.catch_up(("a", "gone"))
+    assert publisher.statistics()["scopes"] == 1

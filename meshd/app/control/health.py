@@ -147,7 +147,7 @@ class CheckMetrics:
             if trio.current_time() < self._updated_at + METRICS_MAX_AGE:
                 return
             response = await self._health.answer("")
-            nodes = self._components.api.operator_handlers.nodes_response()
+            nodes = await self._components.api.operator_handlers.current_nodes()
             alone = not self._components.api_context.peers.running
             states = dict.fromkeys((each.value for each in Check), 0)
             for line in (*response.lines, *check_nodes(nodes, response.at, complete=alone, changed=response.changed)):

@@ -64,6 +64,10 @@ class Quarantine:
         self._on_bug, self._reset = on_bug, reset
         self._declared: Documents = ()
         self._recent: deque[Key] = deque(maxlen=MAX_RECENT_CHANGES)
+        self._changed: set[str] = set()
+        """The namespaces of the last change of the configuration."""
+        self._involved: set[str] = set()
+        """The namespaces whose changes have led to the rejections, which may be those of other namespaces."""
         self._unsolved: set[Hashable] = set()
         """The failures for which a search has found nothing since the last change of the configuration."""
         self._set({})
@@ -84,6 +88,9 @@ class Quarantine:
         if documents is self._declared:
             return
         removed, added = ({each.key: each for each in side} for side in difference(self._declared, documents))
+        is_start, changed = not self._declared, set[str]()
+        if not self._rejections:
+            self._involved.clear()
         self._declared, kept = documents, dict(self._rejections)
         for key in removed | added:
             old, new = removed.get(key), added.get(key)
@@ -93,10 +100,15 @@ class Quarantine:
             if not is_endpoint_change(old, new):
                 self._recent.appendleft(key)
                 self._unsolved.clear()
-                if kept and _is_smaller(old, new):
-                    kept = (
-                        {} if key.kind == "Gateway" else {k: v for k, v in kept.items() if k.namespace != key.namespace}
-                    )
+                changed.add(key.namespace)
+                if key.kind == "Sidecar" or key == SETTINGS_KEY:
+                    # They can hide the resources of all namespaces.
+                    kept = {}
+                elif kept and _is_smaller(old, new):
+                    affects_all = key.kind == "Gateway" or key.namespace in self._involved
+                    kept = {} if affects_all else {k: v for k, v in kept.items() if k.namespace != key.namespace}
+        if changed and not is_start:
+            self._changed = changed
         if len(kept) < len(self._rejections):
             self._set(kept)
         self.documents = self._replace(documents) if kept else documents
@@ -183,6 +195,7 @@ class Quarantine:
             if (substitute := strictest_substitute(each, as_object(each))) != each
         }
         self._set(self._rejections | new)
+        self._involved |= self._changed
         return bool(new)
 
 

@@ -28,6 +28,7 @@ from meshd.config.kinds.networking.destination_rule import (
     DestinationRule,
     TrafficPolicy,
 )
+from meshd.config.kinds.networking.entries import Resolution, ServiceEntry
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import (
@@ -116,6 +117,13 @@ def strictest_substitute(document: Document, plain: Mapping[str, Any]) -> Docume
         # Without the rule, requests could be sent as plaintext.
         closed = attrs.evolve(rule, trafficPolicy=TrafficPolicy(tls=ClientTLSSettings(mode=ClientTLSmode.ISTIO_MUTUAL)))
         return attrs.evolve(document, resource=closed, stands_in=True) if has_tls else None
+    if isinstance(rule, ServiceEntry):
+        # Calls of an unknown host would pass through, without the TLS of its DestinationRule.
+        empty = attrs.evolve(rule, resolution=Resolution.STATIC, endpoints=(), workloadSelector=None)
+        return None if empty == rule else attrs.evolve(document, resource=empty, stands_in=True)
+    if isinstance(rule, Sidecar) and (rule.egress or any(each.tls for each in rule.ingress)):
+        # Under REGISTRY_ONLY, ``egress`` lists the only reachable hosts.
+        return document
     if document.stands_in and isinstance(rule, UntypedResource):
         return document
     # JSON turns enums into plain text.
@@ -257,12 +265,14 @@ def _with_selector(spec: Spec, kind: str) -> Spec | None:
     return {**rest, "selector": {"matchLabels": labels}}
 
 
-def _labels(selector: object) -> Iterator[tuple[str, str]]:
+def _labels(selector: object, parent: str = "") -> Iterator[tuple[str, str]]:
     """The labels at any depth of a selector. Without one that has a wildcard, it selects more."""
     for name, each in _fields(selector).items():
         if isinstance(each, dict):
-            yield from _labels(each)
-        elif isinstance(each, str | int | float) and name not in _SELECTOR_NAMES and "*" not in f"{name}{each}":
+            yield from _labels(each, name)
+        elif name in _SELECTOR_NAMES and parent not in ("matchLabels", "labels"):
+            continue
+        elif isinstance(each, str | int | float) and "*" not in f"{name}{each}":
             yield str(name), _text(each)
 
 

@@ -174,8 +174,8 @@ CONFIG_CODES: Final = (
         Level.ERROR,
         "Only from a running control plane or proxy: a valid resource causes a bug in meshd, or makes the configuration "
         "of a proxy too large. The affected proxies run without it. If it could refuse requests, they refuse all that it "
-        "selects. A DestinationRule first loses its subsets.",
-        "Change the resource, or remove others of its namespace. meshd then tries it again.",
+        "selects. A DestinationRule first loses its subsets, and a ServiceEntry its endpoints.",
+        "Change the resource, remove others of its namespace, or hide it with a Sidecar. meshd then tries it again.",
     ),
     Code(
         "MD0198",

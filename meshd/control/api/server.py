@@ -158,7 +158,7 @@ class ControlApi:
 
     async def list_nodes(self) -> NodesResponse:
         """Return the proxies of the whole mesh."""
-        local_response = self.operator_handlers.nodes_response()
+        local_response = await self.operator_handlers.current_nodes()
         return local_response if self.mesh is None else await self.mesh.with_remote_nodes(local_response)
 
     def drain(self) -> None:

@@ -12,6 +12,7 @@ from heapq import nlargest
 from typing import Final
 
 import attrs
+import trio
 
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.operator.roles import Operator, Role, RoleGuard
@@ -40,6 +41,9 @@ from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 MAX_LISTED_CONSUMERS: Final = 100
 
 MAX_HOLDER_NAME_LENGTH: Final = 32
+
+COMPILE_TIMEOUT: Final = 0.05
+"""Seconds that a lease waits for a compilation. Then it uses the previous limits."""
 
 
 @attrs.frozen
@@ -157,12 +161,14 @@ class QuotaLeaseApi:
         # A proxy unregisters before it drains.
         node = self.polling.node_of(request, left=True)
         message = read(LeaseRequest, request.body)
+        with trio.move_on_after(COMPILE_TIMEOUT):
+            await self.publisher.catch_up((node.scope,))
         replies = tuple([await self._reply(node, allowance_request) for allowance_request in message.requests])
         return uncached_response(write(LeaseResponse(replies)))
 
     async def _reply(self, node: Node, allowance_request: AllowanceRequest) -> AllowanceResponse:
         # After a start, the snapshot of this proxy may not have been compiled yet.
-        if self.publisher.usable(node.scope) is None:
+        if self.publisher.allowance(node.scope, allowance_request.allowance) is None:
             await self.publisher.catch_up((node.scope,))
         allowance = self.publisher.allowance(node.scope, allowance_request.allowance)
         if allowance is None:

@@ -5,19 +5,21 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import trio
 
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Key
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
+from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Deviation, Node, absence_reason, sync_status
+from meshd.control.registry.status import Node, absence_reason, sync_status
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
 from meshd.control.store.history import VersionHistory
@@ -63,7 +65,7 @@ class RolloutWaiter:
     nodes: Nodes
     version_of: Callable[[Node], str]
     """Returns the version that a proxy should run now, "" if it should keep its present one."""
-    deviation: Callable[[Node], Deviation]
+    publisher: Publisher[Any, ProxyAttributes]
     published: Callable[[], bool]
     """Returns whether the whole content of the store is published."""
 
@@ -77,6 +79,7 @@ class RolloutWaiter:
             raise _no_version(f"there is no version {request.version!r:.80}")
         with trio.move_on_after(min(request.seconds, MAX_WAIT)):
             while True:
+                await self.publisher.catch_up(node.scope for node in self.nodes)
                 started = trio.current_time()
                 response = self._check()
                 if response.done or response.is_final:
@@ -99,7 +102,9 @@ class RolloutWaiter:
                 # It returns, or is silent within seconds. Then the others decide.
                 yield WaitingProxy(name, "UNKNOWN", reason)
             elif status != "SYNCED":
-                held_back = self.deviation(node).held_back
+                # The change that is being compiled may be the correction.
+                is_pending = self.publisher.is_pending(node.scope)
+                held_back = "" if is_pending else self.publisher.deviation(node.scope).held_back
                 yield WaitingProxy(name, "HELD_BACK" if held_back else status, held_back or status_report.reason)
 
 

@@ -13,9 +13,11 @@ from meshd.config.model import mesh as model
 from meshd.config.validation import registry
 from meshd.config.yaml import parser
 from meshd.config.yaml.loader import Loader, ObjectLoader
+from meshd.control.publisher import Publisher
 from meshd.control.sources.files import ManualWatcher
 from meshd.errors import BUG
 from meshd.net.owners import Problems
+from meshd.protocol.messages.operator import WaitRequest
 from tests.robustness.failed_parts.mesh import open_failing_mesh
 from tests.robustness.teams.team_b import DENY, TEAM_B, errors, statuses
 from tests.support.builders.resources import ingress_policy, resource
@@ -116,6 +118,52 @@ async def test_a_policy_that_causes_a_bug_fails_closed(tmp_path, autojump_clock,
         control.put(team_b + allowing)
         await trio.sleep(10)
         assert (await statuses(edge, "/a"), await errors(control)) == ([200], "")
+
+
+@pytest.mark.slow
+async def test_a_rollout_waits_for_the_compilation_of_a_correction(
+    tmp_path, autojump_clock, monkeypatch, expected_bugs
+):
+    run, seconds = Publisher.run, 0
+
+    async def run_slowly(publisher, _work):
+        async def work(function):
+            # A thread holds the lock while it compiles.
+            with publisher._compiler_lock:
+                await trio.sleep(seconds)
+            return function()
+
+        await run(publisher, work)
+
+    monkeypatch.setattr(Publisher, "run", run_slowly)
+    async with open_failing_mesh(tmp_path) as mesh:
+        mesh.documents = TEAM_B
+        control, _ = await mesh.control("a"), await mesh.sidecar("web")
+        rollout = control.components.api.operator_handlers.changes.rollout
+        with monkeypatch.context() as patch:
+            inject(patch, snapshot, "_compile_sidecar", lambda *_: True)
+            control.put(TEAM_B + DENY)
+            await trio.sleep(2)
+            assert (await rollout.wait(WaitRequest("", 1))).is_final
+        seconds = 5
+        control.put(TEAM_B)
+        await trio.sleep(2)
+        assert [each.status for each in (await rollout.wait(WaitRequest("", 1))).waiting] == ["STALE"]
+        assert (await rollout.wait(WaitRequest("", 20))).done
+        assert "compilation for a proxy" in expected_bugs()
+
+
+@pytest.mark.slow
+async def test_operators_leave_the_compilation_to_its_task(tmp_path, autojump_clock, monkeypatch):
+    async with open_failing_mesh(tmp_path) as mesh:
+        control, _ = await mesh.control("a"), await mesh.sidecar("web")
+        api, publisher, tasks = control.components.api, control.components.publisher, []
+        inject(monkeypatch, Publisher, "_compile_scope", lambda *_: tasks.append(trio.lowlevel.current_task()))
+        for ask in (api.list_nodes, lambda: api.operator_handlers.changes.rollout.wait(WaitRequest("", 5))):
+            publisher.publish(publisher.mesh)
+            await ask()
+        assert tasks
+        assert trio.lowlevel.current_task() not in tasks
 
 
 @pytest.mark.parametrize("place", [(parser, "_read_document"), (Loader, "_load_object")], ids=["parser", "no name"])

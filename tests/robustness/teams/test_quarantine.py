@@ -75,12 +75,12 @@ PRODUCTS = {
 }
 
 
-def rejected(compiler, text, scope):
+def rejected(compiler, text, scope, substitute=strictest_substitute):
     """The names of the rejected resources."""
     compiler.documents = documents(TEAM_B + text)
     joined = compiler.write(*compiler.compile(Mesh.of(compiler.documents), scope), scope)
     names = [each.resource for each in compiler.findings([scope])]
-    kept = (strictest_substitute(each, as_object(each)) if str(each) in names else each for each in compiler.documents)
+    kept = (substitute(each, as_object(each)) if str(each) in names else each for each in compiler.documents)
     rest = Mesh.of(filter(None, kept))
     assert scope.packs or joined.version == compile_snapshot(rest, scope).version
     return names
@@ -98,7 +98,7 @@ def test_the_largest_contributor_is_rejected(monkeypatch, product, limit):
 
 def test_too_many_parts(monkeypatch):
     monkeypatch.setattr(encoder, "MAX_PARTS", 60)
-    assert rejected(ContainedCompiler(), entry("a", hosts=20), SIDECAR) == ["ServiceEntry team-a/a"]
+    assert rejected(ContainedCompiler(), entry("a", hosts=20), SIDECAR, lambda *_: None) == ["ServiceEntry team-a/a"]
 
 
 def test_too_large_a_pack(monkeypatch):
@@ -121,6 +121,31 @@ def test_other_proxies_keep_a_rejected_resource(monkeypatch):
     assert "mesh" in text
     assert rejected(compiler, text, GATEWAY)
     assert not rejected(compiler, text, SIDECAR)
+
+
+HIDING = resource("Sidecar", "default", {"egress": [{"hosts": ["./*"]}]}, namespace="istio-system")
+
+
+@pytest.mark.parametrize("correction", ["", entry("s", hosts=20) + HIDING], ids=["undone", "hidden"])
+def test_a_correction_in_another_namespace_ends_a_rejection(monkeypatch, correction):
+    monkeypatch.setattr(usage, "LIMITS", usage.UsageLimits(100))
+    wildcard, compiler = routes("*.a.test", 20).replace("team-a", "team-b"), ContainedCompiler()
+    assert not rejected(compiler, wildcard, SIDECAR)
+    assert rejected(compiler, wildcard + entry("s", hosts=20), SIDECAR) == ["VirtualService team-b/a"]
+    assert not rejected(compiler, wildcard + correction, SIDECAR)
+
+
+@pytest.mark.parametrize(("host", "resolution"), [("a.test", "DNS"), ("*.a.test", "NONE")])
+def test_the_host_of_a_rejected_entry_does_not_pass_through(host, resolution):
+    spec = {"hosts": [host], "ports": [{"number": 80, "name": "a", "protocol": "HTTP"}], "resolution": resolution}
+    (declared,) = documents(team_a("ServiceEntry", spec))
+    snapshot = compile_snapshot(Mesh.of([strictest_substitute(declared, as_object(declared))]), SIDECAR)
+    assert [each.endpoints for each in snapshot.endpoints if each.cluster == f"outbound|80||{host}"] == [()]
+
+
+def test_a_sidecar_that_hides_hosts_is_never_dropped():
+    with pytest.raises(ZeroDivisionError):
+        search(documents(HIDING), len)
 
 
 def search(declared, is_failing):
@@ -161,6 +186,7 @@ def test_a_bug_in_cached_results_rejects_nothing():
     [
         ("AuthorizationPolicy", "{rules: [{}]}", "{}"),
         ("AuthorizationPolicy", "{}", "{}"),
+        ("AuthorizationPolicy", "{selector: {matchLabels: {selector: a}}}", "{selector: {matchLabels: {selector: a}}}"),
         ("AuthorizationPolicy", "{action: CUSTOM, provider: {name: a}, rules: [{}]}", "{action: DENY, rules: [{}]}"),
         (
             "PeerAuthentication",

@@ -176,9 +176,13 @@ class OperatorApiHandlers:
         return Response(200, write(OperatorResponse(operator.name, operator.role.word)))
 
     async def _nodes(self, _: Request, __: Operator) -> Response:
+        return Response(200, write(await self.current_nodes()))
+
+    async def current_nodes(self) -> NodesResponse:
+        """As ``nodes_response``, after a short wait for the compiler."""
         with trio.move_on_after(STALE_TIMEOUT):
             await self._context.publisher.catch_up(node.scope for node in self._context.nodes)
-        return Response(200, write(self.nodes_response()))
+        return self.nodes_response()
 
     async def _health(self, request: Request) -> Response:
         caller = request.caller
@@ -300,7 +304,7 @@ def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> Chang
     if context.changer is None:
         return None
     history, settled = context.changer.history, context.changer.deps.settled
-    return ChangeApi(context.changer, RolloutWaiter(history, context.nodes, version_of, context.deviation, settled))
+    return ChangeApi(context.changer, RolloutWaiter(history, context.nodes, version_of, context.publisher, settled))
 
 
 def _token_row(token: Token, now: float) -> TokenRow:
