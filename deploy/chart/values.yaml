@@ -64,7 +64,7 @@ sidecar:
 # istio.io/rev get sidecars: for a cluster in which another mesh uses istio-injection.
 revision: ""
 
-# Whether namespaces and pods with the label istio.io/dataplane-mode=ambient get sidecars, which carry out the policies
+# Whether namespaces and pods with the label istio.io/dataplane-mode=ambient get sidecars, which enforce the policies
 # of waypoints. With a revision, they still need the label istio.io/rev.
 ambientOnSidecars: false
 

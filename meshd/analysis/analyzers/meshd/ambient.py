@@ -75,7 +75,7 @@ def _target_refs_path(document: Document) -> Path:
     return ("spec", "targetRefs" if document.resource.targetRefs else "targetRef")
 
 
-@analyzer("meshd.Waypoints", "sidecars can carry out the policies for waypoints", NOT_SUPPORTED, NOT_ENFORCED, ACCEPTED)
+@analyzer("meshd.Waypoints", "sidecars can enforce the policies for waypoints", NOT_SUPPORTED, NOT_ENFORCED, ACCEPTED)
 def check_waypoint_policies(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds policies for waypoints that sidecars do not carry out."""
     mesh = context.mesh

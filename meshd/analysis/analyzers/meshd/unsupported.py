@@ -75,7 +75,7 @@ _SUPPORTED_KINDS: Final = frozenset(
 
 @analyzer(
     "meshd.Unenforced",
-    "meshd can carry out all configuration that could refuse a request",
+    "meshd can enforce all configuration that could refuse a request",
     NOT_SUPPORTED,
     NOT_ENFORCED,
     ACCEPTED,
