@@ -28,8 +28,6 @@ jobs:
         include:
           - {os: macos-15, python: "3.13"}
     runs-on: ${{ matrix.os }}
-    # lupa has no LuaJIT for macOS, so the tests of Lua fail there. That must not stop a release.
-    continue-on-error: ${{ startsWith(matrix.os, 'macos') }}
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
@@ -38,6 +36,8 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make demo ARGS=--check
       - run: make test
+        # lupa has no LuaJIT for macOS, so the tests of Lua fail there. That must not stop a release.
+        continue-on-error: ${{ startsWith(matrix.os, 'macos') }}
 
   whole:
     if: github.event_name != 'schedule'
