@@ -211,7 +211,14 @@ class ConfigPipeline:
     async def _check_reload(self) -> list[str]:
         """The errors for which a part of the store is not in use."""
         await wait_until(lambda: self.settled or bool(self._source_problem()))
-        return error_lines((*self._merged.findings, *self.supervisor.findings))
+        await self._components.publisher.catch_up(node.scope for node in self._components.nodes)
+        return [*self._store_errors(), *error_lines(self.supervisor.findings)]
+
+    def _store_errors(self) -> list[str]:
+        return error_lines((*self._merged.findings, *self._quarantine.findings, *self._compiler_findings()))
+
+    def _compiler_findings(self) -> tuple[Finding, ...]:
+        return self._components.compiler.findings(node.scope for node in self._components.nodes)
 
     @property
     def documents(self) -> tuple[Document, ...]:
@@ -245,7 +252,7 @@ class ConfigPipeline:
         """The findings about resources, proxies, other trust domains, machines and failed sources."""
         components = self._components
         others = (*self.delayed.findings, *components.domains.findings, *components.node_agents.workloads.findings)
-        rejected = components.compiler.findings(node.scope for node in components.nodes)
+        rejected = self._compiler_findings()
         return (*self._analysis.findings, *rejected, *self._proxy_findings(), *others, *self.supervisor.findings)
 
     def analyzed_findings(self) -> tuple[Finding, ...]:
@@ -298,7 +305,7 @@ class ConfigPipeline:
             source_problem=self._source_problem,
             without_certificate=settings.without_certificate,
             catch_up=trio.lowlevel.checkpoint if self.store.files is None else self.store.files.catch_up,
-            errors=lambda: error_lines(self._merged.findings),
+            errors=self._store_errors,
         )
         return ConfigurationChanger(deps, changes.history)
 

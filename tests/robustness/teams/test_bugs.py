@@ -114,6 +114,8 @@ async def test_a_policy_that_causes_a_bug_fails_closed(tmp_path, autojump_clock,
             await trio.sleep(10)
             assert await statuses(edge, "/", "/a", "/closed") == [200, 403, 403]
             assert f"/a: {BUG} (ZeroDivisionError)" in await errors(control)
+            waited = await control.components.api.operator_handlers.changes._wait(b"{}", None)
+            assert [BUG in each for each in waited.errors] == [True], "`apply --wait` names it"
         assert "/a): Traceback" in expected_bugs()
         control.put(team_b + allowing)
         await trio.sleep(10)
