@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import secrets
 
+import h11
 import pytest
+import trio
 
-from meshd.net.memory import MemoryConnection
+from meshd.errors import ProtocolError
+from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.headers import RequestHead
+from meshd.net.memory import MemoryConnection, memory_pair
 from tests.robustness.chaos.simulation.checks import has_succeeded
+from tests.robustness.chaos.simulation.protocols import Http1Stream
 from tests.robustness.chaos.simulation.runner import repeat_command, simulate
+from tests.robustness.chaos.simulation.scenario import Action
+from tests.support.fakes.connections import begin_request, receive_body
 from tests.support.system.programs import needs_linux
 
 
@@ -57,6 +65,32 @@ def test_new_seeds_on_sockets(part):
 @pytest.mark.parametrize("seed", [3, 26, 73])
 def test_a_seed_fixes_all_events(seed):
     assert simulate(seed).events == simulate(seed).events != []
+
+
+@pytest.mark.parametrize("window", [1, 8, 4096])
+async def test_garbage_that_crosses_the_next_request_fails_it(window, autojump_clock):
+    near, far = memory_pair(window=window)
+    client, server = H1ClientConnection(near), Http1Stream(far, h11.SERVER)
+    request = RequestHead(b"GET", b"/", b"app")
+
+    async def serve():
+        await server.receive_head()
+        await server.send_head({":status": "200"}, "chunks")
+        await server.send(b"ok", end=True)
+        await trio.sleep(1)
+        await server.inject(Action.GARBAGE)
+        far.close()
+
+    with trio.fail_after(2):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(serve)
+            stream = await begin_request(client, request, end=True)
+            await stream.receive_head()
+            await receive_body(stream)
+            stream.finish()
+            stream = await begin_request(client, request, end=True)
+            with pytest.raises(ProtocolError):
+                await stream.receive_head()
 
 
 def test_a_reset_that_looks_like_an_end_is_found(monkeypatch):

@@ -21,6 +21,7 @@ from h2.settings import SettingCodes
 from hyperframe.frame import DataFrame, GoAwayFrame, PingFrame
 
 from meshd.errors import ConnectionLost
+from meshd.net.memory import MemoryConnection
 from tests.robustness.chaos.simulation.networks import PeerSocket
 from tests.robustness.chaos.simulation.scenario import Action
 from tests.robustness.chaos.simulation.tls import PeerTls
@@ -30,6 +31,7 @@ ERRORS = (ConnectionLost, OSError, trio.ClosedResourceError, h11.ProtocolError, 
 """The ways in which a peer sees a failure."""
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEADER_SIZE = 9
+GARBAGE = b"\0garbage\r\n\r\n"
 
 
 async def break_connection(connection, action: Action) -> None:
@@ -143,9 +145,13 @@ class Http1Stream:
             return
         # In any other body, these bytes would be data.
         is_framed = self._is_chunked or self._h11.our_state is h11.SEND_RESPONSE
+        has_ended = self._h11.our_state is h11.DONE
         self._h11.send_failed()
         if action in {Action.GARBAGE, Action.WRONG_LENGTH} and is_framed:
-            await self.connection.send(b"\0garbage\r\n\r\n")
+            if has_ended and isinstance(self.connection, MemoryConnection):
+                # The proxy may be sending its next request, which nobody reads. An empty socket buffer takes these bytes.
+                self.connection.wire.window = max(self.connection.wire.window, len(GARBAGE))
+            await self.connection.send(GARBAGE)
         else:
             await break_connection(self.connection, action)
 
