@@ -31,6 +31,7 @@ SPARE_OBJECTS = 60
 """Connections, timers and results of the compiler are at different points of their lives in two counts."""
 SPARE_BLOCKS = 1000
 LIMITS = (
+    "meshd.control.ca.issuer.MAX_RECORDED_USES",
     "meshd.control.store.changes.MAX_CHANGES",
     "meshd.net.timers.MAX_RECENT_TIMERS",
     "meshd.net.timers.SWEEP_THRESHOLD",
