@@ -24,6 +24,7 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, r
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.formats import escape_format
 from meshd.envoy.routes.hosts import IDEMPOTENT
+from meshd.envoy.tls import HTTP_FILTER_STATE, tunnel_filter
 from meshd.envoy.tracing import tracing
 from meshd.envoy.unsupported import check_manager
 from meshd.envoy.values import (
@@ -205,8 +206,7 @@ def private_connections() -> Json:
         {"single_predicate": {"input": _header_input(name), "value_match": credentials}}
         for name in ("authorization", "proxy-authorization")
     ]
-    kind = "envoy.extensions.filters.http.set_filter_state.v3.Config"
-    state = extension("meshd.login", kind, on_request_headers=[entry])
+    state = extension("meshd.login", HTTP_FILTER_STATE, on_request_headers=[entry])
     return _with_skip_matcher({"not_matcher": {"or_matcher": {"predicate": logins}}}, state)
 
 
@@ -247,7 +247,8 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     """The last filter of a chain for HTTP."""
     check_manager(manager, context.omit)
     tables = _tables(manager, context)
-    upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.limits.connect else [])]
+    opens_tunnels = manager.route_by_port and context.limits.connect
+    upgrades = [*manager.upgrades, *(["CONNECT"] if opens_tunnels else [])]
     outbound = chain.direction is Direction.OUTBOUND
     settings: Json = {
         "stat_prefix": chain.name,
@@ -259,6 +260,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),
+            *([tunnel_filter()] if opens_tunnels else []),
             *([add_websocket_key()] if chain.direction is Direction.GATEWAY and "websocket" in upgrades else []),
             *([report_failures()] if chain.direction is Direction.INBOUND else []),
             retry_after_reset(),

@@ -25,7 +25,7 @@ from meshd.envoy.http import FilterChainContext, http_manager
 from meshd.envoy.routes.tables import routing
 from meshd.envoy.sans import revoked_certificate_filters
 from meshd.envoy.stats import COUNTER
-from meshd.envoy.tls import downstream_socket, opaque_alpn
+from meshd.envoy.tls import downstream_socket, has_mesh_tls, opaque_alpn
 from meshd.envoy.unsupported import check_listener
 from meshd.envoy.values import MAX_PORT, Json, any_match, duration, extension, non_empty
 from meshd.errors import ConfigError
@@ -40,7 +40,7 @@ from meshd.protocol.snapshot.chains import (
     server_first_ports,
     service_listeners_by_address,
 )
-from meshd.protocol.snapshot.cluster import Cluster, Discovery, TlsMode
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.filters import Authorization, FilterSpec
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
@@ -200,7 +200,6 @@ def _reject_duplicates(listener: Listener, matched: Iterable[MatchedFilterChain]
 
 
 KIND: Final = "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
-MESH_TLS: Final = frozenset((TlsMode.ISTIO_MUTUAL, TlsMode.AUTO))
 MAX_CONNECT_ATTEMPTS: Final = 3
 """Maximum number of endpoints that are tried for one client's connection, as in ``proxy/downstream/attempts.py``."""
 
@@ -235,7 +234,7 @@ def tcp_filters(
     names = [name for name, _ in tcp.clusters]
     destinations = [context.clusters[name] for name in names if name in context.clusters]
     filters = [*connection_filters(names, {each.name: each.port for each in destinations}, context.caches)]
-    if any(each.tls is not None and each.tls.mode in MESH_TLS for each in destinations):
+    if any(map(has_mesh_tls, destinations)):
         filters.append(opaque_alpn())
     return [*filters, extension("envoy.filters.network.tcp_proxy", KIND, **settings)]
 

@@ -35,9 +35,9 @@ from meshd.envoy.sans import (
     subject_alt_name_matchers,
     trust_domain_matchers,
 )
-from meshd.envoy.values import Json, extension, non_empty
+from meshd.envoy.values import Json, extension, non_empty, typed
 from meshd.errors import ConfigError, IdentityError
-from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
 from meshd.protocol.snapshot.names import TCP_OFFER
@@ -265,6 +265,13 @@ def _file(path: str) -> Json:
 
 CONTEXTS: Final = "envoy.extensions.transport_sockets.tls.v3"
 SOCKET: Final = "envoy.transport_sockets.tls"
+HTTP_FILTER_STATE: Final = "envoy.extensions.filters.http.set_filter_state.v3.Config"
+TUNNEL_FILTER: Final = "meshd.tunnel"
+
+
+def has_mesh_tls(cluster: Cluster) -> bool:
+    """Whether the TLS connections of a cluster use the mesh's mutual TLS."""
+    return cluster.tls is not None and cluster.tls.mode in {TlsMode.ISTIO_MUTUAL, TlsMode.AUTO}
 
 
 def opaque_alpn() -> Json:
@@ -273,13 +280,29 @@ def opaque_alpn() -> Json:
     For requests, a cluster offers their protocol with ALPN. For opaque bytes over the mesh's mutual TLS, the ALPN
     says that they are not HTTP. Servers with protocol detection use it.
     """
-    entry = {
+    kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
+    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[_tcp_offer()])
+
+
+def tunnel_filter() -> Json:
+    """The HTTP filter that applies ``tunnel_alpn``. It does nothing for other routes."""
+    return extension(TUNNEL_FILTER, HTTP_FILTER_STATE)
+
+
+def tunnel_alpn() -> Json:
+    """``opaque_alpn`` for a CONNECT route, or for one of its weighted clusters.
+
+    With the cluster's own offer, the server would trust headers in the tunnel that no proxy has checked.
+    """
+    return {"typed_per_filter_config": {TUNNEL_FILTER: typed(HTTP_FILTER_STATE, on_request_headers=[_tcp_offer()])}}
+
+
+def _tcp_offer() -> Json:
+    return {
         "object_key": "envoy.network.application_protocols",
         "format_string": {"text_format_source": {"inline_string": ",".join(TCP_OFFER)}},
         "shared_with_upstream": "ONCE",
     }
-    kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
-    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[entry])
 
 
 def downstream_socket(

@@ -11,6 +11,7 @@ from typing import Final
 
 from meshd.envoy.filters.chain import PER_ROUTE_FILTERS
 from meshd.envoy.filters.ext_authz import ROUTE_AUTHORIZER, ROUTE_EDITS
+from meshd.envoy.tls import TUNNEL_FILTER
 from meshd.envoy.values import Json
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, TCP_PROXY
 from meshd.protocol.snapshot.filters import Cors, Fault
@@ -89,9 +90,9 @@ def remove_anchors(filters: list[Json]) -> None:
     """Remove the placeholders, and move the router to the end, because Envoy accepts no filter after it.
 
     The filter for retries moves directly before the router, so that no other one sees its header. The filter for logins
-    and that for WebSockets move there too, because another one may add credentials or a key. So does the
-    authorizer of routes, because another filter may change the route.
+    and that for WebSockets move there too, because another one may add credentials or a key. So do the
+    authorizer of routes and the filter for tunnels, because another filter may change the route.
     """
-    last = {ROUTE_EDITS: 1, ROUTE_AUTHORIZER: 2, _WEBSOCKET: 3, _LOGIN: 4, _RETRY: 5, ROUTER: 6}
+    last = {ROUTE_EDITS: 1, ROUTE_AUTHORIZER: 2, _WEBSOCKET: 3, _LOGIN: 4, TUNNEL_FILTER: 5, _RETRY: 6, ROUTER: 7}
     kept = (each for each in filters if not is_placeholder(each))
     filters[:] = sorted(kept, key=lambda each: last.get(str(each.get("name")), 0))

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import attrs
@@ -44,6 +44,7 @@ from meshd.envoy.routes.hosts import (
     without_domains,
 )
 from meshd.envoy.routes.servers import ServerNames
+from meshd.envoy.tls import has_mesh_tls, tunnel_alpn
 from meshd.envoy.values import Json, ReportOmission, duration, non_empty
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, select_chain
@@ -123,15 +124,16 @@ def _short_names(host: str, namespace: str) -> Iterator[str]:
             yield name
 
 
-def connect_route(tcp: TcpProxy) -> Json:
+def connect_route(tcp: TcpProxy, mesh_clusters: Container[str]) -> Json:
     """The route of a virtual host for CONNECT requests to its hosts."""
-    clusters = [{"name": name, "weight": weight} for name, weight in tcp.clusters]
-    destination = (
-        {"cluster": clusters[0]["name"]} if len(clusters) == 1 else {"weighted_clusters": {"clusters": clusters}}
-    )
+    alpn = {name: tunnel_alpn() for name, _ in tcp.clusters if name in mesh_clusters}
+    clusters = [{"name": name, "weight": weight, **alpn.get(name, {})} for name, weight in tcp.clusters]
+    only = tcp.clusters[0][0] if len(clusters) == 1 else ""
+    destination = {"cluster": only} if only else {"weighted_clusters": {"clusters": clusters}}
     return {
         "name": "connect",
         "match": {"connect_matcher": {}},
+        **alpn.get(only, {}),
         "route": {
             **destination,
             "timeout": "0s",
@@ -184,6 +186,7 @@ def explicit_proxy(
     *,
     hashing: Mapping[str, Hashing] = NO_HASHING,
     listeners: Sequence[Listener] = (),
+    mesh_clusters: Container[str] = (),
     namespace: str = "",
 ) -> Json:
     """One ``RouteConfiguration`` for a listener with ``route_by_port``, named ``by port``.
@@ -194,6 +197,7 @@ def explicit_proxy(
         omit: Called with each feature that is left out.
         hashing: The hash settings of the snapshot's clusters, by their names.
         listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT).
+        mesh_clusters: The names of the clusters with the mesh's mutual TLS.
         namespace: The namespace of the proxy, whose services also have short names.
 
     Raises:
@@ -220,7 +224,7 @@ def explicit_proxy(
         if first
         else other_ports.default
     )
-    return configuration(NAME, _virtual_hosts(hosts, targets, RouteContext(omit, hashing)))
+    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, RouteContext(omit, hashing)))
 
 
 def _host_finder(by_domain: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -246,7 +250,9 @@ def _without_port(domain: str, numbered: Mapping[int, _Table], default: _Table) 
     return default.find(domain) or default.default
 
 
-def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: RouteContext) -> list[Json]:
+def _virtual_hosts(
+    hosts: Mapping[str, VirtualHost], targets: Tunnels, mesh_clusters: Container[str], context: RouteContext
+) -> list[Json]:
     """Each virtual host with all its domains. The tables share the one for unknown hosts."""
     domains: dict[tuple[VirtualHost, TcpProxy | None], list[str]] = {}
     tunnel_to = _host_finder(targets)
@@ -260,7 +266,7 @@ def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: 
         port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
         result: Json = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
         if tunnel is not None:
-            result["routes"].insert(0, connect_route(tunnel))
+            result["routes"].insert(0, connect_route(tunnel, mesh_clusters))
         by_name[name] = result
     return list(by_name.values())
 
@@ -367,6 +373,7 @@ class Routing:
                 context.omit,
                 hashing=hashing,
                 listeners=listeners,
+                mesh_clusters={name for name, each in context.clusters.items() if has_mesh_tls(each)},
                 namespace=context.node.namespace,
             )
             by_name_clusters = {

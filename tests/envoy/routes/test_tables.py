@@ -10,14 +10,15 @@ from typing import Any
 import attrs
 import pytest
 
+from meshd.envoy.context import EnvoySockets, TranslationContext
 from meshd.envoy.filters.chain import session_filters
 from meshd.envoy.routes.actions import hash_policy, split_header_operations
-from meshd.envoy.routes.tables import explicit_proxy, route_configuration, single_virtual_host_configuration
+from meshd.envoy.routes.tables import Routing, explicit_proxy, route_configuration, single_virtual_host_configuration
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.cluster import HashCookie, Hashing
+from meshd.protocol.snapshot.cluster import Cluster, HashCookie, Hashing, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.legacy import with_service_listeners
-from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, HeaderMatch, HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import (
@@ -102,6 +103,23 @@ def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
     }
     for name, cluster in names.items():
         assert found[f"{name}:3306"]["cluster"] == found[f"{name}.shop:3306"]["cluster"] == cluster
+
+
+@pytest.mark.parametrize("others", [(), (("plain", 1),)], ids=["alone", "weighted"])
+@pytest.mark.parametrize("mode", TlsMode)
+def test_a_tunnel_offers_tcp_only_with_the_tls_of_the_mesh(mode, others) -> None:
+    chain = FilterChain("tcp", tcp=TcpProxy((("c", 1), *others)))
+    context = TranslationContext(
+        EnvoySockets("/run"),
+        fail_if_omitted,
+        listeners=(Listener("0.0.0.0_3306", 3306, Direction.OUTBOUND, (chain,), bound=False),),
+        clusters={"c": Cluster("c", tls=UpstreamTls(mode)), "plain": Cluster("plain")},
+    )
+    made = Routing("proxy", HttpManager("http_proxy", route_by_port=True)).make(context)
+    (tunnel,) = (each for host in made["virtual_hosts"] for each in host["routes"])
+    destination = tunnel["route"]["weighted_clusters"]["clusters"][0] if others else tunnel
+    offers = [str(each).count("istio-peer-exchange,istio") for each in (destination, made)]
+    assert offers == ([1, 1] if mode in {TlsMode.ISTIO_MUTUAL, TlsMode.AUTO} else [0, 0])
 
 
 def test_who_waits_for_how_long() -> None:
