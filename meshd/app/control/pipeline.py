@@ -306,6 +306,7 @@ class ConfigPipeline:
             without_certificate=settings.without_certificate,
             catch_up=trio.lowlevel.checkpoint if self.store.files is None else self.store.files.catch_up,
             errors=self._store_errors,
+            definitions=lambda: self._merger.in_force(self.store.source.name),
         )
         return ConfigurationChanger(deps, changes.history)
 

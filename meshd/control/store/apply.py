@@ -143,6 +143,8 @@ class ChangeDependencies:
     """Returns the errors for which a part of the store is not in force."""
     rescan: Callable[[], None] = lambda: None
     """Starts reading the whole store, and not only the written texts."""
+    definitions: Callable[[], tuple[Document, ...]] = tuple
+    """Returns the valid or last valid resources of all texts, including those that another text overrides."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -351,24 +353,29 @@ class ConfigurationChanger:
         registered = {each.key: each for each in documents if each.marks is None}
         content = self.deps.content()
         entries = [each for each in content.entries if each.key is not None and (whole or each.key.name in names)]
-        # A file that cannot be read has no digest.
-        in_force = grouped(
-            (name, each)
-            for each in documents
-            if not each.derived
-            and ((name := self.deps.name_of(each.origin.file)) in content.digests or name != each.origin.file)
-        )
+        definitions = [each for each in self.deps.definitions() if whole or each.name in names]
+
+        def by_text(some: Iterable[Document]) -> Mapping[str, Sequence[Document]]:
+            # A file that cannot be read has no digest.
+            return grouped(
+                (name, each)
+                for each in some
+                if not each.derived
+                and ((name := self.deps.name_of(each.origin.file)) in content.digests or name != each.origin.file)
+            )
+
         changes = self.history.recorded.changes
         deleted = {name for change in changes for action, name in change.objects if action == Action.DELETED}
         # A change lists only its first resources, but all its texts.
         removed = {name for change in changes for name, (_, after) in change.texts.items() if not after}
         return StoreView(
-            StoreContent(entries, content.digests),
+            attrs.evolve(content, entries=entries),
             place_of,
             self.deps.name_of,
             store.read_text,
             loader=Loader(without_certificate=self.deps.without_certificate, on_bug=report_resource_bug),
-            in_force=in_force,
+            in_force=by_text(documents),
+            last_valid=by_text((*definitions, *documents)),
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
             was_deleted=lambda key: str(key) in deleted or place_of(key) in removed,
         )

@@ -42,6 +42,8 @@ MAX_FILE_SIZE: Final = 64 * 1024 * 1024
 """The largest file that is read. The limit of the store itself is much lower."""
 MAX_JOURNAL_SIZE: Final = 4 * MAX_FILE_SIZE
 """One change can have 100,000 files, each with three paths."""
+MAX_LINK_DEPTH: Final = 40
+"""Linux follows no longer chain of links."""
 
 
 @attrs.frozen
@@ -128,7 +130,7 @@ class WritableDirectory:
             for file, (name, text) in {self._file_of(*each): each for each in texts.items()}.items():
                 moves.append(_stage(file, text, expected.get(name, "")))
             # The content of a link must be compared before its target changes.
-            moves.sort(key=lambda move: not Path(move.file).is_symlink())
+            moves.sort(key=lambda move: -_link_depth(Path(move.file)))
             self._write_journal(moves)
             for move in moves:
                 _apply_move(move)
@@ -219,6 +221,14 @@ class _DirectoryReader:
     def read(self) -> SourceSet:
         with self.unchanging():
             return self.store.read()
+
+
+def _link_depth(file: Path) -> int:
+    """Return the number of links between a name and its file."""
+    depth = 0
+    while depth < MAX_LINK_DEPTH and file.is_symlink():
+        file, depth = file.parent / file.readlink(), depth + 1
+    return depth
 
 
 def _stage(file: Path, text: bytes | None, before: str) -> Move:

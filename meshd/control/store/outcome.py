@@ -28,10 +28,10 @@ def outcome_of(plan: Plan, present: StoreView) -> dict[Key, Document | None]:
     entries += (entry for name, text in plan.texts.items() for entry in present.entries_of(name, text))
     previous = {
         (each.key, name): Entry(each.key, each, rank=OPERATOR_RANK, file=name)
-        for name, documents in present.in_force.items()
+        for name, documents in present.last_valid.items()
         for each in documents
     }
-    untouched = (name for name in present.in_force if name not in plan.texts)
+    untouched = (name for name in present.last_valid if name not in plan.texts)
     sources = SourceSet("", entries, uncertain=(*untouched, *uncertain_files(entries)))
     for entry in sorted(apply_source_set(previous, sources).good.values(), key=entry_precedence):
         if entry.key in outcome:

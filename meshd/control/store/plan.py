@@ -13,8 +13,10 @@ copies would have no effect. Instead, the error message names the place to edit.
 from __future__ import annotations
 
 import hashlib
+import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from enum import StrEnum
 from functools import cached_property
 from typing import Final, NamedTuple, Protocol
@@ -49,6 +51,8 @@ class StoreContent:
     entries: Sequence[Entry] = ()
     digests: Mapping[str, str] = attrs.field(factory=dict)
     """The digest of every text by its name."""
+    dangling: Sequence[str] = ()
+    """The names of the links without a target."""
 
     def places(self, key: Key) -> tuple[Entry, ...]:
         """Return where a resource is defined, valid or not."""
@@ -78,7 +82,8 @@ class RecordingMemory:
             {self.name_of(file): None if text is None else text[0] for file, text in changed.items()}
         )
         self.keep_texts(digests, dict(filter(None, changed.values())))
-        self.content = StoreContent(sources.entries, digests)
+        missing = (file for file in sources.uncertain if file not in texts and not os.path.exists(file))  # noqa: PTH110
+        self.content = StoreContent(sources.entries, digests, tuple(map(self.name_of, missing)))
         return self.memory.keep(sources, texts, loader)
 
     def save(self) -> bool:
@@ -215,6 +220,8 @@ class StoreView:
     """Whether a resource that does not exist may have been deleted here, and did not only exist in another mesh."""
     in_force: Mapping[str, Sequence[Document]] = attrs.field(factory=dict)
     """The resources in force by the name of their text, which may have a mistake now."""
+    last_valid: Mapping[str, Sequence[Document]] = attrs.field(factory=dict)
+    """The same, with the overridden definitions. They take effect when the overriding one is removed."""
     expected: dict[str, str] = attrs.field(factory=dict, init=False)
     _texts: dict[str, bytes | None] = attrs.field(factory=dict, init=False)
     _parsed: dict[tuple[str, bytes], _Parsed] = attrs.field(factory=dict, init=False)
@@ -238,6 +245,20 @@ class StoreView:
             self._texts[name] = self.read(name)
             self.expected[name] = digest_of(self._texts[name])
         return self._texts[name]
+
+    def expected_for(self, changed: Iterable[str]) -> dict[str, str]:
+        """Return the digests that a change of these texts depends on.
+
+        They include each file that may be a link to one of them, so that the store refuses to change it unplanned.
+        Such a file has the same content, or is missing, too.
+        """
+        digests = {digest_of(self.text(name)) for name in changed}
+        names = [name for name, digest in self.content.digests.items() if digest in digests] if any(digests) else []
+        for name in (*names, *self.content.dangling):
+            with suppress(OSError):
+                if name not in self.expected and (digest := digest_of(self.read(name))) in digests:
+                    self.expected[name] = digest
+        return dict(self.expected)
 
     def objects(self, name: str) -> tuple[WrittenResource, ...]:
         """Return the resources in a text."""
@@ -432,14 +453,14 @@ def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
         else:
             name = in_force.get(key, old.origin.file if old else "")
             steps.append(Step(key, Action.DELETED if name in changed else Action.UNCHANGED, name, old))
-    return Plan(tuple(steps), changed, dict(present.expected))
+    return Plan(tuple(steps), changed, present.expected_for(changed))
 
 
 def _must_restore(name: str, text: bytes | None, present: StoreView) -> bool:
     before, after = (
         {each.key: each.stamp for each in present.parse(name, one)[0]} for one in (present.text(name), text)
     )
-    keeps_last_valid = any(each.key not in after for each in present.in_force.get(name, ()))
+    keeps_last_valid = any(each.key not in after for each in present.last_valid.get(name, ()))
     return before != after or (keeps_last_valid and (text is None or text != present.text(name)))
 
 
@@ -458,7 +479,7 @@ def _build_plan(steps: Iterable[Step], present: StoreView) -> Plan:
             reason = f"{step.name} has a part that is no resource, and that would be lost: correct or remove it first"
             raise ChangeNotPossible("by_hand", [reason])
         texts[step.name] = _verified_text(step.after, step.name, present) if step.after else None
-    return Plan(done, texts, dict(present.expected))
+    return Plan(done, texts, present.expected_for(texts))
 
 
 def _verified_text(written: WrittenResource, name: str, present: StoreView) -> bytes:

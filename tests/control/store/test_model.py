@@ -494,3 +494,43 @@ def test_a_rollback_reports_the_end_of_a_last_valid_version(store):
     store.append(1, "  a: [")
     store.rollback(1)
     assert store.model == {"a": "x"}
+
+
+def test_a_rollback_removes_a_dangling_link_whose_last_valid_version_is_overridden(store):
+    store.edit("a.yaml", {"a": "x"})
+    store.link({}, "inside")
+    store.edit("a.yaml", {"a": "y"})
+    store.rename(0, "z.yaml")
+    store.rollback(0)
+    assert store.model == {}
+
+
+def test_a_deletion_fails_if_an_overridden_last_valid_version_would_return(store):
+    store.apply({"a": "x"})
+    store.edit("a.yaml", {"a": "y"})
+    store.append(0, "  a: [")
+    store.delete({"a"})
+    assert store.model == {"a": "x"}
+
+
+def test_a_rollback_removes_a_chain_of_links(store):
+    store.path("b.yaml").symlink_to("a.yaml")
+    store.path("c.yaml").symlink_to("b.yaml")
+    store.edit("a.yaml", {"a": "x"})
+    store.rollback(0, failure=0)
+    assert store.model == store.files() == {}
+
+
+def test_a_write_fails_if_it_would_replace_the_last_valid_version_of_a_dangling_link(store):
+    store.edit("applied/shop/ServiceEntry-a.yaml", {"b": "x"})
+    store.link({}, "inside")
+    store.rename(0, "off.txt")
+    store.apply({"a": "x"})
+    assert store.model == {"b": "x"}
+
+
+def test_a_write_fails_if_it_would_also_change_a_link(store):
+    store.edit("applied/shop/ServiceEntry-a.yaml", {})
+    store.link({}, "inside")
+    store.apply({"a": "x"})
+    assert store.model == {}
