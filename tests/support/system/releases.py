@@ -24,6 +24,8 @@ BUILD = {
     "image": ("-m", "tools.release", "--quick"),
 }
 """Arguments of Python for each artefact. Compiled modules take minutes, and only the image needs them."""
+COMPILED_DEB = {"156a8cc04": (*BUILD["image"], "--pythons", "{}.{}".format(*sys.version_info))}
+"""The arguments for releases that build no package without compiled modules."""
 
 
 def released(commit: str, cache: Path) -> str:
@@ -53,7 +55,8 @@ def built(commit: str, artefact: str) -> Path:
             source = Path(clone, "source")
             output_of(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, source])
             output_of(["git", "checkout", "--quiet", commit], cwd=source)
-            output_of([sys.executable, "-B", *BUILD[artefact], "--only", artefact, "--output", target], cwd=source)
+            arguments = COMPILED_DEB.get(commit, BUILD["deb"]) if artefact == "deb" else BUILD[artefact]
+            output_of([sys.executable, "-B", *arguments, "--only", artefact, "--output", target], cwd=source)
     return target
 
 
