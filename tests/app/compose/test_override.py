@@ -62,6 +62,8 @@ def test_the_agent_accepts_the_labels_and_keeps_the_services_apart():
     assert workloads["dns"].excluded_inbound == (9000,)
     assert workloads["dns"].udp_inbound == (range(53, 55), range(67, 68))
     assert values_of(PERMISSIVE_PORTS, SERVICES) == {"dns": "53,80"}
+    assert "stays open until the agent runs" in override.text
+    assert "9000: the project already has it" in override.text
     assert "hunter2" not in repr(override)
 
 
@@ -93,6 +95,7 @@ def test_an_update_changes_only_the_changed_services():
         ({"network_mode": "host", "ports": [80]}, "the network of the machine"),
         ({"network_mode": "none"}, "no network"),
         ({"network_mode": "container:other"}, "outside this project"),
+        ({"network_mode": "container:other", "depends_on": ["b"]}, "outside this project"),
         ({"network_mode": "service:a"}, "outside this project"),
         ({"labels": {INJECT: False}}, "says so"),
         ({"provider": {"type": "model"}}, "no container"),
@@ -118,11 +121,13 @@ def test_a_service_that_cannot_have_a_sidecar_stays_outside_with_a_reason(servic
     "service",
     [
         {"devices": ["/dev/net/tun"], "labels": {INJECT: "true"}},
+        {"ports": ["15001/udp", 15091]},
+        {"ports": [15002], "labels": {INJECT: "true"}},
         {"image": "example/dhcp", "cap_add": ["NET_ADMIN"]},
         {"image": "example/vpn-console", "sysctls": {"net.ipv4.ip_forward": 0}},
     ],
 )
-def test_a_service_that_only_resembles_a_vpn_gets_the_label(service):
+def test_a_service_that_only_resembles_an_unsupported_one_gets_the_label(service):
     assert values_of(INJECT, {"a": service}) == {"a": "true"}
 
 
@@ -134,12 +139,14 @@ def test_the_owner_of_a_shared_network_gets_the_exceptions():
     }
     assert values_of(INJECT, services) == {"c": "true"}
     assert values_of(EXCLUDED_OUTBOUND, services) == {"c": "123/udp"}
+    assert "# a uses the network of c" in override_of(services).text
     assert override_of(services).warnings == ()
 
 
 def test_too_many_published_ports_stay_closed():
     services = {"a": {"ports": [f"1-{MAX_PERMISSIVE_PORTS}"]}, "b": {"ports": [f"1-{MAX_PERMISSIVE_PORTS}", 8080]}}
     assert values_of(PERMISSIVE_PORTS, services) == {"a": f"1-{MAX_PERMISSIVE_PORTS}"}
+    assert "# It publishes more" in override_of(services).text
     (warning,) = override_of(services).warnings
     assert re.match("b publishes more .* PeerAuthentication", warning)
 
@@ -149,6 +156,7 @@ def test_too_many_published_ports_stay_closed():
     [
         (None, ""),
         ({"internal": True, "driver": "bridge", "driver_opts": {ICC_OPTION: "true"}}, ""),
+        ({"labels": CLOSED["labels"]}, ""),
         (CLOSED, ""),
         ({"external": {"name": "old"}}, "it is external"),
         ({"driver": "macvlan"}, "only a bridge"),
@@ -191,3 +199,18 @@ def test_names_stay_text(name):
 def test_an_invalid_label_is_not_repeated():
     with pytest.raises(ConfigError, match=f"services.a.labels.{PERMISSIVE_PORTS}: expected ports"):
         override_of({"a": {"ports": [80], "labels": {PERMISSIVE_PORTS: '$A"'}}})
+
+
+def test_published_udp_opens_no_tcp_port():
+    services = {"a": {"ports": ["1000-2000/udp", 80]}}
+    assert [values_of(each, services)["a"] for each in (PERMISSIVE_PORTS, EXCLUDED_INBOUND)] == ["80", "1000-2000/udp"]
+
+
+def test_a_star_excludes_no_port():
+    with pytest.raises(ConfigError, match="expected ports"):
+        override_of({"a": {"expose": ["9/udp"], "labels": {EXCLUDED_INBOUND: "*"}}})
+
+
+def test_only_a_service_without_a_usable_name_gets_another_identity():
+    services = {"a-b": {}, "a_b": {}, "a.b": {"labels": {SERVICE: "own"}}, "c_d": {}, "_": {}}
+    assert {name: each[:-8] for name, each in values_of(SERVICE, services).items()} == {"a_b": "a-b-", "_": "service-"}

@@ -17,9 +17,16 @@ FIXED = {"networks": {"default": {"ipv4_address": "10.0.0.2"}}}
         ({"environment": {"URL": "postgresql+asyncpg://a:b@db/x"}, "depends_on": ["db"]}, {}, "5432"),
         ({"environment": {"DB_HOST": "db", "DB_PORT": 7}}, {"expose": [8]}, "7"),
         ({"command": "run --server db:9"}, {"ports": ["1:80"]}, "9,80"),
-        ({"depends_on": ["db"]}, {"expose": [8]}, "8"),
+        ({"depends_on": ["db"]}, {"expose": [8, "9/udp"]}, "8"),
         ({"depends_on": ["db"]}, {"expose": ["1-200"]}, "*"),
         ({"links": ["db:other"]}, {}, "*"),
+        ({"environment": {"DB_HOST": "db"}}, {"expose": [8]}, "8"),
+        ({"environment": {"STATSD_HOST": "db", "URL": "http://db"}}, {}, "80"),
+        ({"environment": {"DB_USER": "db", "DB_PORT": 7}}, {}, None),
+        ({"environment": {"DB_URL": "http://db", "DB_PORT": 7}}, {}, "80"),
+        ({"depends_on": ["db"]}, VPN, None),
+        ({"command": "--listen http://:80"}, {}, None),
+        ({"depends_on": ["db"]}, {"network_mode": "bridge"}, None),
         ({"environment": {"USER": "db"}}, {}, None),
         ({"environment": {"STATSD_HOST": "db"}, "depends_on": ["db"]}, {}, None),
         ({"depends_on": ["db"]}, {"networks": ["back"]}, None),
@@ -33,6 +40,8 @@ def test_only_the_called_ports_are_opened_with_a_warning(caller, db, ports):
     assert values_of(PERMISSIVE_PORTS, services) == ({"db": ports} if ports else {})
     override = override_of(services)
     assert any(each.startswith("db accepts callers without") for each in override.warnings) == bool(ports)
+    assert any("at all ports" in each for each in override.warnings) == (ports == "*")
+    assert ("name it in `expose`" in override.text) == (ports == "*" and not db)
     assert override_of(services | {"db": db | {"labels": {PERMISSIVE_PORTS: ports or ""}}}) == override
 
 

@@ -2,12 +2,14 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.app.compose.project import read_project
+from meshd.app.compose.udp import find_flows
 from meshd.capture.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND
 from tests.app.compose.projects import values_of
 
 OTHERS = {
     "plain": {"container_name": "Plain.Box", "networks": {"default": {"aliases": ["x"], "ipv4_address": "10.0.0.9"}}},
-    "exposes": {"expose": ["7000-7001/udp", 80]},
+    "exposes": {"expose": ["7000-7001/udp", 80], "networks": {"default": {"ipv6_address": "fd00::9"}}},
     "publishes": {"ports": ["443:443", "443:443/udp"]},
 }
 DECLARED = {"exposes": "7000-7001/udp", "publishes": "443/udp"}
@@ -33,6 +35,10 @@ DECLARED = {"exposes": "7000-7001/udp", "publishes": "443/udp"}
         ({"environment": {"A_URL": "https://publishes:443", "B": "exposes:80", "USER": "publishes"}}, None, {}),
         ({"environment": {"STATSD_PREFIX": "my.app", "NTP_SERVER": "none", "STATSD_HOST": "127.0.0.1"}}, None, {}),
         ({"environment": {"JAEGER_ENDPOINT": "http://plain:14268/api", "DATA": "/var/exposes"}}, None, {}),
+        ({"environment": {"STATSD_HOST": "app"}}, None, {}),
+        ({"command": "send publishes:443"}, "443/udp", {}),
+        ({"dns": ["FD00::9"]}, None, {"exposes": "53/udp,7000-7001/udp"}),
+        ({"command": "statsd://plain:9 udp://a.example.com"}, "9/udp", {"plain": "9/udp"}),
         ({"environment": {"UDP_HOST": "plain", "LOG": "udp://plain:99999"}}, None, {}),
     ],
 )
@@ -40,3 +46,8 @@ def test_the_settings_of_a_sender_open_both_sides(settings, outbound, inbound):
     services = {"app": settings, **OTHERS}
     assert values_of(EXCLUDED_OUTBOUND, services) == ({"app": outbound} if outbound else {})
     assert values_of(EXCLUDED_INBOUND, services) == DECLARED | inbound
+
+
+def test_the_own_name_is_no_flow():
+    project = read_project(b"services: {app: {expose: [9/udp], environment: {HOST: app}}}")
+    assert not list(find_flows(project))

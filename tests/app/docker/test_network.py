@@ -11,7 +11,15 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.docker.network import NEW_PORT_TIMEOUT, PEER_TIMEOUT, ContainerNetwork, PeerIndex, tunnel_destination
+from meshd.app.docker.names import has_destination, registered_address
+from meshd.app.docker.network import (
+    LAST_RESPONSE_TIMEOUT,
+    NEW_PORT_TIMEOUT,
+    PEER_TIMEOUT,
+    ContainerNetwork,
+    PeerIndex,
+    tunnel_destination,
+)
 from meshd.capture.docker.messages import INBOUND_PORT, OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -26,6 +34,7 @@ from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from meshd.proxy.upstream.instances import DirectAddress
 from tests.support.builders.documents import documents
+from tests.support.builders.packed import Sender
 from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import IdentityHolder, issue, openssl_hello, proxy_tls
 from tests.support.mesh.engine import EPOCH, RunningProxy
@@ -113,6 +122,18 @@ kind: VirtualService
 metadata: {name: web}
 spec: {hosts: [web], KIND: [{route: [{destination: {host: web, subset: first}}]}]}
 """
+SPLIT = ROUTES.replace("subset: first}}", "subset: first}, weight: 50}, {destination: {host: web}, weight: 50}")
+OTHER_SERVICE = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: api}
+spec: {hosts: [api.test], ports: [{number: 80, name: http, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 10.0.0.9}]}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: api}
+spec: {hosts: [api.test], http: [{route: [{destination: {host: api.test}}]}]}
+"""
 
 
 def web_peer(host, **changes):
@@ -127,7 +148,7 @@ class Caller:
     harness: RunningProxy
     network: ContainerNetwork
 
-    def register(self, hosts=(FIRST, SECOND), unhealthy=(), text="", protocol=""):
+    def register(self, hosts=(FIRST, SECOND), unhealthy=(), text="", protocol="", build=compile_snapshot):
         def workload(host):
             labels, ports = (("version", f"v{host[-2:]}"),), (ContainerPort(80, protocol),)
             healthy = host not in unhealthy
@@ -135,7 +156,7 @@ class Caller:
             return workloads.Workload("default", "web", host, registration)
 
         mesh = Mesh.of((*workloads.documents(map(workload, hosts)), *documents(text)))
-        self.harness.apply(compile_snapshot(mesh, ProxyAttributes()))
+        self.harness.apply(build(mesh, ProxyAttributes()))
 
     def see(self, *peers):
         self.network.adopt(attrs.evolve(KNOWN, peers=peers))
@@ -233,6 +254,9 @@ async def test_a_virtual_service_routes_the_requests_that_name_no_instance(calle
         ({"hosts": (FIRST, "172.18.0.13")}, (FIRST,)),
         ({"text": ROUTES.replace("KIND", "http")}, (FIRST, SECOND)),
         ({"text": ROUTES.replace("KIND", "tcp")}, (VIRTUAL,)),
+        ({"text": SPLIT.replace("KIND", "tcp")}, (VIRTUAL,)),
+        ({"text": OTHER_SERVICE}, (FIRST, SECOND)),
+        ({"hosts": ("172.18.0.13",)}, (FIRST, SECOND)),
         ({"hosts": (FIRST, "10.0.0.13")}, (VIRTUAL,)),
     ],
 )
@@ -263,6 +287,8 @@ async def test_a_call_to_a_new_container_waits_for_a_slow_agent(caller, autojump
     ("mesh", "addresses"),
     [
         ({}, None),
+        ({"text": OTHER_SERVICE}, None),
+        ({"text": ROUTES.partition("---")[0]}, None),
         ({"hosts": ("10.0.0.13",)}, (VIRTUAL,)),
         ({"text": ROUTES.replace("KIND", "http")}, (VIRTUAL,)),
         ({"text": ROUTES.replace("KIND", "tcp")}, (VIRTUAL,)),
@@ -401,6 +427,7 @@ async def test_a_connection_to_the_application_keeps_its_source(caller, autojump
     async def connect(address, source=""):
         return address, source
 
+    caller.see(web_peer(FIRST, is_replaced=True))
     await caller.destination("172.18.0.1")
     caller.network.network = SimpleNamespace(connect=connect)
     for address in (Address(FIRST, 80), Address("172.18.0.1", 80)):
@@ -434,3 +461,135 @@ async def test_an_address_no_longer_means_a_replaced_service_after_another_has_g
     caller.see(attrs.evolve(web_peer(FIRST, is_replaced=is_replaced), run="next", service=other))
     caller.see()
     assert (await caller.destination(FIRST)).host == (service_address(other) if is_replaced else FIRST)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "addresses"),
+    [
+        ({}, {"addresses": ()}, (FIRST,)),
+        ({}, {"finds_ports": False, "service_ports": ()}, (FIRST,)),
+        ({"finds_ports": False}, {"service_ports": (), "ports": (80, 81)}, (FIRST, SECOND)),
+        ({"is_stopping": True}, {"is_stopping": True}, (FIRST, SECOND)),
+        ({"is_stopping": True}, {}, (SECOND, FIRST)),
+        ({"is_replaced": True}, {"is_replaced": True}, (FIRST, SECOND)),
+    ],
+)
+async def test_the_short_name_has_the_serving_containers_and_the_caller(
+    caller, autojump_clock, first, second, addresses
+):
+    peers = attrs.evolve(web_peer(FIRST), **first), attrs.evolve(web_peer(SECOND), **second)
+    caller.network.adopt(attrs.evolve(KNOWN, address=FIRST, peers=peers))
+    assert caller.resolve("web") == addresses
+
+
+@pytest.mark.parametrize(
+    "policy", ["loadBalancer: {consistentHash: {useSourceIp: true}}", "outlierDetection: {consecutive5xxErrors: 1}"]
+)
+async def test_a_policy_that_chooses_among_instances_needs_the_virtual_address(caller, autojump_clock, policy):
+    rule = "apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}"
+    caller.register(text=f"{{{rule}, spec: {{host: web, trafficPolicy: {{{policy}}}}}}}")
+    assert caller.resolve("web") == (VIRTUAL,)
+    caller.see(web_peer(FIRST))
+    assert caller.resolve("web") == (FIRST,)
+
+
+async def test_a_service_of_the_operator_keeps_its_name_without_containers(caller, autojump_clock):
+    spec = "{clusterIP: 10.96.0.1, selector: {app: web}, ports: [{port: 80}]}"
+    caller.register(text=f"{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {spec}}}")
+    caller.see()
+    assert caller.resolve("web") == ("10.96.0.1",)
+
+
+async def test_a_virtual_address_or_a_port_of_a_proxy_is_no_real_host(caller, autojump_clock):
+    caller.network.adopt(attrs.evolve(KNOWN, unrelated_names=("web.default",)))
+    for wanted in ((VIRTUAL, 80), ("192.0.2.1", INBOUND_PORT)):
+        assert type(await caller.destination(*wanted)) is Address
+
+
+@pytest.mark.parametrize(("text", "addresses"), [("", None), (ROUTES.replace("KIND", "http"), (VIRTUAL,))])
+async def test_a_route_in_a_pack_also_keeps_a_name(caller, autojump_clock, text, addresses):
+    caller.register(text=text, build=Sender().send_mesh)
+    caller.see()
+    assert (caller.resolve("web"), caller.resolve("unknown")) == (addresses, None)
+
+
+async def test_a_call_to_an_instance_adds_no_instance_to_its_name(caller, autojump_clock):
+    caller.see(attrs.evolve(web_peer(FIRST), addresses=("10.0.0.1",)))
+    await caller.serve("10.0.0.1", 80)
+    assert (await caller.reached("10.0.0.1", calls=1), caller.resolve("web")) == ({"10.0.0.1"}, ("10.0.0.1",))
+    caller.see()
+    assert caller.resolve("web") is None
+
+
+async def test_a_name_stays_in_the_mesh_if_its_cluster_is_missing(caller, autojump_clock):
+    config = caller.harness.engine.config
+    assert has_destination(config, "web", service_address("other"), lambda _: True)
+    config.upstreams.clear()
+    config.load_upstream = lambda _: None
+    assert has_destination(config, "web", VIRTUAL, lambda _: True)
+
+
+async def test_docker_answers_for_a_tcp_service_without_instances(caller, autojump_clock):
+    caller.register(protocol="tcp")
+    caller.see()
+    assert caller.resolve("web") is None
+
+
+async def test_a_tcp_route_for_all_addresses_does_not_belong_to_an_http_service(caller, autojump_clock):
+    entry = OTHER_SERVICE.partition("---")[0].replace("http, protocol: HTTP", "tcp, protocol: TCP")
+    caller.register(protocol="http", text=entry)
+    assert caller.resolve("web") == (FIRST, SECOND)
+
+
+def test_a_container_with_a_tunnel_is_registered_at_that_port():
+    assert registered_address(attrs.evolve(DB, tunnel_port=15100), 5432) == Address(DB.registered_host, 15100)
+
+
+async def test_other_ports_of_a_replaced_container_end_with_it(caller, autojump_clock):
+    caller.see(web_peer(FIRST, is_replaced=True))
+    call = Call(Address(FIRST, 40000))
+    assert (await caller.network._prepare_outbound(call), call.destination.host) == (True, FIRST)
+    caller.see()
+    assert not await caller.network._prepare_outbound(Call(Address(FIRST, 40000)))
+
+
+async def test_a_call_reaches_the_container_that_has_taken_the_address_of_a_running_one(caller, autojump_clock):
+    replaced = web_peer(FIRST, is_replaced=True)
+    caller.see(replaced)
+    caller.see(attrs.evolve(replaced, addresses=(SECOND,)), attrs.evolve(DB, addresses=(FIRST,)))
+    assert (await caller.destination(FIRST)).instance.service == "db"
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_only_a_replaced_container_has_time_for_its_last_responses(nursery, autojump_clock, is_replaced):
+    network = ContainerNetwork(Mock(connect=AsyncMock(side_effect=Call)), nursery, lambda: None)
+    network.adopt(ContainerState(peers=(web_peer(FIRST, is_replaced=is_replaced),)))
+    call = await network.connect(DirectAddress(FIRST, 80))
+    network.adopt(ContainerState())
+    await trio.sleep(LAST_RESPONSE_TIMEOUT / 2)
+    assert call.is_closed != is_replaced
+    await trio.sleep(LAST_RESPONSE_TIMEOUT)
+    assert call.is_closed
+
+
+async def test_a_name_needs_no_listener(caller, autojump_clock):
+    caller.register(build=lambda *args: attrs.evolve(compile_snapshot(*args), listeners=()))
+    assert caller.resolve("web") == (FIRST, SECOND)
+
+
+@pytest.mark.parametrize(("address", "services"), [("10.96.0.1", {WEB}), ("None", set())])
+async def test_a_replacement_renews_only_the_balanced_connections_to_its_service(
+    caller, autojump_clock, address, services
+):
+    spec = f"{{clusterIP: {address}, selector: {{app: web}}, ports: [{{port: 80}}]}}"
+    caller.register(
+        text=f"{OTHER_SERVICE}---\n{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {spec}}}"
+    )
+    before = [(each, list(each.hosts.values())) for each in caller.harness.engine.config.upstreams.values()]
+    caller.see(web_peer(FIRST, is_replaced=True))
+    assert {each.cluster.service for each, hosts in before if any(host.retired for host in hosts)} == services
+
+
+async def test_a_short_name_is_no_real_host(caller, autojump_clock):
+    caller.network.adopt(attrs.evolve(KNOWN, docker_names=("web",)))
+    assert type(await caller.destination("192.0.2.1")) is Address

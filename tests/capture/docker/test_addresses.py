@@ -42,12 +42,30 @@ def test_docker_may_have_chosen_the_subnet_of_each_family():
     ]
 
 
+@pytest.mark.parametrize(("driver", "address"), [("bridge", "10.0.0.233"), ("macvlan", "10.0.0.65")])
+def test_in_a_lan_the_gateway_takes_only_an_address_that_docker_would_assign(driver, address):
+    pool = {"Subnet": "10.0.0.1/24", "IPRange": "10.0.0.65/27", "Gateway": "10.0.0.64"}
+    assert address_choices(network(pool, {}, driver=driver), ()) == [{"IPv4Address": address}, {}]
+
+
+def test_one_full_subnet_is_an_error_and_none_leaves_the_choice_to_docker():
+    with pytest.raises(MeshdError, match="larger subnet"):
+        address_choices(network({"Subnet": "10.0.0.0/30"}, {"Subnet": "fd00::/64"}), {"10.0.0.2"})
+    assert address_choices({"Driver": "bridge"}, ())[0] == {}
+
+
 def test_the_gateway_does_not_avoid_its_own_address():
     def summary(address, **labels):
         return {"Labels": labels, "NetworkSettings": {"Networks": {"a": {"IPAMConfig": {"IPv6Address": address}}}}}
 
     summaries = [summary("FD00:0::1"), summary("x"), summary("fd00::2", **{OWNER: ""}), summary("fd00::3")]
     assert fixed_addresses(summaries, ()) == {"a": {"fd00::1", "fd00::3"}}
+
+
+def test_a_name_wins_over_an_id_and_an_invalid_address_hides_no_other():
+    endpoint = {"IPAMConfig": {"IPv4Address": "x", "IPv6Address": "fd00::1"}}
+    summaries = [{"Labels": {}}, {"Labels": {}, "NetworkSettings": {"Networks": {"db": endpoint}}}]
+    assert fixed_addresses(summaries, [{"Name": "a", "Id": "db01"}, {"Name": "db", "Id": "02"}]) == {"db": {"fd00::1"}}
 
 
 @pytest.mark.parametrize(("name", "changes"), [("back", 2), ("b0", 2), ("removed", 0)])

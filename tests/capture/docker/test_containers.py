@@ -8,6 +8,9 @@ import attrs
 import pytest
 
 from meshd.capture.docker.containers import (
+    COMPOSE_NUMBER,
+    COMPOSE_PROJECT,
+    COMPOSE_REPLACE,
     ICC_OPTION,
     Bridge,
     Container,
@@ -15,12 +18,13 @@ from meshd.capture.docker.containers import (
     docker_names,
     is_labelled,
     is_owner,
+    is_successor,
     name_of,
     workload_of,
 )
 from meshd.capture.docker.engine import refusal_of
 from meshd.errors import ConfigError
-from meshd.protocol.messages.docker import permissive_ports
+from meshd.protocol.messages.docker import ALL_PERMISSIVE, permissive_ports
 
 COMPOSE = {"com.docker.compose.project": "My_Shop", "com.docker.compose.service": "web_app"}
 
@@ -80,6 +84,8 @@ def test_a_container_of_compose_run_gets_no_requests():
         (container(user="65523:1"), "like its sidecar"),
         (container(runtime="runsc"), "bypasses a sidecar"),
         (container({"meshd.dev/permissive-ports": "90-80"}), "not a port"),
+        (container({"meshd.dev/permissive-ports": "0-80"}), "not a port"),
+        (container({"meshd.dev/permissive-ports": "65535-65536"}), "not a port"),
         (container({"meshd.dev/permissive-ports": "1-128,443"}), "too many"),
         (container({"traffic.sidecar.istio.io/excludeInboundPorts": "1-129"}), "too large"),
         (container(exposed=("15001/tcp",)), "reserved"),
@@ -164,8 +170,18 @@ def described(config=(), host=(), network=()):
     return Container.of(plain | {"Config": dict(config), "HostConfig": dict(host), "NetworkSettings": dict(network)})
 
 
+def test_null_means_that_a_field_is_not_set():
+    assert described({"Labels": None, "ExposedPorts": None}, {"Links": None}, {"Ports": None}) == described()
+
+
+def test_a_successor_replaces_only_its_own_instance():
+    labels = COMPOSE | {COMPOSE_REPLACE: "1"}
+    others = COMPOSE, labels | {COMPOSE_PROJECT: "blog"}, labels | {COMPOSE_NUMBER: "2"}
+    assert [is_successor(each, container()) for each in (labels, *others)] == [True, False, False, False]
+
+
 def test_a_port_without_a_protocol_is_tcp():
-    ports = {"8080": None, "9000-9001": None, "53/UDP": [{"HostIp": "127.0.0.1"}], "0": None}
+    ports = {"8080": None, "9000-9001": None, "53/UDP": [{"HostIp": "127.0.0.1"}], "0": None, "54/udp": None}
     found = described({"ExposedPorts": ports}, network={"Ports": ports})
     assert [each.number for each in workload_of(found).ports] == [8080, 9000, 9001]
     assert closed_ports(found, workload_of(found)) == ("53/udp",)
@@ -182,6 +198,10 @@ def test_an_exclusion_for_udp_keeps_tcp_in_the_mesh():
 def test_the_proxy_gets_the_permissive_ports_as_labels():
     labels = {"meshd.dev/permissive-ports": "80, 8000-8001", "meshd.dev/permissive-ports.22-22": "true"}
     assert permissive_ports(workload_of(container(labels)).labels) == {80, 8000, 8001}
+
+
+def test_a_star_makes_all_ports_permissive():
+    assert workload_of(container({"meshd.dev/permissive-ports": " * "})).labels == (ALL_PERMISSIVE,)
 
 
 def test_the_settings_for_names_and_routes():

@@ -67,8 +67,8 @@ def test_only_the_names_of_unrelated_projects_may_be_real_hosts_also_after_their
 
 
 def test_an_alias_with_a_dot_belongs_to_its_container():
-    device = member("a", "shop", aliases={"default": ("nas.lan", "nas.shop"), "other": ("nas.blog",)})
-    assert shadowed_names(container("caller"), [(device, workload_of(device))], []) == {"nas.lan"}
+    device = member("Box.lan", "shop", aliases={"default": ("nas.lan", "nas.shop"), "other": ("nas.blog",)})
+    assert shadowed_names(container("caller"), [(device, workload_of(device))], []) == {"nas.lan", "box.lan"}
 
 
 def test_the_services_include_stopped_ones_and_are_complete_or_unknown():
@@ -89,3 +89,14 @@ def test_a_service_with_a_faulty_label_counts_as_stopped_and_so_keeps_its_host(f
     plan = last_plan([member("a", "lan", labels), *others])
     assert plan.refused.keys() == {"a", "b", "c"}
     assert plan.services == (ContainerService("lan", "nas", tuple(labels[HOST].split(",")), is_running=False),)
+
+
+def test_without_a_history_a_running_member_gets_the_namespace():
+    unlabelled = container("plain", {COMPOSE_PROJECT: "my_app", COMPOSE_SERVICE: "nas"})
+    plan = last_plan([member("first", "my_app", pid=0), unlabelled, SECOND])
+    assert (set(plan.sidecars), plan.refused) == ({"second"}, {})
+
+
+def test_a_service_that_joins_the_network_of_a_caller_is_no_longer_unrelated():
+    plan = last_plan([member("a", "lan", network="other")], [member("a", "lan")])
+    assert unrelated_names(plan.history, container("caller"), "shop") == ()

@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from meshd.capture.docker.capture import container_rules
-from meshd.capture.docker.containers import HOST, OWNER, PORTS, SERVICE_ACCOUNT, workload_of
+from meshd.capture.docker.containers import HOST, OWNER, PORTS, ROLE, SERVICE_ACCOUNT, workload_of
 from meshd.capture.docker.engine import EngineError
 from meshd.capture.docker.gateway import DockerGateway, remove_gateway
 from meshd.capture.docker.kernel import Kernel
@@ -121,7 +121,7 @@ async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(o
     assert trio.current_time() >= SIDECAR_TIMEOUT
 
 
-@pytest.mark.parametrize("labels", [{}, {OWNER: "db"}])
+@pytest.mark.parametrize("labels", [{}, {OWNER: "db"}, {ROLE: "cleaner"}])
 async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, monkeypatch, labels):
     monkeypatch.setenv("HTTPS_PROXY", "squid:3128")
     engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
@@ -131,7 +131,7 @@ async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojum
     with nullcontext() if labels else pytest.raises(MeshdError, match="another container"):
         await captured._start_sidecar()
     await remove_gateway(engine, "taken")
-    assert engine.remove.call_count == 2 * len(labels)
+    assert engine.remove.call_count == len(labels) + (OWNER in labels)
     body = engine.request.call_args_list[0].args[2]
     settings = [body["HostConfig"][each] for each in ("CapDrop", "SecurityOpt", "ReadonlyRootfs", "NetworkMode")]
     assert (body["User"], settings) == ("65523:65523", [["ALL"], ["no-new-privileges"], True, "container:db"])

@@ -150,6 +150,34 @@ def test_the_rules_of_another_agent_and_its_opening_end_only_with_it(machine):
     assert set(machine.nftables) == {LIVE, LASTING}
 
 
+def test_a_running_agent_does_not_protect_the_rules_of_a_removed_one(machine):
+    chains = {"MESHD_HOST", chain_of("blog")}
+    for running in chains:
+        machine.failing.clear()
+        for chain in chains:
+            start_firewall(machine, chain)
+        firewall, machine.failing = start_firewall(machine), {f"delete table {table_of(running, is_live=True)}"}
+        firewall.remove_others({CHAIN})
+        assert {each for each in chains if each in machine.saved()} == {running}
+
+
+def test_without_nftables_an_unchanged_hold_renews_its_lease(machine):
+    machine.failing = {"add table"}
+    firewall = start_firewall(machine)
+    for now in (0, 0, 20):
+        # iptables-nft also counts as a transaction.
+        machine.transactions += 2
+        firewall.wall_clock = partial(float, now)
+        firewall.apply(HOLD)
+    assert "--datestop 1970-01-01T00:00:30" in machine.saved()
+
+
+@pytest.mark.parametrize("failing", [set(), {"ip6tables"}])
+def test_docker_filters_ipv6_only_if_its_chain_is_seen(machine, failing):
+    machine.iptables["ip6tables"]["filter"]["DOCKER"], machine.failing = [], failing
+    assert Firewall(CHAIN, float, machine).has_docker_ipv6() is (not failing)
+
+
 class FakeEngine:
     """Has the methods of ``DockerEngine``."""
 
@@ -274,6 +302,22 @@ async def test_a_restart_a_new_network_and_a_flush_get_new_rules(engine, machine
     else:
         await trio.sleep(watcher.PASS_INTERVAL)
     assert is_captured(machine)
+
+
+async def test_a_flush_is_found_without_versions_of_the_rules(engine, machine, autojump_clock):
+    machine.rule_version = lambda: None
+    await engine.start("db")
+    await engine.start_agent()
+    del machine.iptables["db iptables"]
+    await trio.sleep(watcher.PASS_INTERVAL)
+    assert is_captured(machine)
+
+
+async def test_a_container_waits_while_the_interfaces_are_unreadable(engine, machine, autojump_clock):
+    agent, machine.failing = await engine.start_agent(), {"-json"}
+    await engine.start("db")
+    assert not elements(machine)
+    assert "new containers wait" in agent.report.errors[0]
 
 
 async def test_a_container_without_details_waits(engine, machine, autojump_clock):

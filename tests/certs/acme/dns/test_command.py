@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import signal
 
 import pytest
+import trio
 
 from meshd.certs.acme.dns import command
 from meshd.certs.acme.dns.abc import TxtRecord
@@ -51,6 +53,24 @@ async def test_an_error_has_the_last_line_without_credentials(tmp_path, script, 
 def test_no_form_of_a_secret_is_shown(shown):
     environment = {"ACME_DNS_CREDENTIALS": "me:pw12", "API_KEY": "a+b/c=", "CF_DNS_API_TOKEN": "of-lego", "A": "failed"}
     assert command.last_line(f"failed: {shown}", environment).replace("Basic ", "") == "failed: CREDENTIALS"
+
+
+def test_without_credentials_nothing_is_hidden():
+    assert command.last_line("failed", {"ACME_DNS_CREDENTIALS": ""}) == "failed"
+
+
+async def test_a_cancelled_program_cannot_change_the_zone_later(tmp_path, monkeypatch):
+    async def start_and_cancel(*args, **options):
+        processes.append(await open_process(*args, **options))
+        scope.cancel()
+        return processes[0]
+
+    processes, open_process = [], trio.lowlevel.open_process
+    monkeypatch.setattr(trio.lowlevel, "open_process", start_and_cancel)
+    monkeypatch.setattr(command, "KILL_TIMEOUT", 60)
+    with trio.CancelScope() as scope:
+        await provider(tmp_path, "exec sleep 30").add(RECORD)
+    assert processes[0].returncode == -signal.SIGKILL
 
 
 async def test_a_program_that_hangs_or_is_missing(tmp_path, monkeypatch):

@@ -133,7 +133,7 @@ async def test_challenges_for_one_name_take_turns(autojump_clock, tmp_path, dela
 
 
 def test_the_domains_select_the_hosts(tmp_path):
-    proofs = FakeDns().proofs(tmp_path, "example.com")
+    proofs = FakeDns().proofs(tmp_path, "example.com", "example.net")
     hosts = ("example.com", "*.example.com", "a.b.example.com", "myexample.com", "example.com.example.org")
     assert [proofs.serves(host) for host in hosts] == [True, True, True, False, False]
 

@@ -11,9 +11,10 @@ from meshd.certs.acme.dns.rfc2136 import DynamicUpdates, read_key
 from meshd.certs.acme.problems import AcmeError
 from meshd.net.address import Address
 from meshd.net.memory import StaticResolver
+from tests.certs.acme.dns.servers import BLOCKED, name_server, servers
 from tests.support.servers.acme import dns_records, home, knot
 
-__all__ = ["home"]
+__all__ = ["home", "servers"]
 
 SECRET = "c2VjcmV0LXNlY3JldC1zZWNyZXQ="
 SERVER = Address("127.0.0.1", 0)
@@ -40,6 +41,36 @@ def test_an_error_does_not_repeat_the_key(text):
     with pytest.raises(AcmeError, match="TSIG key") as raised:
         read_key(text)
     assert SECRET not in str(raised.value)
+
+
+def test_a_damaged_secret_is_refused():
+    with pytest.raises(AcmeError, match="not a TSIG key"):
+        read_key(f'key a {{ algorithm hmac-sha256; secret "?{SECRET}"; }};')
+
+
+def updates_at(*addresses, port=0):
+    return DynamicUpdates(Address("ns", port), lambda: f"hmac-sha256:a:{SECRET}", StaticResolver({"ns": addresses}))
+
+
+async def test_a_signed_update_of_one_value_goes_to_the_first_usable_address(servers):
+    def primary(update):
+        received.append((str(update.keyname), str(update.zone[0].name), *map(str, update.update)))
+        return name_server()(update)
+
+    received = []
+    servers["192.0.2.2", 5353] = servers["192.0.2.3", 5353] = primary
+    updates = updates_at(BLOCKED, "192.0.2.1", "192.0.2.2", "192.0.2.3", port=5353)
+    await updates.add(RECORD)
+    await updates.remove(RECORD)
+    assert received == [("a.", "example.com.", f'{RECORD.name}. {each} TXT "one"') for each in ("60 IN", "0 NONE")]
+
+
+@pytest.mark.parametrize("rcode", ["REFUSED", "NOTAUTH"])
+async def test_a_refused_update_is_an_error(servers, rcode):
+    servers["192.0.2.1", 53] = name_server(rcode=rcode)
+    with pytest.raises(AcmeError, match=rcode) as raised:
+        await updates_at("192.0.2.1").add(RECORD)
+    assert ("--acme-dns-zones" in str(raised.value)) == (rcode == "NOTAUTH")
 
 
 @pytest.fixture

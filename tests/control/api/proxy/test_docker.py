@@ -17,9 +17,10 @@ from meshd.control.api.proxy.docker import REPORT_TTL
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
+from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.net.token_bucket import Buckets, Rate
-from meshd.protocol.messages.docker import EngineReport
+from meshd.protocol.messages.docker import ContainerService, EngineReport
 from meshd.protocol.messages.proxy import write
 from tests.support.builders.workloads import container, servers
 from tests.support.mesh.control_client import Client, request
@@ -103,6 +104,19 @@ async def test_only_a_complete_report_of_an_allowed_machine_removes_silent_proxi
         report = json.loads(write(EngineReport(containers=("db",), is_complete=is_complete)))
         await client(control, f"meshd/node/{machine}").ask("PUT", "/v1/node/containers", report)
     assert seen == [("docker-1", ("db",))]
+
+
+async def test_only_an_allowed_machine_claims_a_host_and_an_uncertain_report_keeps_it(control, tmp_path):
+    async def report(machine, services):
+        message = json.loads(write(EngineReport(services=services)))
+        assert (await client(control, f"meshd/node/{machine}").ask("PUT", "/v1/node/containers", message)).status == 204
+        return [len(each) for each in claimed]
+
+    claimed, services = [], (ContainerService("store", "shop", ("shop.test",), is_running=True),)
+    assert await report("docker-1", services) == []
+    control.docker.claims = ClaimFiles(tmp_path / "claims", control.clock, claimed.append)
+    assert await report("other", services) == []
+    assert await report("docker-1", services) == await report("docker-1", None) == [1]
 
 
 async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):

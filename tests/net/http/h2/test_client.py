@@ -398,3 +398,46 @@ async def test_an_empty_grpc_request_has_no_length(connect) -> None:
     await stream.send_head(RequestHead(b"POST", b"/x", b"h", headers=headers, length=0), end=True)
     assert b"content-length" not in dict((await peer.wait_for(h2.events.RequestReceived, 1)).headers)
     stream.finish()
+
+
+async def test_a_body_reserves_the_window_that_it_can_use_up(connect) -> None:
+    client, _ = await connect(initial_window_size=20_000)
+    await trio.testing.wait_all_tasks_blocked()
+    assert client.has_room_for(10**9)
+    first, limit = client.open_for(10**9), client.engine.codec.unread_limit
+
+    def has_exactly(room: int) -> bool:
+        return client.has_room_for(room) and not client.has_room_for(room + 1)
+
+    assert has_exactly(limit - 20_000)
+    for size in (15_000, 15_000, 18_000):
+        client.reduce_reservation(first, size)
+        assert has_exactly(limit - 15_000)
+    client.close()
+    assert not client.has_room_for(0)
+
+
+@pytest.mark.parametrize(
+    ("reserved", "sent", "is_stalled"), [(1, 32_767, False), (1, 32_768, True), (0, 32_768, False)]
+)
+async def test_a_connection_stalls_when_half_of_its_window_is_unread(connect, reserved, sent, is_stalled) -> None:
+    client, peer = await connect()
+    stream, peer.acknowledge = client.open_for(reserved), False
+    await stream.send_head(RequestHead(b"POST", b"/", b"h", length=10**6), end=False)
+    await stream.send(bytes(sent), end=False)
+    assert client.is_stalled() == is_stalled
+
+
+async def test_a_relayed_piece_must_fit_into_the_window(connect) -> None:
+    client, peer = await connect(initial_window_size=3)
+    await trio.testing.wait_all_tasks_blocked()
+    stream = await begin_request(client, RequestHead(b"POST", b"/", b"h", length=10), end=False)
+    assert [stream.send_nowait(each) for each in (b"long", b"abc")] == [False, True]
+    assert (await peer.wait_for(h2.events.DataReceived)).data == b"abc"
+
+
+async def test_the_first_body_may_use_the_whole_window(connect) -> None:
+    client, _ = await connect()
+    assert client.has_room_for(10**9)
+    client.open_for(10**9)
+    assert not client.has_room_for(0)

@@ -431,3 +431,12 @@ def test_much_more_that_is_broken(monkeypatch) -> None:
     for frame_type in (0xC, 0x10):
         monkeypatch.delitem(FRAMES, frame_type, raising=False)
     assert sum(disagree(seed) for seed in range(500, 10_000)) > 2_000
+
+
+def test_unread_data_does_not_use_up_the_window_of_our_server() -> None:
+    client, server = pair()
+    stream_id = client.next_stream_id()
+    assert client.send_message(stream_id, listed(REQUEST_LINES), b"abc", end=False)
+    exchange(client, server)
+    server.open_window()
+    assert (exchange(client, server)[0], client.max_unread(3)) == ([WindowOpened(0)], 0)

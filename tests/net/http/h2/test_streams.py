@@ -14,9 +14,10 @@ from meshd.net.http.h2.connection import H2Engine, Side
 from meshd.net.http.h2.frames import H2Error
 from meshd.net.http.h2.server import H2ServerStream
 from meshd.net.http.h2.state import Stream
-from meshd.net.http.h2.streams import MAX_BODY_PIECES, H2Body
+from meshd.net.http.h2.streams import MAX_BODY_PIECES, MAX_PIECE_SIZE, H2Body
+from meshd.net.http.h2.windows import MAX_CONNECTION_WINDOW, Distance
 from meshd.net.http.headers import Headers, RequestHead
-from meshd.net.http.limits import HttpLimits
+from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.timers import Timers
 
 GET = RequestHead(b"GET", b"/")
@@ -184,3 +185,85 @@ async def test_a_cancelled_sender_takes_no_turn_and_no_update_is_empty(endpoint,
     endpoint.state.open_window()
     endpoint.engine.codec._reader._window_update(0, 0, (1).to_bytes(4), [])
     assert (endpoint.engine._queue, endpoint.state.out, endpoint.state.peak_window) == ({}, [], 65_536)
+
+
+async def test_nothing_continues_a_body_after_it_has_lost_data(endpoint):
+    body = H2Body(endpoint.stream, expected=None, complete=False)
+    body.feed(b"a", ended=False)
+    body.discard()
+    body.feed(b"b", ended=False)
+    body.complete(HEAD)
+    with pytest.raises(ConnectionLost):
+        await body.receive()
+
+
+async def test_a_full_window_is_read_in_pieces_of_a_limited_size(endpoint):
+    body = H2Body(endpoint.stream, expected=None, complete=False)
+    pieces = [b"%d" % each * (MAX_PIECE_SIZE // 2) for each in range(5)]
+    for piece in pieces:
+        body.feed(piece, ended=False)
+    assert list(iter(body.receive_nowait, b"")) == [pieces[0] + pieces[1], pieces[2] + pieces[3], pieces[4]]
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+async def test_the_end_of_a_body_returns_the_growth_of_its_window(endpoint, autojump_clock, is_read):
+    budget, body = WindowBudget(10**8, lambda: 10**8), H2Body(endpoint.stream, expected=None, complete=False)
+    endpoint.state.distance = Distance(HttpLimits(), budget, trio.current_time)
+    endpoint.state.distance.round_trip = 1.0
+    body.feed(bytes(HttpLimits().h2_stream_window), ended=False)
+    with trio.move_on_after(1):
+        while await body.receive():
+            pass
+    assert budget.taken > 0
+    body.complete(None)
+    (body.receive_nowait if is_read else body.discard)()
+    assert budget.taken == 0
+
+
+async def test_the_first_read_returns_what_arrives_during_its_callback(endpoint):
+    async def send_continue():
+        body.feed(b"a", ended=False)
+
+    body = H2Body(endpoint.stream, expected=None, complete=False)
+    body.before_first_read(send_continue)
+    assert await body.receive() == b"a"
+
+
+@pytest.mark.parametrize(
+    ("size", "window", "end", "is_expected"),
+    [(1, 1, False, False), (1, 2, False, True), (1, 1, True, True), (200, 200, False, True)],
+)
+async def test_a_peer_that_opens_its_window_byte_by_byte_earns_no_idle_frames(endpoint, size, window, end, is_expected):
+    endpoint.state.streams[1].window = window
+    endpoint.engine.codec.send_data(1, bytes(size), end=end)
+    with nullcontext() if is_expected else pytest.raises(H2Error, match="without effect"):
+        for _ in range(3):
+            endpoint.state.count_idle()
+
+
+async def test_a_closed_stream_has_no_room_and_sends_nothing(endpoint):
+    codec = endpoint.engine.codec
+    codec.send_data(7, b"a", end=True)
+    assert not codec.send_message(7, HEAD, b"a", end=True)
+    assert (codec.room(7), codec.stream_room(7), codec.pending) == (0, 0, 0)
+
+
+async def test_the_last_data_closes_a_stream_whose_peer_has_ended(endpoint):
+    endpoint.receive(1, b"a", END)
+    endpoint.engine.codec.send_data(1, b"b", end=True)
+    assert not endpoint.engine.codec.is_open(1)
+
+
+async def test_the_window_of_a_distant_connection_grows_only_once(endpoint):
+    state, initial = endpoint.state, HttpLimits().h2_connection_window
+    state.distance = Distance(HttpLimits(), WindowBudget(1, int), trio.current_time)
+    state.distance.round_trip, state.credit = 1.0, initial
+    for _ in range(2):
+        size, state.credit = state.credit, 0
+        state.count_arrived(size)
+        assert state.credit == MAX_CONNECTION_WINDOW
+
+
+async def test_a_message_must_fit_into_the_window_of_the_connection(endpoint):
+    endpoint.state.window = 1
+    assert [endpoint.engine.codec.send_message(1, HEAD, each, end=True) for each in (b"ab", b"a")] == [False, True]
