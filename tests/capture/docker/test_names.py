@@ -67,7 +67,7 @@ def test_only_the_names_of_unrelated_projects_may_be_real_hosts_also_after_their
 
 
 def test_an_alias_with_a_dot_belongs_to_its_container():
-    device = member("Box.lan", "shop", aliases={"default": ("nas.lan", "nas.shop"), "other": ("nas.blog",)})
+    device = member("Box.lan", "shop", aliases={"default": ("nas", "nas.lan", "nas.shop"), "other": ("nas.blog",)})
     assert shadowed_names(container("caller"), [(device, workload_of(device))], []) == {"nas.lan", "box.lan"}
 
 
