@@ -6,6 +6,7 @@ import pytest
 
 from meshd.capture.docker.containers import (
     COMPOSE_NUMBER,
+    COMPOSE_ONE_OFF,
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     HOST,
@@ -100,3 +101,12 @@ def test_without_a_history_a_running_member_gets_the_namespace():
 def test_a_service_that_joins_the_network_of_a_caller_is_no_longer_unrelated():
     plan = last_plan([member("a", "lan", network="other")], [member("a", "lan")])
     assert unrelated_names(plan.history, container("caller"), "shop") == ()
+
+
+def test_a_new_project_does_not_get_the_namespace_of_a_stopped_one():
+    (owner,) = last_plan([FIRST], [member("first", "my_app", pid=0), SECOND]).history.owners
+    assert (owner.project, owner.refused) == ("my_app", ("second",))
+
+
+def test_a_container_of_compose_run_is_no_service():
+    assert last_plan([member("a", "lan", {COMPOSE_ONE_OFF: "True"})]).services == ()
