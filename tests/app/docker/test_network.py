@@ -541,6 +541,26 @@ async def test_a_tcp_route_for_all_addresses_does_not_belong_to_an_http_service(
     assert caller.resolve("web") == (FIRST, SECOND)
 
 
+@pytest.mark.parametrize(
+    ("host", "cluster", "expected"),
+    [
+        (VIRTUAL, "outbound|80||api.test", (VIRTUAL,)),
+        ("", "outbound|80||api.test", (FIRST, SECOND)),
+        (VIRTUAL, "PassthroughCluster", (FIRST, SECOND)),
+    ],
+)
+async def test_only_a_route_from_its_address_to_a_service_counts(caller, autojump_clock, host, cluster, expected):
+    def build(*arguments):
+        snapshot = compile_snapshot(*arguments)
+        own = next(each for each in snapshot.listeners if each.host == VIRTUAL)
+        own = own.map_chains(lambda each: attrs.evolve(each, tcp=attrs.evolve(each.tcp, clusters=((cluster, 1),))))
+        others = (each for each in snapshot.listeners if each.port != 80)
+        return attrs.evolve(snapshot, listeners=(*others, attrs.evolve(own, host=host, service="")))
+
+    caller.register(protocol="tcp", text=OTHER_SERVICE, build=build)
+    assert caller.resolve("web") == expected
+
+
 def test_a_container_with_a_tunnel_is_registered_at_that_port():
     assert registered_address(attrs.evolve(DB, tunnel_port=15100), 5432) == Address(DB.registered_host, 15100)
 
