@@ -106,7 +106,7 @@ Readiness checks and metrics still work.
 | `dns-questions` | domain | A user may hold eight times as much as is still free, so at most 89 %. |
 | `waiting-calls` | destination | the same |
 | `destinations` | caller and port | the same, of the limit plus an eighth |
-| metric series | caller's namespace and service | the same; further series count as `overflow` |
+| metric series | caller's namespace and service | the same, of the limit plus an eighth; further series count as `overflow` |
 | DNS lookups that wait for a Docker sidecar | container | the same; further ones do not wait |
 | password checks of Ingresses | Secret | the same, and locations take turns |
 | connections and waiting polls at the control plane | identity, otherwise address | the same |

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar, cast
 
 from meshd.errors import ConfigError
-from meshd.net.shares import Slots
+from meshd.net.shares import Slots, with_reserve
 
 
 def number(value: float) -> str:
@@ -288,7 +288,7 @@ class Family(Generic[Child]):
         self.configured: tuple[float, ...] | None = None
         """The buckets, for a family that a configuration defines (``Registry.define``)."""
         self._make: Callable[[], Child] = make
-        self._slots = Slots(limit)
+        self._slots = Slots(with_reserve(limit))
         self._overflow_keys: set[Labels] = set()
         """The series that hold no slot."""
         self._template = ",".join(f'{name}="%s"' for name in label_names)

@@ -83,7 +83,7 @@ def test_too_many_series_fold_into_one_and_are_counted() -> None:
 
 @pytest.mark.parametrize("label", ["destination_service_name", "source_workload_namespace"])
 def test_one_user_cannot_take_all_series(label) -> None:
-    family = Registry(series_limit=18).counter("c_total", "C.", (label, "path"))
+    family = Registry(series_limit=16).counter("c_total", "C.", (label, "path"))
     for _ in range(2):
         for path in range(30):
             family.labels("large", str(path)).inc()
