@@ -79,7 +79,8 @@ def addressed_listeners(snapshot: Snapshot) -> tuple[Listener, ...]:
         for (host, port), each in service_listeners_by_address(listeners, virtual).items()
         if (host, port) not in taken
     )
-    return (*others, *copies)
+    # The original address of a captured connection has no IPv6 zone, and Envoy rejects an unknown one.
+    return tuple(each for each in (*others, *copies) if each.bound or "%" not in each.host)
 
 
 def is_capturing(listener: Listener) -> bool:

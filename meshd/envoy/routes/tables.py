@@ -289,6 +289,7 @@ def _routes_only_for(authority: StringMatch, host: VirtualHost) -> Iterator[Rout
 # Route tables as Envoy's ``RouteConfiguration``s.
 
 
+_INVALID_IN_DOMAIN: Final = re.compile(r"[\x00\n\r]")
 _PORT: Final = re.compile(r"(?:^|https?\.|\||:)(\d+)(?:$|[.|])")
 """The port in names of route tables: ``9080``, ``http.8080``, ``https.443.web.shop.default``, ``inbound|8080||``."""
 
@@ -305,8 +306,9 @@ def route_configuration(
     taken: set[str] = set()
     hosts = []
     for host in table.virtual_hosts:
-        # The first virtual host with a domain keeps it. Envoy rejects duplicates.
-        domains = [each for each in dict.fromkeys(map(str.lower, host.domains)) if each not in taken]
+        # The first virtual host with a domain keeps it. Envoy rejects duplicates, and line breaks, which no request has.
+        lower = dict.fromkeys(map(str.lower, host.domains))
+        domains = [each for each in lower if each not in taken and not _INVALID_IN_DOMAIN.search(each)]
         taken.update(domains)
         if domains:
             hosts.append(virtual_host(host, domains, context))

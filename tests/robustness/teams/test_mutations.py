@@ -174,6 +174,22 @@ async def test_the_changes_of_the_other_team_arrive(nursery, clock, tmp_path, at
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("attributes", "text"),
+    [
+        (GATEWAY, r"Ingress spec.rules[0].host = 'nginx.a.test\n'"),
+        (SIDECAR, "ServiceEntry spec.addresses[0] = 'fe80::1%a'"),
+    ],
+    ids=["domain", "address"],
+)
+async def test_envoy_accepts_the_parts_that_no_search_covers(nursery, clock, tmp_path, attributes, text):
+    team = await Team().start(nursery, attributes)
+    mutation = next(each for each in MUTATIONS if str(each) == text)
+    snapshot = await team.change(mutation.documents())
+    assert EnvoyJudge(team.envoy_bootstrap(snapshot, tmp_path), tmp_path).rejections() == {}
+
+
+@pytest.mark.slow
 async def test_a_server_that_envoy_rejects_is_closed_alone(nursery, clock, tmp_path):
     team = await Team().start(nursery, GATEWAY)
     mutation = Mutation(0, ("spec", "servers", 1, "tls", "verifyCertificateSpki", 0), "é")
