@@ -40,7 +40,9 @@ if TYPE_CHECKING:
 
 
 CHECK_INTERVAL: Final = 1 * SECONDS
-"""The interval for checking files. A changed file is read when it has not changed since the previous check."""
+"""The interval for checking files."""
+MAX_REWRITE_CHECKS: Final = 10
+"""How many checks a program has for writing a file again from its start, before a part of it replaces the list."""
 LIMITS: Final = Limits(answer=15 * SECONDS, total=15 * SECONDS, body=MAX_LIST_SIZE, connections=1, tries=1)
 """There are no retries, because the caller repeats the request later."""
 
@@ -79,13 +81,19 @@ class UrlOrigin:
 
 
 class FileOrigin:
-    """Reads a file when it has changed."""
+    """Reads a file at the second check after a change, when most writers have finished.
+
+    A file can change for ever, such as a block list during an attack. Then its complete lines are read. While it is
+    shorter than the loaded one, it may be an unfinished download, so it gets more time.
+    """
 
     def __init__(self, file: str, folder: str) -> None:
         self.name = file
         self._path = Path(folder) / file if folder and FILE.fullmatch(file) else None
         self._loaded_stamp: tuple[int, ...] = ()
-        self._last_stamp: tuple[int, ...] = ()
+        self._loaded_size = -1
+        self._last_size = -1
+        self._checks_since_change = 0
 
     async def read(self) -> bytes | None:
         """The same as ``UrlOrigin.read``."""
@@ -93,18 +101,33 @@ class FileOrigin:
             raise ConfigError("this proxy has no directory for lists; start it with --lists DIR", origin=self.name)
         try:
             status = self._path.stat()
-            stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
-            before, self._last_stamp = self._last_stamp, stamp
-            if stamp == self._loaded_stamp or (self._loaded_stamp and stamp != before):
+            stamp: tuple[int, ...] = (status.st_mtime_ns, status.st_size, status.st_ino)
+            is_complete = self._loaded_size < 0 or status.st_size == self._last_size
+            self._last_size = status.st_size
+            if stamp == self._loaded_stamp:
+                return None
+            self._checks_since_change += 1
+            checks = 2 if is_complete or status.st_size >= self._loaded_size else MAX_REWRITE_CHECKS
+            if self._loaded_size >= 0 and self._checks_since_change < checks:
                 return None
             if not self._path.is_file():
                 raise ConfigError("is not a regular file", origin=self.name)
             with self._path.open("rb") as file:
-                data = file.read(MAX_LIST_SIZE + 1)
+                data = file.read(min(status.st_size, MAX_LIST_SIZE + 1))
         except OSError as error:
             raise ConfigError(describe_os_error(error), origin=str(self._path)) from error
-        self._loaded_stamp = stamp
+        if not is_complete and len(data) <= MAX_LIST_SIZE:
+            # Without a stamp, the last line is read later.
+            data, stamp = _complete_lines(data), ()
+        self._loaded_stamp, self._loaded_size, self._checks_since_change = stamp, len(data), 0
         return data
+
+
+def _complete_lines(data: bytes) -> bytes:
+    """Remove an unfinished last line: ``10.0.0.0/2`` may be the beginning of ``10.0.0.0/24``."""
+    end = max(data.rfind(b"\n"), data.rfind(b"\r")) + 1
+    is_utf16_le = end % 2 == 1 and data[end : end + 1] == b"\0"
+    return data[: end + is_utf16_le]
 
 
 # Keeps a list up to date in the background.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 
 import attrs
 import pytest
@@ -170,3 +171,44 @@ async def test_an_invalid_file_is_reported_until_it_is_corrected(nursery, autoju
     (tmp_path / "a.txt").write_bytes(ME)
     await trio.sleep(10)
     assert ((await proxy.get()).status, problems[1:]) == (403, [""])
+
+
+@pytest.mark.parametrize("writer", ["appends", "rewrites", "renames", "touches"])
+async def test_a_file_that_keeps_changing_takes_effect_in_three_seconds(nursery, autojump_clock, tmp_path, writer):
+    path = tmp_path / "a.txt"
+    path.write_bytes(b"# empty\n")
+    proxy = await RunningProxy.start(nursery, with_lists(blocked(url="", file="a.txt")), lists=str(tmp_path))
+    await proxy.upstream(BACKEND)
+    assert (await proxy.get()).status == 200
+    others = b""
+    for own_line, status in ((ME, 403), (b"# none\n", 200), (ME, 403)):
+        path.write_bytes(own_line + others)
+        for number in range(10):
+            line = b"" if writer == "touches" else b"198.51.100.%d\n" % number
+            others += line
+            written = tmp_path / "new" if writer == "renames" else path
+            with written.open("ab" if writer == "appends" else "wb") as file:
+                file.write(line if writer == "appends" else own_line + others)
+            written.replace(path)
+            os.utime(path, (0, trio.current_time()))
+            await trio.sleep(0.3)
+        assert (await proxy.get()).status == status
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+async def test_an_unfinished_line_is_read_when_the_file_stops_growing(tmp_path, encoding, end):
+    origin, results = loader.FileOrigin("a.txt", str(tmp_path)), []
+    lines = f"# list{end}192.0.2.1{end}"
+    for text in ("# list", lines, *[f"{lines}10.0.0.0/2"] * 4):
+        (tmp_path / "a.txt").write_bytes(text.encode(encoding))
+        results.append(await origin.read())
+    assert [each.decode(encoding) for each in results if each] == ["# list", lines, f"{lines}10.0.0.0/2"]
+
+
+async def test_a_slow_download_does_not_shorten_the_list_at_once(tmp_path):
+    origin, results = loader.FileOrigin("a.txt", str(tmp_path)), []
+    for lines in (100, *range(1, 11)):
+        (tmp_path / "a.txt").write_bytes(ME * lines)
+        results.append(await origin.read())
+    assert results == [ME * 100, *[None] * 9, ME * 10]
