@@ -71,8 +71,6 @@ async def settle_immediately() -> None:
 class PollResult:
     """The result of a poll."""
 
-    bundle_version: str
-    """The control plane's version of the roots, "" if the response does not contain it."""
     changed: bool
     quick: bool
     """Whether the response came immediately and without changes."""
@@ -112,6 +110,8 @@ class Poller:
         self._keystore = keystore
         self._settled = settled
         self.applied = ""
+        self.announced_bundle = ""
+        """The control plane's version of the roots in the present poll, even if the download then fails."""
         self.from_disk = False
         self.refused = ""
         self.refused_reason = ""
@@ -203,7 +203,9 @@ class Poller:
         versions = [version for version in (complete, self.refused) if version]
         waits = waits and not saved
         started = trio.current_time()
+        self.announced_bundle = ""
         reply = await channel.request(self._poll_request(versions, waits=waits))
+        self.announced_bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         try:
             body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
             manifest, included = split_response(body, reply.headers.get(NEWS_HEADER))
@@ -228,11 +230,10 @@ class Poller:
         if version == self.applied:
             self.from_disk = False
             self.refused = self.refused_reason = ""
-        bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         quick = waits and not changed and trio.current_time() - started < limits.poll_interval
         recall_query = reply.headers.get(RECALL_HEADER) or b""
         taps, pages = tuple(reply.headers.get_all(TAP_HEADER)), tuple(reply.headers.get_all(PAGE_HEADER))
-        return PollResult(bundle, changed, quick, recall_query, taps, pages)
+        return PollResult(changed, quick, recall_query, taps, pages)
 
     def status_headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Return headers with the present version and the supported snapshot format."""

@@ -390,11 +390,7 @@ class Agent:
             await self._save_again()
             try:
                 # Only a response ends the last problem, so the poll after a failure does not wait for a change.
-                result = await self._poller.poll(channel, waits=not failures)
-                if result.changed:
-                    self._report_version()
-                if result.bundle_version:
-                    await self._enrolment.refresh_bundle(channel, result.bundle_version)
+                result = await self._poll_once(channel, waits=not failures)
                 if result.recall_query or result.tap_queries or result.page_queries:
                     await self._answer_queries(channel, result)
                 self._contact.worked("poll", REJOIN_ACTIVITY)
@@ -414,6 +410,23 @@ class Agent:
             await trio.sleep(
                 limits.poll_interval * self._deps.rng.uniform(0.5, 1.5) if result.quick else limits.news_interval
             )
+
+    async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
+        try:
+            result = await self._poller.poll(channel, waits=waits)
+        except EXPECTED_ERRORS:
+            # A configuration that cannot be fetched or read must not hold up a ban.
+            with suppress(*EXPECTED_ERRORS):
+                await self._refresh_bundle(channel)
+            raise
+        if result.changed:
+            self._report_version()
+        await self._refresh_bundle(channel)
+        return result
+
+    async def _refresh_bundle(self, channel: Channel) -> None:
+        if version := self._poller.announced_bundle:
+            await self._enrolment.refresh_bundle(channel, version)
 
     def _report_version(self) -> None:
         """Soon report the present version to the control planes that are not polled.

@@ -236,6 +236,15 @@ async def test_a_banned_identity_is_not_handed_out(control: RunningControl, nurs
     await until(agent, has("shop/payments", "shop/orders"), 70)
 
 
+async def test_a_ban_arrives_while_the_store_is_unread(control: RunningControl, nursery: trio.Nursery) -> None:
+    agent = start_agent(control, nursery, workload_identity("payments"), workload_identity("orders"))
+    await until(agent, has("shop/payments", "shop/orders"))
+    control.identities = None
+    control.authority.bans.add(Ban(IDENTITY, PAYMENTS, control.clock()))
+    await control.restart(nursery)
+    await until(agent, has("shop/orders"), 12)
+
+
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
     control: RunningControl, nursery: trio.Nursery
 ) -> None:

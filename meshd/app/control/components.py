@@ -139,7 +139,9 @@ class Components:
         )
 
     def load(self) -> None:
-        """Load the registrations, services and calls of the last run."""
+        """Load the extra roots, registrations, services and calls of the last run."""
+        if (trust := self.domains.stored_trust()) is not None and self.authority.set_federated_trust(trust):
+            self.identity.renew()
         self.node_file.load()
         self.services.load()
         self.nodes.silent.load()

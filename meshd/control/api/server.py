@@ -104,6 +104,7 @@ class ControlApi:
             refusal=context.refusal,
             record=context.record,
             calls=context.calls.header if context.calls is not None else bytes,
+            may_send_bundle=context.authority.may_send_bundle,
         )
         relay = mesh.exchange.relay_graph if mesh else None
         self.graph = ServiceGraphApi(context.graph, context.nodes, self.polling, context.wall_clock, relay)

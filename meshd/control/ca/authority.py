@@ -177,6 +177,7 @@ class Authority:
         means than a disk."""
         self.federated_trust = FederatedTrust()
         """The roots of other trust domains; see ``set_federated_trust``."""
+        self.is_federation_known = False
         self._roots = roots
         self.wall_clock = wall_clock
         self._last_stamp: Hashable = source.stamp()
@@ -258,8 +259,14 @@ class Authority:
     def set_federated_trust(self, others: FederatedTrust) -> bool:
         """Also trust these roots from now on. Return whether they differ from the previous ones."""
         before, self.federated_trust = self.federated_trust, others
-        self._renew_trust()
+        self.is_federation_known = True
+        if others != before:
+            self._renew_trust()
         return others != before
+
+    def may_send_bundle(self) -> bool:
+        """Whether proxies should take the bundle. Only a ban or revocation justifies one that may lack configured roots."""
+        return self.is_federation_known or bool(self.bundle.banned or self.bundle.revocations)
 
     def changed(self) -> bool:
         """Return whether any file has changed since it was read last.

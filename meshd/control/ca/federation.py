@@ -29,13 +29,18 @@ from meshd.certs.x509.roots import split_pem
 from meshd.config.kinds.mesh.config import CertificateData
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
+from meshd.control.autosave import load_json, save_json
 from meshd.errors import IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.owners import run_job_in
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE
+from meshd.units import MIB
 
 log = logging.getLogger(__name__)
 
+
+TRUST_FILE: Final = "trust.json"
+MAX_TRUST_FILE_SIZE: Final = 16 * MIB
 
 UNREACHABLE: Final = "MD0082"
 FIRST_RETRY_INTERVAL: Final = 10.0
@@ -76,7 +81,7 @@ class FederatedDomains:
     _entries: tuple[CertificateData, ...] = attrs.field(default=(), init=False)
     _bundles: dict[str, SpiffeBundle] = attrs.field(factory=dict, init=False)
     _due: dict[str, float] = attrs.field(factory=dict, init=False)
-    _others: FederatedTrust = attrs.field(factory=FederatedTrust, init=False)
+    _others: FederatedTrust | None = attrs.field(default=None, init=False)
     _problems: dict[str, str] = attrs.field(factory=dict, init=False)
     _fetches: dict[str, trio.CancelScope] = attrs.field(factory=dict, init=False)
     _first_roots: dict[str, bytes] = attrs.field(factory=dict, init=False)
@@ -100,9 +105,13 @@ class FederatedDomains:
             if (reason := self._problems.get(each.spiffeBundleUrl or ""))
         )
 
+    def stored_trust(self) -> FederatedTrust | None:
+        """The last result of an earlier process. It applies until the store has been read."""
+        return load_json(self.directory / TRUST_FILE, FederatedTrust, MAX_TRUST_FILE_SIZE)
+
     def adopt(self, entries: tuple[CertificateData, ...]) -> None:
         """Use the entries of a new MeshConfig."""
-        if entries == self._entries:
+        if entries == self._entries and self._others is not None:
             return
         self._entries = entries
         urls = {each.spiffeBundleUrl for each in entries if each.spiffeBundleUrl}
@@ -264,6 +273,14 @@ class FederatedDomains:
         if others != self._others:
             self._others = others
             self.on_change(others)
+            self._save_trust(others)
+
+    def _save_trust(self, trust: FederatedTrust) -> None:
+        try:
+            if trust != self.stored_trust():
+                save_json(files.ensure_directory(self.directory) / TRUST_FILE, FederatedTrust, trust)
+        except (OSError, MeshdError) as error:
+            log.warning("the roots of other trust domains cannot be stored", extra={"error": str(error)})
 
     def _path(self, url: str) -> Path:
         return self.directory / f"{hashlib.sha256(url.encode()).hexdigest()[:32]}.json"

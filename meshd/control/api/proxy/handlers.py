@@ -148,6 +148,7 @@ class ProxyApi:
     _check_secrets: SecretCheck | None = None
     _calls: Callable[[], bytes] = bytes
     """Returns the value of ``CALLS_HEADER``, b"" for none. ``ApiContext`` describes the fields above."""
+    _may_send_bundle: Callable[[], bool] = lambda: True
     broadcasts: ProxyRequests = attrs.field(factory=ProxyRequests, init=False)
     _waiting: dict[NodeKey, int] = attrs.field(factory=dict, init=False)
     _waiting_by_identity: Counter[str] = attrs.field(factory=Counter, init=False)
@@ -227,7 +228,27 @@ class ProxyApi:
         node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
         versions = known_versions(request.headers)
         try:
-            if not self._publisher.generation:
+            return await self._poll(request, node, status, versions)
+        except Refusal as refusal:
+            if refusal.status != 503 or status.applied not in versions or not self._needs_bundle(node):
+                raise
+        # A ban must not wait for a configuration, and proxies fetch the bundle only after a successful poll.
+        return Response(304, headers=self._poll_headers(node, status.applied))
+
+    def _needs_bundle(self, node: Node) -> bool:
+        return node.trusts not in ("", self._bundle_version(node.scope.reads)) and self._may_send_bundle()
+
+    def _poll_headers(self, node: Node, version: str) -> tuple[Header, ...]:
+        return (
+            (b"etag", f'"{version}"'.encode()),
+            (BUNDLE_HEADER, self._bundle_version(node.scope.reads).encode()),
+            (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
+            NO_STORE,
+        )
+
+    async def _poll(self, request: Request, node: Node, status: PollStatus, versions: frozenset[str]) -> Response:
+        try:
+            if not self._publisher.generation and not (status.applied and self._needs_bundle(node)):
                 # The control plane has just started. A short delay is better than an error and a retry.
                 await self._wait_change(node, frozenset(), self._limits.start_wait)
             if status.applied and not node.sent_bundle:
@@ -251,13 +272,7 @@ class ProxyApi:
         if node.key not in self._waiting:
             self._nodes.expect_poll(node)
         node.sent_bundle = self._bundle_version(node.scope.reads)
-        headers = (
-            (b"etag", f'"{published.version}"'.encode()),
-            (BUNDLE_HEADER, node.sent_bundle.encode()),
-            (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
-            NO_STORE,
-            *self.broadcasts.take(node.key),
-        )
+        headers = (*self._poll_headers(node, published.version), *self.broadcasts.take(node.key))
         if published.version in versions:
             return Response(304, headers=headers)
         return self._config_response(request, scope, published, versions, headers)
@@ -275,7 +290,7 @@ class ProxyApi:
             changed = self._publisher.changed
             if (await self._latest(node.scope, ())).version in versions:
                 return
-            if self._draining:
+            if self._draining or self._needs_bundle(node):
                 raise Refusal(503, "not_ready", "the control plane does not know all proxies yet", retry_after=SECONDS)
             with trio.move_on_at(end):
                 await changed.wait()

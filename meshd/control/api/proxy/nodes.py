@@ -271,14 +271,17 @@ class NodeAgentApi:
             encoded = await self._wait_change(node, frozenset(), bundle, START_WAIT)
         elif encoded.version in versions and (wait := preferred_wait(request.headers)):
             encoded = await self._wait_change(node, versions, bundle, min(wait, MAX_WAIT))
-        if encoded is None:
+        if encoded is not None:
+            version = encoded.version
+        elif versions and bundle != self._bundle_version and self._authority.may_send_bundle():
+            # A ban must not wait for the store, and agents fetch the bundle only after a successful poll.
+            version = min(versions)
+        else:
             raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
-        headers = ((b"etag", f'"{encoded.version}"'.encode()), (BUNDLE_HEADER, self._bundle_version.encode()), NO_STORE)
-        return (
-            Response(304, headers=headers)
-            if encoded.version in versions
-            else Response(200, encoded.body, (JSON, *headers))
-        )
+        headers = ((b"etag", f'"{version}"'.encode()), (BUNDLE_HEADER, self._bundle_version.encode()), NO_STORE)
+        if encoded is None or version in versions:
+            return Response(304, headers=headers)
+        return Response(200, encoded.body, (JSON, *headers))
 
     async def leave(self, request: Request) -> Response:
         """``DELETE /v1/node/entries``: the agent stops on purpose."""
