@@ -121,6 +121,7 @@ RELEASES = (
     Release("d5b2b0cd", None, None, bans_and_quotas=True),
     Release("1cb6eff8e", None, None, bans_and_quotas=True),
     Release("156a8cc04", None, None, bans_and_quotas=True),
+    Release("a4ffd6485", None, None, bans_and_quotas=True),
 )
 
 
@@ -235,7 +236,11 @@ def replace_root(machine: UnitMachine) -> None:
     until(lambda: rotate("activate"), "the old proxies do not trust the new root certificate")
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+@pytest.mark.parametrize(
+    "release",
+    [RELEASES[0], *(pytest.param(each, marks=pytest.mark.long) for each in RELEASES[1:-1]), RELEASES[-1]],
+    ids=lambda release: release.commit,
+)
 def test_upgrade_and_rollback(
     release: Release,
     environ: dict[str, str],  # noqa: F811
