@@ -73,11 +73,14 @@ class WritableDirectory:
     state: Path
     work: Work
     """Runs blocking functions in a thread."""
+    is_revertible: bool = False
+    """Whether the old files of a change stay until ``revert`` or ``confirm``."""
     written: tuple[str, ...] = attrs.field(default=(), init=False)
     """The absolute paths of the files of the last change."""
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
     _swept: bool = attrs.field(default=False, init=False)
     _is_undoing: bool = attrs.field(default=False, init=False)
+    _unconfirmed: Sequence[Move] = attrs.field(default=(), init=False)
 
     def name_of(self, file: str) -> str:
         """Return the name of a file in the directory."""
@@ -111,6 +114,37 @@ class WritableDirectory:
         self.written = tuple(str(self.root.absolute() / name) for name in texts)
         await self.work(partial(self._replace, texts, expected))
 
+    async def revert(self) -> None:
+        """Put the old files and links of the last change back. Raises OSError."""
+        await self.work(partial(self._undo, self._unconfirmed))
+
+    def confirm(self) -> None:
+        """Remove the old files of the last change."""
+        self._clean_up(self._unconfirmed)
+
+    def dangling_links(self) -> Iterator[Path]:
+        """Yield the names of the links without a target."""
+        seen = set()
+        for directory, below, names in os.walk(self.root, followlinks=True):
+            real = os.path.realpath(directory)
+            below[:] = () if real in seen else sorted(name for name in below if not name.startswith("."))
+            paths = (Path(directory, name) for name in names if real not in seen and not name.startswith("."))
+            yield from (path.relative_to(self.root) for path in paths if not os.path.exists(path))  # noqa: PTH110 - never raises
+            seen.add(real)
+
+    def _check_new_directories(self, texts: Mapping[str, bytes | None]) -> None:
+        """Refuse a file that would be read under another name: a directory is read once, at its first name."""
+        written = {name: self.file_of(name, text) for name, text in texts.items() if text is not None}
+        new = {name: file for name, file in written.items() if not file.parent.exists()}
+        for link in self.dangling_links() if new else ():
+            target = Path(os.path.realpath(self.root / link))
+            for name, file in new.items():
+                alias = link / file.relative_to(target) if target in file.parents else Path(name)
+                if alias.parts < Path(name).parts and str(alias) not in written:
+                    raise NotWritable(
+                        f"nothing was changed, because {name} would be read as {alias}: remove the link {link}, then try again"
+                    )
+
     def _replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
         with self._lock:
             try:
@@ -120,6 +154,7 @@ class WritableDirectory:
                         raise ConcurrentChange(
                             f"{name} was changed at the same time: check the latest version, then try again"
                         )
+                self._check_new_directories(texts)
                 self._commit(texts, expected)
             except OSError as error:
                 raise NotWritable(_write_error_message(self.root, error)) from error
@@ -127,7 +162,7 @@ class WritableDirectory:
     def _commit(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
         moves: list[Move] = []
         try:
-            for file, (name, text) in {self._file_of(*each): each for each in texts.items()}.items():
+            for file, (name, text) in {self.file_of(*each): each for each in texts.items()}.items():
                 moves.append(_stage(file, text, expected.get(name, "")))
             # The content of a link must be compared before its target changes.
             moves.sort(key=lambda move: -_link_depth(Path(move.file)))
@@ -136,7 +171,7 @@ class WritableDirectory:
                 _apply_move(move)
             for name, digest in {**expected, **{name: digest_of(text) for name, text in texts.items()}}.items():
                 self._read_back(name, digest)
-            self._end(moves)
+            self._end(moves, keep_old=self.is_revertible)
         except (OSError, NotWritable, ConcurrentChange):
             self._undo(moves)
             raise
@@ -150,7 +185,7 @@ class WritableDirectory:
                 f"{name} was changed at the same time, or is linked to another file of this change: check it, then try again"
             )
 
-    def _file_of(self, name: str, text: bytes | None) -> Path:
+    def file_of(self, name: str, text: bytes | None) -> Path:
         """Return the file to replace or delete. A new text goes to the target of a link, but only the link is deleted."""
         path = self.root / name
         if text is not None:
@@ -197,12 +232,18 @@ class WritableDirectory:
             raise
         self._is_undoing = False
 
-    def _end(self, moves: Sequence[Move]) -> None:
+    def _end(self, moves: Sequence[Move], *, keep_old: bool = False) -> None:
         # A directory that was created for a file must also be flushed.
         for directory in {parent for move in moves for parent in Path(move.file).parents[:3]}:
             files.flush_directory(directory)
         files.remove(self.state / JOURNAL)
         files.flush_directory(self.state)
+        if keep_old:
+            self._unconfirmed = moves
+        else:
+            self._clean_up(moves)
+
+    def _clean_up(self, moves: Sequence[Move]) -> None:
         for move in moves:
             _remove_hidden(move.staged)
             _remove_hidden(move.saved)

@@ -534,3 +534,12 @@ def test_a_write_fails_if_it_would_also_change_a_link(store):
     store.link({}, "inside")
     store.apply({"a": "x"})
     assert store.model == {}
+
+
+@pytest.mark.parametrize("target", ["applied", "applied/shop"])
+@pytest.mark.parametrize(("link", "expected"), [("a-team", {}), ("team", {"a": "x"})])
+def test_a_write_fails_if_it_would_be_read_through_a_dangling_link_to_a_directory(store, target, link, expected):
+    store.path(link).symlink_to(target)
+    store.is_tidy = False
+    store.apply({"a": "x"})
+    assert store.model == expected

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
@@ -40,8 +40,8 @@ def _inverse(changes: Changes, present: Files) -> tuple[Changes, Files]:
     return {name: present.get(name) for name in changes}, written
 
 
-def _digests(changes: Changes, present: Files) -> dict[str, str]:
-    return {name: digest_of(present.get(name)) for name in changes}
+def _digests(names: Iterable[str], present: Files) -> dict[str, str]:
+    return {name: digest_of(present.get(name)) for name in names}
 
 
 @attrs.frozen
@@ -80,15 +80,21 @@ class DirectoryConfiguration:
             raise ConfigError(f"the store cannot be written: {files.permission_problem(existing)}", origin=self.place)
         return []
 
+    def link_targets(self, changes: Changes) -> dict[str, Path]:
+        """The files that are written through a link. Raises NotWritable for a deletion outside the store."""
+        directory, root = WritableDirectory(self.root, self.state, self.deps.work), self.root.resolve()
+        targets = {name: directory.file_of(name, text) for name, text in changes.items()}
+        return {name: file for name, file in targets.items() if file != root / name and changes[name] is not None}
+
     async def write(self, changes: Changes, present: Files, undo_log: UndoLog) -> None:
         """Change all files, or on a full disk none."""
-        await self._replace(changes, present)
-        undo_log.add(partial(self._replace, *_inverse(changes, present)))
-
-    async def _replace(self, changes: Changes, present: Files) -> None:
-        with tempfile.TemporaryDirectory() as journal:
-            directory = WritableDirectory(self.root, Path(journal), self.deps.work)
-            await directory.replace(changes, _digests(changes, present))
+        journal = undo_log.cleanup.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
+        directory = WritableDirectory(self.root, Path(journal), self.deps.work, is_revertible=True)
+        # Any other file may be a link to a changed one, and must stay as it is.
+        dangling = map(str, filter(has_suffix, directory.dangling_links()))
+        await directory.replace(changes, _digests((*changes, *present, *dangling), present))
+        undo_log.cleanup.callback(directory.confirm)
+        undo_log.add(directory.revert)
 
 
 @attrs.frozen

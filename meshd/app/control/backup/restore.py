@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -14,7 +14,7 @@ import attrs
 from meshd import __version__
 from meshd.app.control.backup import rollback
 from meshd.app.control.backup.archive import Backup, Files, root_ids
-from meshd.app.control.backup.configuration import Changes, Configuration, open_configuration
+from meshd.app.control.backup.configuration import Changes, Configuration, DirectoryConfiguration, open_configuration
 from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.settings import (
     is_placeholder,
@@ -133,6 +133,8 @@ class Restore:
             self._conflicts[SETTINGS] = (
                 f"this machine has other settings in {first_names(sorted(names), MAX_LISTED_NAMES)}"
             )
+        for name, target in _links(root, changes).items():
+            self.options.report(f"/{name} is a link to {target}, and restoring it replaces the link with a file")
         for name, value in store_variables({**present, **changes}).items():
             os.environ.setdefault(name, value)
         return changes
@@ -163,6 +165,8 @@ class Restore:
         if not changes:
             self.options.report(f"the configuration in {store.place} is complete")
             return {}, []
+        for name, target in store.link_targets(changes).items() if isinstance(store, DirectoryConfiguration) else ():
+            self.options.report(f"{name} is linked, so restoring it writes {target}")
         if names := [name for name in changes if name in present]:
             self._conflicts[CONFIGURATION] = (
                 f"{store.place} has another configuration in {first_names(sorted(names), MAX_LISTED_NAMES)}"
@@ -187,15 +191,19 @@ class Restore:
         self.options.report(f"{'would restore' if self.options.dry_run else 'restored'} {what}")
 
     def _write_settings(self, settings: Files) -> None:
-        if settings and self.installation.root is not None:
+        if settings and (root := self.installation.root) is not None:
             if not self.options.dry_run:
-                self._undo_log.add(partial(self._undo_settings, self.installation.root, settings))
-                write_settings(self.installation.root, settings, self.backup.permissions)
+                self._undo_log.add(partial(self._undo_settings, root, settings, _links(root, settings)))
+                write_settings(root, settings, self.backup.permissions)
             self._report(f"the settings: {first_names(sorted(f'/{name}' for name in settings), MAX_LISTED_NAMES)}")
 
-    async def _undo_settings(self, root: Path, settings: Files) -> None:
+    async def _undo_settings(self, root: Path, settings: Files, links: Mapping[str, Path]) -> None:
+        for name in links.keys() - _links(root, links).keys():
+            staged = files.temporary_path(root / name)
+            staged.symlink_to(links[name])
+            staged.replace(root / name)
         before, now = self._present.settings, read_settings(root)
-        written = {name for name in settings if now.get(name) != before.get(name)}
+        written = {name for name in settings.keys() - links.keys() if now.get(name) != before.get(name)}
         for name in written - before.keys():
             files.remove(root / name)
         write_settings(root, {name: before[name] for name in written & before.keys()}, self._present.permissions)
@@ -215,3 +223,7 @@ class Restore:
         self._report(f"the state in {state.place}" + (f"; the old directory is now {old}" if old else ""))
         for warning in rollback.warnings(self.backup.state, self._present.state, now, keep_tokens=keep_tokens):
             self.options.report(warning)
+
+
+def _links(root: Path, names: Collection[str]) -> dict[str, Path]:
+    return {name: (root / name).readlink() for name in names if (root / name).is_symlink()}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 
 import attrs
 
@@ -17,6 +17,8 @@ class UndoLog:
     """Runs its steps in reverse order, and stops at one that fails: a CA or a route must not lose its policies."""
 
     _report: Callable[[str], None]
+    cleanup: ExitStack = attrs.field(factory=ExitStack, init=False)
+    """Releases what the steps need. It is closed at the end of the innermost block."""
     _steps: list[Undo] = attrs.field(factory=list, init=False)
 
     def add(self, undo: Undo) -> None:
@@ -32,6 +34,8 @@ class UndoLog:
         except (MeshdError, OSError, ExceptionGroup):
             await self._revert(start)
             raise
+        finally:
+            self.cleanup.close()
 
     async def _revert(self, start: int) -> None:
         try:

@@ -19,13 +19,14 @@ from meshd.app.control.backup.archive import Backup, Permissions, check_ca, pack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import LOCATION_FILE, Location, read_location
-from meshd.app.control.backup.restore import Restore, RestoreOptions
+from meshd.app.control.backup.restore import REPLACEABLE_PARTS, Restore, RestoreOptions
+from meshd.app.control.backup.state import DirectoryState
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.replication import run_command
 from meshd.certs.x509.ca_keys import make_root
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.yaml.loader import Loader
-from meshd.errors import ConfigError, StartError
+from meshd.errors import ConfigError, MeshdError, StartError
 from tests.support.fakes.disk import disk_full, record_flushes
 from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.process import memory_dependencies
@@ -376,3 +377,72 @@ def test_a_closed_output_does_not_interrupt_a_restore(backup, tmp_path, printed_
     report = Mock(side_effect=[None] * printed_lines + [BrokenPipeError] * 9)
     run_command(lambda deps: Restore(backup, new, RestoreOptions(report, Mock(), "old"), deps).run())
     assert attrs.evolve(backup_of(new), time=backup.time, location=backup.location) == backup
+
+
+SAVED = {"store/a.yaml": b"saved", "store/same.yaml": b"same", "store/team/b.yaml": b"b", "key.pem": b"key"}
+# Bytes are the content of a file, and a text is the target of a link. The second value is part of the output.
+ACCEPTED_LINKS = {
+    "file": ({"store/a.yaml": "../../v2", "../v2": b"new"}, "etc/v2"),
+    "chain": ({"store/a.yaml": "../../now", "../now": "v2", "../v2": b"new"}, "etc/v2"),
+    "dangling": ({"store/a.yaml": "../../v2"}, "etc/v2"),
+    "directory": ({"store/team": "../../team", "../team/notes": b""}, "etc/team/b.yaml"),
+    "dangling directory": ({"store/team": "../../team"}, "etc/team/b.yaml"),
+    "extra": ({"store/c.yaml": "../../v2", "../v2": b"new", "store/d.yaml": b"private"}, "5 changed files"),
+    "setting": ({"key.pem": "../v2", "../v2": b"new"}, "link to ../v2"),
+    "dangling setting": ({"key.pem": "../v2"}, "link to ../v2"),
+}
+REFUSED_LINKS = {
+    "link to a changed file": ({"store/same.yaml": "a.yaml", "store/a.yaml": b"same"}, "same.yaml"),
+    "link to an unchanged file": ({"store/a.yaml": "same.yaml", "store/same.yaml": b"same"}, "same.yaml"),
+    "link to a deleted file": ({"store/same.yaml": "c.yaml", "store/c.yaml": b"same"}, "same.yaml"),
+    "link to a new file": ({"store/c.yaml": "a.yaml"}, "c.yaml"),
+    "link to a new directory": ({"store/other": "team"}, "remove the link other"),
+    "deletion outside": ({"store/team": "../../team", "../team/c.yaml": b""}, "outside the store"),
+}
+
+
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory):
+    files = {f"etc/meshd/{name}": data for name, data in SAVED.items()}
+    return backup_of(install(tmp_path_factory.mktemp("old"), "own", files))
+
+
+def install_layout(root, layout):
+    installation = install(root)
+    for name, content in layout.items():
+        path = root / "etc/meshd" / name
+        path.parent.mkdir(exist_ok=True)
+        if isinstance(content, str):
+            path.symlink_to(content)
+        else:
+            path.write_bytes(content)
+            path.chmod(0o640)
+    return installation
+
+
+def tree(root):
+    paths = (each for each in root.rglob("*") if each.is_symlink() or each.is_file())
+    return {each: each.readlink() if each.is_symlink() else (each.read_bytes(), each.stat().st_mode) for each in paths}
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize(("layout", "text"), ACCEPTED_LINKS.values(), ids=ACCEPTED_LINKS)
+def test_the_output_names_the_targets_of_links(tmp_path, saved, layout, text, dry_run):
+    installation, lines = install_layout(tmp_path, layout), []
+    before = tree(tmp_path)
+    options = RestoreOptions(lines.append, lambda _: None, "old", REPLACEABLE_PARTS, dry_run=dry_run)
+    run_command(lambda deps: Restore(saved, installation, options, deps).run())
+    assert text in "\n".join(lines)
+    assert tree(tmp_path) == before if dry_run else backup_of(installation).store == saved.store
+    assert not list(tmp_path.rglob(".*"))
+
+
+@pytest.mark.parametrize("name", [*ACCEPTED_LINKS, *REFUSED_LINKS])
+def test_a_failure_or_refusal_keeps_links_and_their_targets(tmp_path, monkeypatch, saved, name):
+    layout, text = REFUSED_LINKS.get(name) or (ACCEPTED_LINKS[name][0], "no space")
+    installation = install_layout(tmp_path, layout)
+    before = tree(tmp_path)
+    monkeypatch.setattr(DirectoryState, "write", AsyncMock(side_effect=ConfigError("no space")))
+    with pytest.raises(MeshdError, match=text):
+        restore(saved, installation, replace=REPLACEABLE_PARTS)
+    assert tree(tmp_path) == before
