@@ -27,7 +27,7 @@ from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import ACME
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
-from meshd.config.model.secrets import acme_grants
+from meshd.config.model.secrets import acme_grants, may_have_key
 from meshd.control.autosave import load_json, save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
@@ -142,6 +142,7 @@ class GatewayCertificates:
     _secrets: dict[str, SecretMaterial] = attrs.field(factory=dict, init=False)
     """The certificates of all hosts, also without a gateway. The first snapshot of a gateway must have them."""
     _owners: tuple[tuple[str, str], ...] = attrs.field(default=(), init=False)
+    _granted: frozenset[tuple[str, str]] = attrs.field(default=frozenset(), init=False)
     _generation: int = attrs.field(default=0, init=False)
     """The published configuration for which the owners are stored."""
 
@@ -163,10 +164,10 @@ class GatewayCertificates:
         stored = self._stored_owners()
         known = {host: namespace for namespace, host in (*self._owners, *stored)}
         previous = ((namespace, host) for host, namespace in known.items())
-        granted = acme_grants(publisher.mesh.gateways, publisher.mesh.root_namespace, previous)
+        self._granted = acme_grants(publisher.mesh.gateways, publisher.mesh.root_namespace, previous)
         owners = tuple(
             (namespace, host)
-            for namespace, host in sorted(granted)
+            for namespace, host in sorted(self._granted)
             if known.get(host) == namespace or f"{ACME_CERTIFICATE}{host}" in self._secrets
         )
         if owners != self._owners:
@@ -196,14 +197,23 @@ class GatewayCertificates:
                 scopes = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
                 await self.components.publisher.catch_up(scopes)
                 self._hosts = {scope: self._hosts_of(scope) for scope in scopes}
-                local_hosts = tuple(sorted({host for each in self._hosts.values() for host in each}))
-                before, hosts = hosts, self.shared.exchange(local_hosts)
+                self._update_owners()
+                before, hosts = hosts, self.shared.exchange(self._allowed_hosts())
                 if hosts != before:
                     # The record of a new host may have a challenge, or a certificate of another control plane.
                     self.certificates.set_hosts(hosts)
                     self._report()
-                self._update_owners()
                 await trio.sleep(POLL_INTERVAL)
+
+    def _allowed_hosts(self) -> tuple[str, ...]:
+        """Only a gateway that may have the key can cause an order."""
+        allowed = {
+            host
+            for scope, hosts in self._hosts.items()
+            for host in hosts
+            if may_have_key(scope.namespace, scope.service_account, f"{ACME_CERTIFICATE}{host}", self._granted)
+        }
+        return tuple(sorted(allowed))
 
     def _hosts_of(self, scope: ProxyAttributes) -> tuple[str, ...]:
         published = self.components.publisher.usable(scope)

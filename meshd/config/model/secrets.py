@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Final
@@ -16,11 +17,12 @@ from weakref import WeakKeyDictionary
 
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.kubernetes import Secret
-from meshd.config.kinds.networking.proxies import Gateway
+from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.model.discovery.kubernetes import GATEWAY_ACCOUNT, GATEWAY_NAMESPACE
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
+from meshd.config.validation.fields import HTTP, parse_protocol_name
 from meshd.config.validation.gateway import names_no_certificate
 from meshd.config.yaml.document import Document
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE, MAX_SECRET_SIZE, SecretResponse
@@ -41,6 +43,7 @@ VERSION_LENGTH: Final = 16
 _GATEWAY_ACCOUNTS: Final = ("istio-ingressgateway", GATEWAY_ACCOUNT)
 _ALL_HOSTS: Final = "/"
 """No Gateway can name this host."""
+_MESH_MODES: Final = (ServerTLSmode.ISTIO_MUTUAL, ServerTLSmode.AUTO_PASSTHROUGH)
 _PEM_KEYS: Final = frozenset({"tls.crt", "cert", "tls.key", "key", "ca.crt", "cacert", "ca.crl", "crl"})
 _SIGNATURE_SIZE: Final = 16
 """The first bytes of a binary value, from which ``pem_problem`` recognizes its format."""
@@ -87,17 +90,45 @@ def acme_grants(
 ) -> frozenset[tuple[str, str]]:
     """The namespaces, each with a host whose automatic certificate it may have.
 
-    A host that several namespaces name stays with its previous owner (``OrderedCertificates.owners``), or else belongs
-    to none of them. The age of a Gateway cannot decide, because its author can write any time into a file.
+    If the certificate would be valid for a host that another namespace serves with TLS, it stays with its previous
+    owner (``OrderedCertificates.owners``), or else belongs to none of them. The age of a Gateway cannot decide, because
+    its author can write any time into a file.
     """
-    named: dict[str, set[str]] = {}
+    wanted: set[tuple[str, str]] = set()
+    # The namespaces by their hosts, by the wildcard that covers such a host, and by hosts with other certificates.
+    named, covered, external = (defaultdict[str, set[str]](set) for _ in range(3))
+    for namespace, host, is_automatic in _tls_hosts(gateways):
+        name = host.removesuffix(".")
+        named[name].add(namespace)
+        covered[_wildcard_of(name)].add(namespace)
+        if is_automatic:
+            wanted.add((namespace, host))
+        else:
+            external[name].add(namespace)
+
+    def is_exclusive(namespace: str, host: str) -> bool:
+        # An automatic wildcard covers one label. Any other certificate may have each name that its server matches.
+        patterns = ("*", *(f"*{host[index:]}" for index, each in enumerate(host) if each == "."))
+        users = (named[host], named[_wildcard_of(host)], covered[host], *(external[each] for each in patterns))
+        return all(each <= {namespace} for each in users)
+
+    granted = {each for each in wanted if is_exclusive(*each)} | wanted.intersection(owners)
+    return frozenset({(GATEWAY_NAMESPACE, _ALL_HOSTS), (root_namespace, _ALL_HOSTS), *granted})
+
+
+def _tls_hosts(gateways: Iterable[NamedResource[Gateway]]) -> Iterator[tuple[str, str, bool]]:
+    """The namespace and host of each certificate for external clients, and whether it is automatic."""
     for gateway in gateways:
         for server in gateway.resource.servers:
-            for host in server.hosts if names_no_certificate(server.tls) else ():
-                named.setdefault(host.rpartition("/")[2].lower(), set()).add(gateway.namespace)
-    kept = ((namespace, host) for namespace, host in owners if namespace in named.get(host, ()))
-    owned = ((min(namespaces), host) for host, namespaces in named.items() if len(namespaces) == 1)
-    return frozenset({(GATEWAY_NAMESPACE, _ALL_HOSTS), (root_namespace, _ALL_HOSTS), *kept, *owned})
+            # A plaintext server has ``tls`` for its redirect.
+            is_plain = parse_protocol_name(server.port.protocol) in HTTP
+            is_automatic = names_no_certificate(server.tls)
+            if is_automatic or (server.tls is not None and server.tls.mode not in _MESH_MODES and not is_plain):
+                yield from ((gateway.namespace, each.rpartition("/")[2].lower(), is_automatic) for each in server.hosts)
+
+
+def _wildcard_of(host: str) -> str:
+    return f"*.{host.partition('.')[2]}"
 
 
 def find_secret(

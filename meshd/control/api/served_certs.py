@@ -240,8 +240,8 @@ def automatic_statuses(
         if name in proxy.denied:
             problem = f"the identity of {first_names(proxies, 1)} may not have its key, so TLS handshakes fail there"
             fix = (
-                "if this gateway is yours, run it in istio-system, or move it and all Gateways with this host into one "
-                "namespace other than default"
+                "if this gateway is yours, run it in istio-system, or move it and all Gateways whose TLS hosts overlap "
+                "with this one (also through *) into one namespace other than default"
             )
             status = attrs.evolve(status, state=ERROR, problem=problem, fix=fix)
         elif status.state != ERROR and status.expiry and name not in proxy.delivered:

@@ -13,11 +13,9 @@ import trio
 from trio.testing import MockClock
 
 from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredLease, open_gateway_certificates
-from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
 from meshd.app.settings import AcmeSettings
-from meshd.certs.acme.records import CertificateRecord, IssuedCertificate
-from meshd.certs.acme.storage import StateFiles
+from meshd.config.model.secrets import acme_grants
 from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.served_certs import CertificateJudge
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -29,6 +27,7 @@ from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import gateway, joined, resource
 from tests.support.fakes.acme import NAME, AcmeSetup, setup, until
 from tests.support.fakes.process import memory_dependencies
+from tests.support.mesh.acme import restart_with_certificate
 from tests.support.mesh.control_client import Client, identity_of
 
 __all__ = ["setup"]
@@ -38,20 +37,6 @@ SITE = gateway("{port: {number: 443, name: https, protocol: HTTPS}, hosts: [shop
 ROUTE = resource(
     "VirtualService", "shop", "{hosts: [shop.test], gateways: [gw], http: [{directResponse: {status: 200}}]}"
 )
-
-
-async def restart_with_certificate(mesh: Mesh, ca) -> None:
-    """The control plane gets ``--acme`` with an authority that is down, and a stored certificate for the site."""
-    acme, now = AcmeSettings("a@example.com", "https://ca.test/directory"), mesh.wall_clock()
-    leaf = ca.issue(dns=["shop.test"], not_before=now - 60)
-    issued = IssuedCertificate(leaf.chain_pem, leaf.key_pem, now, now + 9e6, renew_at=now + 6e6)
-    files = StateFiles(mesh.control.state, acme.directory)
-    files.prepare()
-    files.write(CertificateRecord("shop.test", issued))
-    settings = attrs.evolve(mesh.control.program.settings, acme=acme)
-    mesh.store._loader.without_certificate = settings.without_certificate
-    mesh.control._make = lambda: ControlPlane(settings, mesh.store)
-    await mesh.control.restart()
 
 
 async def test_the_first_snapshot_has_the_stored_certificate(mesh: Mesh) -> None:
@@ -173,6 +158,45 @@ async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -
     context = mesh.control.components.api_context
     (status,) = CertificateJudge().statuses(serving_proxies(context, context.nodes), mesh.wall_clock())
     assert (status.state, "may not have its key" in status.problem) == ("error", True)
+    await mesh.sleep(3)
+    assert not context.ordered.rows(), "it causes no order"
+
+
+AUTOMATIC, SECRET = "mode: SIMPLE", "mode: SIMPLE, credentialName: site"
+OVERLAPS = [
+    # The host that dev wants, the server of another namespace, and whether dev gets the key.
+    ("a.shop.test", "a.shop.test", SECRET, False),
+    ("a.shop.test", "dev/A.Shop.test", SECRET, False),
+    ("a.shop.test", "a.shop.test", "mode: SIMPLE, serverCertificate: /a, privateKey: /b", False),
+    ("a.shop.test", "a.shop.test", "mode: MUTUAL, credentialName: site", False),
+    ("a.shop.test", "a.shop.test", "mode: PASSTHROUGH", False),
+    ("a.shop.test", "*.shop.test", AUTOMATIC, False),
+    ("a.b.shop.test", "*.shop.test", SECRET, False),
+    ("a.shop.test", "*", SECRET, False),
+    ("*.shop.test", "a.shop.test", AUTOMATIC, False),
+    ("*.shop.test", "a.shop.test", SECRET, False),
+    ("a.shop.test", "b.shop.test", SECRET, True),
+    ("shop.test", "*.shop.test", SECRET, True),
+    ("*.shop.test", "shop.test", SECRET, True),
+    ("*.dev.shop.test", "*.shop.test", AUTOMATIC, True),
+    ("a.shop.test", "*", "httpsRedirect: true", True),
+    ("a.shop.test", "*", "mode: ISTIO_MUTUAL", True),
+]
+
+
+async def test_a_namespace_gets_no_certificate_that_is_valid_for_a_host_of_another(mesh: Mesh) -> None:
+    def site(namespace, host, tls):
+        port = f"{{number: 443, name: a, protocol: {'HTTPS' if 'mode' in tls else 'HTTP'}}}"
+        return gateway(f"{{port: {port}, hosts: ['{host}'], tls: {{{tls}}}}}", namespace=namespace)
+
+    await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
+    for wanted, host, tls, is_granted in OVERLAPS:
+        mesh.put(joined(site("dev", wanted, AUTOMATIC), site("shop", host, tls)), "site.yaml")
+        await mesh.settled()
+        gateways, grant = mesh.control.components.publisher.mesh.gateways, ("dev", wanted)
+        assert [each.resource.servers[0].hosts for each in gateways] == [(wanted,), (host,)]
+        assert (grant in acme_grants(gateways, "root", ())) == is_granted, (wanted, host, tls)
+        assert grant in acme_grants(gateways, "root", [grant]), "a later Gateway takes no key away"
 
 
 def lease(state: Path, name: str) -> StoredLease:
