@@ -31,7 +31,7 @@ def forget(
     service, callers get status 503, so that requests never leave the mesh in plaintext. After this command the mesh
     treats the name like any unknown host. `meshd proxy-status` shows such services and the silent proxies. It shows a
     silent proxy for one day, or until this command. You must be an editor, or the control plane's user on its machine.
-    If systemd runs it, use `sudo`.
+    If systemd runs it, use `sudo`. A machine's name removes its silent proxies, unless a service or workload has that name.
     """
     unknown: list[str] = []
     for name in dict.fromkeys(names):

@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from meshd.certs import files
-from meshd.config.model.hosts import matches_pod_of_proxy, select_proxies, service_aliases, service_host
+from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
 from meshd.control.autosave import Write, encode_json, load_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
@@ -144,20 +144,19 @@ class SilentNodes:
             if is_container and not name.endswith(present):
                 self.drop(key)
 
-    def forget(self, name: str, namespace: str) -> tuple[str, ...]:
+    def forget(self, name: str, namespace: str, *, by_pod: bool = False) -> tuple[str, ...]:
         """Remove the proxies that match a name.
 
         Args:
             name: The name of a proxy, as ``proxy-status`` shows it, or of its workload or service.
             namespace: The namespace for a name without one.
+            by_pod: Whether the name of a pod or machine counts too.
 
         Returns:
             Their names with their namespaces.
         """
         silent = self._silent
-        keys = select_proxies(
-            silent, lambda key, by_pod: _matches_name(silent[key].node, name, namespace, by_pod=by_pod)
-        )
+        keys = [key for key, each in silent.items() if _matches_name(each.node, name, namespace, by_pod=by_pod)]
         nodes = [silent.pop(key).node for key in keys]
         if nodes:
             self._notify()

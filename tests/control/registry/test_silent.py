@@ -83,12 +83,12 @@ async def test_it_is_given_up_by_its_name_or_its_services(
     assert names(nodes.silent) == left
 
 
-async def test_the_name_of_a_machine_counts_only_if_no_workload_has_it(nodes, autojump_clock):
+async def test_the_name_of_a_machine_counts_only_on_request(nodes, autojump_clock):
     register(nodes, "db.first.15006")
     register(nodes, "backup.db.15006")
     await trio.sleep(31)
     assert nodes.silent.forget("db", "default") == ("db.first.15006.default",)
-    assert nodes.silent.forget("db", "default") == ("backup.db.15006.default",)
+    assert nodes.silent.forget("db", "default", by_pod=True) == ("backup.db.15006.default",)
 
 
 async def test_names_without_a_namespace_are_those_of_the_callers(nodes: Nodes, autojump_clock: MockClock) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from itertools import count
 from pathlib import Path
 
@@ -10,11 +11,12 @@ import pytest
 import trio
 
 from meshd.agent.poller import Poller
-from meshd.control.api.requests import Caller, Request
+from meshd.control.api.requests import Caller, Refusal, Request
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
 from tests.robustness.failed_parts.mesh import Part, open_failing_mesh, part_of, start_dependencies, start_etcd
 from tests.support.builders.resources import resource
+from tests.support.builders.workloads import register
 
 pytestmark = pytest.mark.slow
 
@@ -115,6 +117,20 @@ async def forget(control, name: str) -> dict:
     caller = Caller(Address("127.0.0.1", 1), bearer=control.components.secret)
     request = Request(b"POST", "/v1/forget", Headers(), json.dumps({"service": name}).encode(), caller, "")
     return json.loads((await control.components.api.operator_handlers.handlers[b"POST", "/v1/forget"](request)).body)
+
+
+@pytest.mark.parametrize("service", ["stopped", "silent", "running", "missing"])
+async def test_a_name_means_a_machine_only_without_such_a_service(mesh, service) -> None:
+    await mesh.service("other" if service == "missing" else "db")
+    nodes = mesh.control.components.nodes
+    register(nodes, "web.db.15006")
+    if service in ("stopped", "silent"):
+        proxy = mesh.workload("db").proxy
+        await (proxy.stop() if service == "stopped" else proxy.kill())
+    await trio.sleep(40)
+    with pytest.raises(Refusal, match=r"removable .*web\.db") if service == "running" else nullcontext():
+        await forget(mesh.control, "db")
+    assert [each.node.name for each in nodes.silent.rows] == ([] if service == "missing" else ["web.db.15006"])
 
 
 async def test_parts_that_crash_and_do_not_return(tmp_path, autojump_clock) -> None:

@@ -6,11 +6,13 @@ import json
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
+import attrs
 import trio
 
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.localities import CLUSTER
-from meshd.config.model.hosts import POD_SUFFIXES, matches_pod_of_proxy
+from meshd.config.model.hosts import POD_SUFFIXES, matches_pod_of_proxy, service_aliases, service_host
+from meshd.config.model.mesh import Mesh
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.bans import BanApi
 from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
@@ -245,20 +247,38 @@ class OperatorApiHandlers:
         self._context.record(
             "service_forgotten", by=operator.name, service=message.service, namespace=message.namespace
         )
-        host = self._context.forget(message.service, message.namespace)
-        proxies = (
-            *silent.forget(message.service, message.namespace),
-            *self._context.health.forget_agent(message.service),
-        )
-        if control_planes := await self._forget_peers(message.service):
-            return Response(200, write(ForgetResponse(host, proxies[:MAX_LISTED_NAMES], control_planes)))
-        if not host and not proxies and self._context.nodes.may_return(message.service):
+        response = await self._forget_name(message.service, message.namespace)
+        if response.host or response.proxies or response.control_planes:
+            return Response(200, write(attrs.evolve(response, proxies=response.proxies[:MAX_LISTED_NAMES])))
+        if self._context.nodes.may_return(message.service):
             wait = f"try again in {self._context.nodes.limits.ttl:.0f} seconds"
             raise Refusal(400, "not_gone", f"{message.service} is not connected, but it may be restarting; {wait}")
-        if not host and not proxies:
-            choices = f"the removable ones are: {', '.join(names)}" if names else "there is none to remove now"
-            raise Refusal(400, "not_gone", f"{message.service} is not a stopped service or proxy; {choices}")
-        return Response(200, write(ForgetResponse(host, proxies[:MAX_LISTED_NAMES])))
+        choices = f"the removable ones are: {', '.join(names)}" if names else "there is none to remove now"
+        raise Refusal(400, "not_gone", f"{message.service} is not a stopped service or proxy; {choices}")
+
+    async def _forget_name(self, name: str, namespace: str) -> ForgetResponse:
+        """A name means a machine only if no service or workload has it."""
+        context, silent = self._context, self._context.nodes.silent
+        host, proxies = context.forget(name, namespace), silent.forget(name, namespace)
+        if host or proxies:
+            return ForgetResponse(host, proxies)
+        # A node agent has no other name than that of its machine.
+        agents = context.health.forget_agent(name)
+        if self._is_in_use(name, namespace):
+            return ForgetResponse("", agents)
+        proxies = (*silent.forget(name, namespace, by_pod=True), *agents)
+        return ForgetResponse("", proxies, await self._forget_peers(name))
+
+    def _is_in_use(self, name: str, namespace: str) -> bool:
+        """Whether a declared service or a registered workload has this name."""
+        mesh, workloads = self._context.publisher.mesh, (each.workload for each in self._context.nodes.local_and_remote)
+        hosts = {
+            service_host(short, each.namespace)
+            for each in workloads
+            for short in (each.name, each.registration.service)
+        }
+        hosts.update(mesh.by_host if isinstance(mesh, Mesh) else ())
+        return any(name.lower() in service_aliases(host, namespace) for host in hosts)
 
     async def _forget_peers(self, name: str) -> tuple[str, ...]:
         try:
