@@ -328,6 +328,8 @@ class NodeAgent:
                     "an entry is ignored: this agent may be older than the control plane", extra={"why": reason}
                 )
             self._version = version
+            if response.jwks != self.snapshot.jwks.get(self.snapshot.trust_domain):
+                self._tokens.clear()
             self._keys.set_entries(response.entries, response.jwks, response.other_jwks)
             log.info(
                 "the control plane has sent the identities of this machine", extra={"entries": len(response.entries)}

@@ -370,6 +370,10 @@ class NodeTokens:
                 raise TokenUnavailable(str(error)) from error
         return put_newest(self._tokens, key, issued, MAX_CACHED_TOKENS)
 
+    def clear(self) -> None:
+        """Drop the cached tokens, because their key may have been replaced."""
+        self._tokens.clear()
+
     def close(self) -> None:
         """Close the channel."""
         self._channel.close()

@@ -28,6 +28,7 @@ from meshd.certs.x509.ca_keys import make_root
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
+from meshd.control.ca.jwt import replace_keys
 from meshd.errors import IdentityError, StartError
 from meshd.net import clock_jumps
 from meshd.net.address import Address
@@ -190,6 +191,13 @@ async def test_tokens(control: RunningControl, nursery: trio.Nursery) -> None:
     claims = read_token(made.token.encode()).claims
     assert (claims["sub"], claims["aud"]) == (PAYMENTS, ["cache", "db"])
     assert held.jwks["cluster.local"] == control.jwt.jwks
+
+    replace_keys(control.state / "jwt")
+    control.jwt.reload()
+    control.publisher.wake()
+    await trio.sleep(2)
+    old, made = made, await agent.token(entry, ("db", "cache"))
+    assert made is not old
 
     # Kept for half of its life; older only when nobody can sign another.
     assert await agent.token(entry, ("cache", "db", "db")) is made

@@ -51,7 +51,7 @@ from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.federation import Endpoint, FederatedDomains
 from meshd.control.ca.issuer import AccountTokenReview as AccountReview
 from meshd.control.ca.issuer import ControlIdentity, Issuer
-from meshd.control.ca.jwt import JwtAuthority
+from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
@@ -481,7 +481,7 @@ def _open_node_agents(
     nodes: Nodes,
 ) -> NodeAgentService:
     authority, clock = ca.authority, deps.wall_clock
-    signer = JwtAuthority(authority.state / "jwt", settings.trust_domain, clock)
+    signer = JwtAuthority(authority.state / JWT_DIRECTORY, settings.trust_domain, clock)
     api = NodeAgentApi(
         authority,
         signer,

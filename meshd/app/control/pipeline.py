@@ -101,10 +101,12 @@ class ConfigPipeline:
     _merger: SourceMerger = attrs.field(init=False)
     _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
     _analysis: BackgroundAnalysis = attrs.field(init=False)
+    _trust_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def attach(self, components: Components, deps: ProcessDependencies) -> None:
         """Connect the sources with the components, which have loaded their files."""
         self._components = components
+        components.on_trust.append(self._on_trust_changed)
         self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
         self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
         self.delayed = DelayedFindings(components, self._analysis, deps.work)
@@ -187,11 +189,18 @@ class ConfigPipeline:
         """Seconds until all proxies have got a change."""
         return min(DELAY_PER_PROXY * len(self._components.nodes), MAX_ANALYSIS_DELAY)
 
+    def _on_trust_changed(self) -> None:
+        """The forced removal of a root also replaces the keys for tokens."""
+        self._trust_changed.set()
+
     async def _watch_keys(self) -> None:
         """Sign with a new key only after all proxies that verify tokens know it."""
         tokens = self._components.node_agents.tokens
         while True:
-            await clock_jumps.sleep(min(tokens.time_to_rotation, KEY_CHECK_INTERVAL))
+            with clock_jumps.move_on_after(min(tokens.time_to_rotation, KEY_CHECK_INTERVAL)):
+                await self._trust_changed.wait()
+            self._trust_changed = trio.Event()
+            tokens.reload()
             mesh = self._components.publisher.mesh
             if mesh is not None and mesh.jwks != tokens.jwks:
                 self._publish(Change.CONTENT)

@@ -22,7 +22,7 @@ from meshd.app.control.stores import etcd_client, etcd_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
 from meshd.certs import files
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
-from meshd.control.ca.jwt import JwtAuthority
+from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas import receipts
 from meshd.control.replicas.checkpoint import Checkpoint
@@ -183,7 +183,7 @@ async def _restore_checkpoint(checkpoint: Checkpoint) -> None:
 def _state_creator(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:
     def make() -> None:
         open_signing_authority(settings, state, wall_clock)
-        JwtAuthority(state / "jwt", settings.trust_domain, wall_clock).reload()
+        JwtAuthority(state / JWT_DIRECTORY, settings.trust_domain, wall_clock).reload()
 
     return make
 

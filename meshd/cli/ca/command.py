@@ -78,7 +78,7 @@ def rotate(
     """Rotate the root certificate with zero downtime.
 
     prepare: create a new root and make all proxies trust it. activate: sign with the new root. forget: stop trusting
-    the old root.
+    the old root; with --force, also replace the keys for workload tokens.
 
     Example: meshd ca rotate --all
     """

@@ -101,7 +101,12 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
         )
     if step == "forget":
         forgotten = steps.forget(force=force)
-        return f"{'one old root is' if len(forgotten) == 1 else f'{len(forgotten)} old roots are'} no longer trusted"
+        roots = "one old root is" if len(forgotten) == 1 else f"{len(forgotten)} old roots are"
+        keys = (
+            ", and the keys for workload tokens are new; after a theft, continue with step 5 in"
+            " docs/security/revoke-and-recover.md"
+        )
+        return f"{roots} no longer trusted{keys if force else ''}"
     steps.prepare(by_itself=True)
     is_running = steps.reports.read().are_running
     actor = "the control plane takes" if is_running else "no control plane runs: as soon as one runs, it takes"

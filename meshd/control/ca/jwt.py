@@ -30,6 +30,7 @@ from meshd.units import DAYS, MINUTES
 log = logging.getLogger(__name__)
 
 
+JWT_DIRECTORY = "jwt"
 TOKEN_TTL = 5 * MINUTES
 """Source: SPIRE's default_jwt_svid_ttl."""
 
@@ -70,7 +71,7 @@ class JwtAuthority:
         return DAYS - self._wall_clock() % DAYS
 
     def reload(self) -> None:
-        """Read the keys again, because another control plane has changed them."""
+        """Read the keys again, because another process may have changed them."""
         self._today = -1
 
     def sign(self, spiffe_id: str, audiences: Iterable[str]) -> JwtResponse:
@@ -110,7 +111,7 @@ class JwtAuthority:
         path = self._directory / f"{day}.pem"
         try:
             if make and not path.exists():
-                files.create(path, key_to_pem(ec.generate_private_key(ec.SECP256R1())).encode())
+                files.create(path, _new_key())
             data = files.read(path)
             return None if data is None else _load_key(data)
         except OSError as error:
@@ -125,6 +126,19 @@ class JwtAuthority:
             if path.stem.isdecimal() and int(path.stem) < before:
                 with suppress(OSError):
                     files.remove(path)
+
+
+def replace_keys(directory: Path) -> None:
+    """Make all signed tokens invalid. Raises OSError.
+
+    The files are not removed, because each control plane with a copy would then create another key.
+    """
+    for path in sorted(directory.glob("*.pem")):
+        files.write(path, _new_key())
+
+
+def _new_key() -> bytes:
+    return key_to_pem(ec.generate_private_key(ec.SECP256R1())).encode()
 
 
 def _load_key(data: bytes) -> _Key:

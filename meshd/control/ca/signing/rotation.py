@@ -34,8 +34,10 @@ from meshd.certs.x509.crl import list_blocks
 from meshd.certs.x509.crypto import load_certificates
 from meshd.control.autosave import load_json
 from meshd.control.ca.authority import SIGNING_ROOT, Authority, cross_sign_root
+from meshd.control.ca.jwt import JWT_DIRECTORY, replace_keys
 from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, lock_roots, root_id
 from meshd.control.ca.signing.schedule import RotationState, Step, due_step, external_root_step
+from meshd.control.discovery import JOIN_FILE
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable, SingleControlPlane
 from meshd.errors import ConfigError, MeshdError
@@ -290,6 +292,8 @@ class RotationSteps:
     def forget(self, *, force: bool = False) -> tuple[str, ...]:
         """Stop trusting all former signing roots. Return their IDs.
 
+        ``force`` is the step after a theft, so it also replaces the other secrets that can prove any identity.
+
         Raises:
             RotationRefused: there is none, one would stay trusted, or certificates below one are still in use.
         """
@@ -303,6 +307,10 @@ class RotationSteps:
                 raise RotationRefused(
                     f"certificates below the old root may be in use until {utc_text(last)}: wait until then, {FORCE_HINT}"
                 )
+            if force:
+                # These come first: the step cannot be repeated without an old root, and its removal starts the reload.
+                replace_keys(self.own_ca.state / JWT_DIRECTORY)
+                files.remove(self.own_ca.state / JOIN_FILE)
             for name, root in old.items():
                 self.drop(name, root)
             return tuple(old)

@@ -1,0 +1,119 @@
+"""What an operator does in an emergency takes effect, also while other things fail."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+
+import attrs
+import pytest
+import trio
+
+from meshd.app.control.backup.directory import read_directory
+from meshd.certs.acme.jws import AccountKey
+from meshd.certs.acme.orders import Account
+from meshd.certs.acme.storage import StateFiles
+from meshd.certs.authority import Subject
+from meshd.control.api.operator.roles import Role
+from meshd.control.api.requests import Caller
+from meshd.control.ca.bans import IDENTITY, Ban, Bans
+from meshd.control.ca.jwt import JwtAuthority
+from meshd.errors import ConfigError
+from meshd.net.address import Address
+from meshd.testing import Mesh
+from meshd.units import DAYS
+from tests.journeys.bookinfo import add_reviews, ask_as, statuses
+from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import app_policy, mesh_config
+from tests.support.mesh.acme import restart_with_certificate
+from tests.support.mesh.control_client import remove_by_force
+from tests.support.system.paths import ROOT
+
+pytestmark = pytest.mark.undisturbed(reason="the scenarios break or restart the control plane themselves")
+
+OK = "HTTP/1.1 200 OK"
+PAGE = ROOT / "docs/security/revoke-and-recover.md"
+SECRET = re.compile(rb"BEGIN [A-Z ]*PRIVATE KEY-----[^-]+|(?:local|meshd1\.\w+|meshdop1\.\w+)\.[\w-]{32,}")
+
+
+@pytest.mark.parametrize("failed", ["store", pytest.param("compiler", marks=pytest.mark.slow), "download"])
+async def test_a_ban_needs_no_configuration(mesh: Mesh, monkeypatch, failed) -> None:
+    def fail(*_):
+        raise ConfigError("failed")
+
+    theirs = make_ca("theirs", not_before=mesh.wall_clock() - DAYS)
+    entry = {"trustDomains": ["other.example"], "pem": theirs.pem}
+    policy = app_policy("AuthorizationPolicy", "reviews", "rules: [{from: [{source: {principals: ['*']}}]}]")
+    await add_reviews(mesh, mesh_config(json.dumps({"caCertificates": [entry]})), policy)
+    assert await statuses(mesh, 1) == [200]
+    authority = mesh.control.components.authority
+    stolen = authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/stolen"))
+    partner = theirs.issue(
+        "spiffe://other.example/ns/web/sa/shop", not_before=mesh.wall_clock() - 60, bundle_pem=authority.bundle.pem
+    )
+    if failed == "download":
+        monkeypatch.setattr("meshd.protocol.snapshot.decoder.decode", fail)
+        mesh.put(
+            app_policy("AuthorizationPolicy", "reviews", "rules: [{}]").replace("name: ", "name: new-"), "new.yaml"
+        )
+    else:
+        if failed == "store":
+            monkeypatch.setattr(mesh.store, "run", lambda _: trio.Event().wait())
+        else:
+            monkeypatch.setattr("meshd.control.publisher.PublishedConfig.of", fail)
+        await mesh.control.kill()
+        mesh.control.start()
+    await trio.sleep(40)
+    bans = Bans(mesh.control.state / "bans", mesh.wall_clock)
+    bans.add(Ban(IDENTITY, stolen.spiffe_id, mesh.wall_clock()))
+    await trio.sleep(12)
+    assert (await ask_as(mesh, stolen), await ask_as(mesh, partner)) == ("refused", OK)
+    bans.remove(IDENTITY, stolen.spiffe_id)
+    await trio.sleep(12)
+    assert await ask_as(mesh, stolen) == OK
+
+
+def secrets_in(state):
+    """The file of each private key and credential. A backup has the same files."""
+    files = read_directory(state, lambda _: True)
+    return {secret: name for name, data in files.items() for secret in SECRET.findall(data)}
+
+
+async def test_the_steps_after_a_theft_leave_no_stolen_secret_in_use(mesh: Mesh, tmp_path) -> None:
+    await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
+    rules = "jwtRules: [{issuer: 'spiffe://cluster.local', audiences: [reviews]}]"
+    await add_reviews(mesh, app_policy("RequestAuthentication", "reviews", rules))
+    state, components, page = mesh.control.state, mesh.control.components, PAGE.read_text(encoding="utf-8")
+    components.api_context.access.operators.add("ann", Role.ADMIN)
+    components.api_context.tokens.create("default", "new")
+    acme, key = StateFiles(state, "https://ca.test/directory"), AccountKey.create()
+    acme.write_key(key)
+    acme.write_account(Account(key, "https://ca.test/1", "a@example.com"))
+
+    stolen = secrets_in(state)
+    places = {name.partition("/")[0] for name in stolen.values()}
+    assert places == {"ca", "jwt", "local-secret", "acme"}, "add a new kind of secret to the page and to this test"
+    name = "spiffe://cluster.local/ns/default/sa/orders"
+    identity = components.authority.make_identity(Subject(name))
+    local = Caller(Address("127.0.0.1", 1), bearer=components.secret)
+    signer = JwtAuthority(shutil.copytree(state / "jwt", tmp_path / "stolen"), "cluster.local", mesh.wall_clock)
+    forged = {"authorization": f"Bearer {signer.sign(name, ['reviews']).token}"}
+    assert (await statuses(mesh, 1, forged), await ask_as(mesh, identity)) == ([200], OK)
+    assert components.api_context.issuer.is_local(local)
+
+    await remove_by_force(mesh)
+    await mesh.sleep(10)
+    identity = attrs.evolve(identity, bundle_pem=components.authority.bundle.pem)
+    assert (await statuses(mesh, 1, forged), await ask_as(mesh, identity)) == ([401], "refused")
+    token = components.node_agents.tokens.sign(name, ["reviews"]).token
+    assert await statuses(mesh, 1, {"authorization": f"Bearer {token}"}) == [200]
+    assert not (state / "local-secret").exists()
+
+    for pattern in re.search(r"control && rm -f (.*)'", page)[1].split():
+        for path in state.glob(pattern):
+            path.unlink()
+    await mesh.control.restart()
+    assert not mesh.control.components.api_context.issuer.is_local(local)
+    assert [name for secret, name in secrets_in(state).items() if secret in stolen] == []
+    assert await statuses(mesh, 1, forged) == [401]
