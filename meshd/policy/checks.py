@@ -15,7 +15,7 @@ from meshd.telemetry.attributes import vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.telemetry.cel.parser import CelError
 from meshd.telemetry.logs.formatter import compile_format
-from meshd.telemetry.logs.operators import FORMAT_4_OPERATORS, OPERATOR
+from meshd.telemetry.logs.operators import OPERATOR, OPERATORS
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 
 LABELS: Final = frozenset(REQUEST_LABELS)
@@ -54,9 +54,12 @@ def _is_unknown(match: re.Match[str]) -> bool:
 
 def layout_for(layout: str, snapshot_format: int) -> str:
     """A format with ``-`` for the operators that a proxy of an older release would reject."""
-    if snapshot_format >= 4:
-        return layout
-    return OPERATOR.sub(lambda match: "-" if match[1] in FORMAT_4_OPERATORS else match[0], layout)
+
+    def replace(match: re.Match[str]) -> str:
+        operator = OPERATORS.get(match[1])
+        return "-" if operator is not None and operator.since > snapshot_format else match[0]
+
+    return OPERATOR.sub(replace, layout)
 
 
 def usable_layout(settings: AccessLog) -> str:

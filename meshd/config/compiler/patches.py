@@ -42,6 +42,7 @@ from meshd.config.model.patches.versions import is_older_copy
 from meshd.config.model.providers import find_service
 from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.errors import ConfigError
+from meshd.policy.checks import layout_for
 from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, EnvoyPatch
 from meshd.protocol.snapshot.filters import (
@@ -102,8 +103,8 @@ def apply_patches(
     snapshot = _Patcher(snapshot, patches, view, direction).patched() if patches else snapshot
     if direction is Direction.INBOUND:
         # Sidecars share their outbound side, so this part has the access logs of both.
-        snapshot = _with_access_logs(snapshot, patches_for(view, Direction.OUTBOUND), Direction.OUTBOUND)
-    return snapshot if direction is Direction.OUTBOUND else _with_access_logs(snapshot, patches, direction)
+        snapshot = _with_access_logs(snapshot, patches_for(view, Direction.OUTBOUND), view, Direction.OUTBOUND)
+    return snapshot if direction is Direction.OUTBOUND else _with_access_logs(snapshot, patches, view, direction)
 
 
 def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kind: str) -> Snapshot:
@@ -120,11 +121,13 @@ def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kin
     return attrs.evolve(snapshot, clusters=tuple(map(patched, snapshot.clusters)))
 
 
-def _with_access_logs(snapshot: Snapshot, patches: Iterable[TranslatedPatch], direction: Direction) -> Snapshot:
+def _with_access_logs(
+    snapshot: Snapshot, patches: Iterable[TranslatedPatch], view: ProxyView, direction: Direction
+) -> Snapshot:
     """The proxy's own part with the further access logs of one side."""
     logs = [(each.patch.traffic, one) for each in patches for one in each.effects if isinstance(one, AddedLog)]
     targets = [
-        one
+        attrs.evolve(one, layout=layout_for(one.layout, view.scope.reads))
         for chains, log in logs
         if isinstance(chains, Chains)
         for one in _log_targets(snapshot, chains, log, direction)

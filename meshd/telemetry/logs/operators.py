@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import partial
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -342,60 +342,11 @@ def _trace_id(exchange: Exchange, _now: float, _wall: float) -> str | None:
     return (found or (headers.get(b"b3") or b"").partition(b"-")[0]).decode("ascii", "replace") or None
 
 
-HEADER_OPERATORS: Mapping[str, Factory] = {
-    "BYTES_RECEIVED": _attribute("bytes_received"),
-    "BYTES_SENT": _attribute("bytes_sent"),
-    "DOWNSTREAM_DIRECT_REMOTE_ADDRESS": _address(lambda exchange: exchange.connection.peer),
-    "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT": _attribute("connection.peer.host"),
-    "DOWNSTREAM_LOCAL_ADDRESS": _address(lambda exchange: exchange.connection.local),
-    "DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT": _attribute("connection.local.host"),
-    "DOWNSTREAM_LOCAL_PORT": _attribute("connection.local.port"),
-    "DOWNSTREAM_PEER_URI_SAN": _plain_operator(_peer_uri),
-    "DOWNSTREAM_REMOTE_ADDRESS": _address(client_address),
-    "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT": _address(client_address, attrgetter("host")),
-    "DOWNSTREAM_REMOTE_PORT": _address(client_address, attrgetter("port")),
-    "FILTER_CHAIN_NAME": _plain_operator(_chain_name),
-    "PROTOCOL": _plain_operator(_protocol),
-    "REQ": _header(_request_header),
-    "REQ_WITHOUT_QUERY": _without_query,
-    "REQUESTED_SERVER_NAME": _attribute("connection.server_name"),
-    "RESP": _header(_response_header),
-    "RESPONSE_CODE": _attribute("status"),
-    "RESPONSE_CODE_DETAILS": _plain_operator(_detail),
-    "RESPONSE_FLAGS": _plain_operator(_flags),
-    "ROUTE_NAME": _plain_operator(_route_name),
-    "TRACE_ID": _plain_operator(_trace_id),
-    "UPSTREAM_CLUSTER": _attribute("cluster"),
-    "UPSTREAM_CLUSTER_RAW": _attribute("cluster"),
-    "UPSTREAM_HOST": _attribute("upstream_host"),
-    "UPSTREAM_LOCAL_ADDRESS": _attribute("upstream_local"),
-    "UPSTREAM_REQUEST_ATTEMPT_COUNT": _attribute("attempts"),
-    "VIRTUAL_HOST_NAME": _attribute("virtual_host"),
-}
-"""The operators for header values: everything that is known before the end of the exchange."""
-
-_TLS_FIELDS = (
-    "TLS_VERSION TLS_CIPHER LOCAL_URI_SAN PEER_DNS_SAN PEER_SUBJECT PEER_ISSUER PEER_CERT PEER_CERT_V_START "
-    "PEER_CERT_V_END"
-)
-_OTHER_DETAILS = (
-    "COMMON_DURATION REQUEST_DURATION REQUEST_TX_DURATION RESPONSE_DURATION RESPONSE_TX_DURATION "
-    "REQUEST_HEADERS_BYTES RESPONSE_HEADERS_BYTES RESPONSE_TRAILERS_BYTES QUERY_PARAM RESPONSE_FLAGS_LONG UNIQUE_ID "
-    "CONNECTION_ID HOSTNAME ENVIRONMENT DOWNSTREAM_DIRECT_REMOTE_PORT DOWNSTREAM_PEER_SERIAL "
-    "DOWNSTREAM_PEER_FINGERPRINT_256 UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT UPSTREAM_REMOTE_PORT "
-    "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT UPSTREAM_LOCAL_PORT UPSTREAM_PROTOCOL UPSTREAM_PEER_URI_SAN"
-)
-DETAILS = frozenset(
-    (*_OTHER_DETAILS.split(), *(f"{side}STREAM_{name}" for side in ("UP", "DOWN") for name in _TLS_FIELDS.split()))
-)
-"""The operators of ``details.py``."""
-
-
 def _detail_operator(name: str, argument: str) -> Value:
     # Loaded here because the default formats have none of them.
-    from meshd.telemetry.logs.details import OPERATORS
+    from meshd.telemetry.logs.details import OPERATORS as DETAILS
 
-    return OPERATORS[name](argument)
+    return DETAILS[name](argument)
 
 
 def _emit_time(argument: str) -> Value:
@@ -411,33 +362,117 @@ def _path(argument: str) -> Value:
     return (_without_query if query == "NQ" else _header(_request_header))(headers[source or "ORIG_OR_PATH"])
 
 
-FORMAT_4_OPERATORS: Mapping[str, Factory] = {
-    **{name: partial(_detail_operator, name) for name in sorted(DETAILS)},
-    "EMIT_TIME": _emit_time,
-    "PATH": _path,
-    "REQUEST_HEADER": _header(_request_header),
-    "RESPONSE_HEADER": _header(_response_header),
-    "RESPONSE_TRAILER": _header(_response_trailer),
-    "STREAM_ID": _plain_operator(_header(_request_header)("x-request-id")),
-    "UPSTREAM_HOST_NAME": _attribute("upstream_host"),
-    "UPSTREAM_REMOTE_ADDRESS": _attribute("upstream_host"),
+class Operator(NamedTuple):
+    """One row of ``OPERATORS``."""
+
+    since: int
+    """The snapshot format that introduced it. Older proxies get ``-`` instead, because they would reject it."""
+    factory: Factory | None = None
+    """None if it is in ``details.py``."""
+    in_headers: bool = False
+    """Whether header values can use it. Its value must be known before the end of the exchange."""
+
+
+OPERATORS: Mapping[str, Operator] = {
+    "BYTES_RECEIVED": Operator(1, _attribute("bytes_received"), in_headers=True),
+    "BYTES_SENT": Operator(1, _attribute("bytes_sent"), in_headers=True),
+    "CEL": Operator(2, _cel),
+    "COMMON_DURATION": Operator(4),
+    "CONNECTION_ID": Operator(4),
+    "CONNECTION_TERMINATION_DETAILS": Operator(1, _plain_operator(_termination)),
+    "DOWNSTREAM_DIRECT_REMOTE_ADDRESS": Operator(
+        1, _address(lambda exchange: exchange.connection.peer), in_headers=True
+    ),
+    "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT": Operator(1, _attribute("connection.peer.host"), in_headers=True),
+    "DOWNSTREAM_DIRECT_REMOTE_PORT": Operator(4),
+    "DOWNSTREAM_LOCAL_ADDRESS": Operator(1, _address(lambda exchange: exchange.connection.local), in_headers=True),
+    "DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT": Operator(1, _attribute("connection.local.host"), in_headers=True),
+    "DOWNSTREAM_LOCAL_PORT": Operator(1, _attribute("connection.local.port"), in_headers=True),
+    "DOWNSTREAM_LOCAL_URI_SAN": Operator(4),
+    "DOWNSTREAM_PEER_CERT": Operator(4),
+    "DOWNSTREAM_PEER_CERT_V_END": Operator(4),
+    "DOWNSTREAM_PEER_CERT_V_START": Operator(4),
+    "DOWNSTREAM_PEER_DNS_SAN": Operator(4),
+    "DOWNSTREAM_PEER_FINGERPRINT_256": Operator(4),
+    "DOWNSTREAM_PEER_ISSUER": Operator(4),
+    "DOWNSTREAM_PEER_SERIAL": Operator(4),
+    "DOWNSTREAM_PEER_SUBJECT": Operator(4),
+    "DOWNSTREAM_PEER_URI_SAN": Operator(1, _plain_operator(_peer_uri), in_headers=True),
+    "DOWNSTREAM_REMOTE_ADDRESS": Operator(1, _address(client_address), in_headers=True),
+    "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT": Operator(
+        1, _address(client_address, attrgetter("host")), in_headers=True
+    ),
+    "DOWNSTREAM_REMOTE_PORT": Operator(1, _address(client_address, attrgetter("port")), in_headers=True),
+    "DOWNSTREAM_TLS_CIPHER": Operator(4),
+    "DOWNSTREAM_TLS_VERSION": Operator(4),
+    "DURATION": Operator(1, _plain_operator(lambda exchange, now, _wall: int((now - exchange.started) * 1000))),
+    "DYNAMIC_METADATA": Operator(2, _metadata),
+    "EMIT_TIME": Operator(4, _emit_time),
+    "ENVIRONMENT": Operator(4),
+    "FILTER_CHAIN_NAME": Operator(1, _plain_operator(_chain_name), in_headers=True),
+    "GRPC_STATUS": Operator(1, _grpc_status),
+    "GRPC_STATUS_NUMBER": Operator(1, _plain_operator(_grpc_status("NUMBER"))),
+    "HOSTNAME": Operator(4),
+    "MESHD_FILTER": Operator(2, _attribute("answered_by")),
+    "MESHD_REASON": Operator(1, _attribute("reason")),
+    "PATH": Operator(4, _path),
+    "PROTOCOL": Operator(1, _plain_operator(_protocol), in_headers=True),
+    "QUERY_PARAM": Operator(4),
+    "REQ": Operator(1, _header(_request_header), in_headers=True),
+    "REQUESTED_SERVER_NAME": Operator(1, _attribute("connection.server_name"), in_headers=True),
+    "REQUEST_DURATION": Operator(4),
+    "REQUEST_HEADER": Operator(4, _header(_request_header)),
+    "REQUEST_HEADERS_BYTES": Operator(4),
+    "REQUEST_TX_DURATION": Operator(4),
+    "REQ_WITHOUT_QUERY": Operator(2, _without_query, in_headers=True),
+    "RESP": Operator(1, _header(_response_header), in_headers=True),
+    "RESPONSE_CODE": Operator(1, _attribute("status"), in_headers=True),
+    "RESPONSE_CODE_DETAILS": Operator(1, _plain_operator(_detail), in_headers=True),
+    "RESPONSE_DURATION": Operator(4),
+    "RESPONSE_FLAGS": Operator(1, _plain_operator(_flags), in_headers=True),
+    "RESPONSE_FLAGS_LONG": Operator(4),
+    "RESPONSE_HEADER": Operator(4, _header(_response_header)),
+    "RESPONSE_HEADERS_BYTES": Operator(4),
+    "RESPONSE_TRAILER": Operator(4, _header(_response_trailer)),
+    "RESPONSE_TRAILERS_BYTES": Operator(4),
+    "RESPONSE_TX_DURATION": Operator(4),
+    "ROUTE_NAME": Operator(1, _plain_operator(_route_name), in_headers=True),
+    "START_TIME": Operator(1, start_time),
+    "STREAM_ID": Operator(4, _plain_operator(_header(_request_header)("x-request-id"))),
+    "TRACE_ID": Operator(2, _plain_operator(_trace_id), in_headers=True),
+    "TRAILER": Operator(2, _header(_response_trailer)),
+    "UNIQUE_ID": Operator(4),
+    "UPSTREAM_CLUSTER": Operator(1, _attribute("cluster"), in_headers=True),
+    "UPSTREAM_CLUSTER_RAW": Operator(1, _attribute("cluster"), in_headers=True),
+    "UPSTREAM_HOST": Operator(1, _attribute("upstream_host"), in_headers=True),
+    "UPSTREAM_HOST_NAME": Operator(4, _attribute("upstream_host")),
+    "UPSTREAM_LOCAL_ADDRESS": Operator(1, _attribute("upstream_local"), in_headers=True),
+    "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT": Operator(4),
+    "UPSTREAM_LOCAL_PORT": Operator(4),
+    "UPSTREAM_LOCAL_URI_SAN": Operator(4),
+    "UPSTREAM_PEER_CERT": Operator(4),
+    "UPSTREAM_PEER_CERT_V_END": Operator(4),
+    "UPSTREAM_PEER_CERT_V_START": Operator(4),
+    "UPSTREAM_PEER_DNS_SAN": Operator(4),
+    "UPSTREAM_PEER_ISSUER": Operator(4),
+    "UPSTREAM_PEER_SUBJECT": Operator(4),
+    "UPSTREAM_PEER_URI_SAN": Operator(4),
+    "UPSTREAM_PROTOCOL": Operator(4),
+    "UPSTREAM_REMOTE_ADDRESS": Operator(4, _attribute("upstream_host")),
+    "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT": Operator(4),
+    "UPSTREAM_REMOTE_PORT": Operator(4),
+    "UPSTREAM_REQUEST_ATTEMPT_COUNT": Operator(1, _attribute("attempts"), in_headers=True),
+    "UPSTREAM_TLS_CIPHER": Operator(4),
+    "UPSTREAM_TLS_VERSION": Operator(4),
+    "UPSTREAM_TRANSPORT_FAILURE_REASON": Operator(1, _attribute("upstream_failure")),
+    "VIRTUAL_HOST_NAME": Operator(1, _attribute("virtual_host"), in_headers=True),
 }
-"""The operators that proxies with an older snapshot format do not have."""
+"""meshd adds ``%MESHD_REASON%``, the sentence in ``x-meshd-reason``, and ``%MESHD_FILTER%``, the filter that sent the
+response (with its name in ``policy/chain.py``)."""
 
 LOG_OPERATORS: Mapping[str, Factory] = {
-    **HEADER_OPERATORS,
-    **FORMAT_4_OPERATORS,
-    "CEL": _cel,
-    "CONNECTION_TERMINATION_DETAILS": _plain_operator(_termination),
-    "DYNAMIC_METADATA": _metadata,
-    "DURATION": _plain_operator(lambda exchange, now, _wall: int((now - exchange.started) * 1000)),
-    "GRPC_STATUS": _grpc_status,
-    "GRPC_STATUS_NUMBER": _plain_operator(_grpc_status("NUMBER")),
-    "MESHD_FILTER": _attribute("answered_by"),
-    "MESHD_REASON": _attribute("reason"),
-    "START_TIME": start_time,
-    "TRAILER": _header(_response_trailer),
-    "UPSTREAM_TRANSPORT_FAILURE_REASON": _attribute("upstream_failure"),
+    name: each.factory or partial(_detail_operator, name) for name, each in OPERATORS.items()
 }
-"""The operators for log lines. meshd adds ``%MESHD_REASON%``, the sentence in ``x-meshd-reason``, and
-``%MESHD_FILTER%``, the filter that sent the response (with its name in ``policy/chain.py``)."""
+HEADER_OPERATORS: Mapping[str, Factory] = {
+    name: LOG_OPERATORS[name] for name, each in OPERATORS.items() if each.in_headers
+}

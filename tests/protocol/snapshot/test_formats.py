@@ -13,7 +13,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature, features_by_part
-from tests.protocol.snapshot.schema import schema
+from tests.protocol.snapshot.schema import operators, schema
 
 FORMATS = {int(path.stem): path for path in (Path(__file__).parent / "formats").glob("*.txt")}
 """What each released format has, as that release's own code said (``schema.py``)."""
@@ -57,6 +57,16 @@ def test_a_proxy_of_a_released_format_gets_exactly_what_that_format_has(number: 
     assert now.keys() <= known.keys()
     needed = sorted(part for part in known.keys() - now.keys() if "." in part and " = " not in known[part])
     assert needed == [], f"proxies of format {number} cannot do without these"
+
+
+@pytest.mark.parametrize("number", sorted(FORMATS))
+def test_each_operator_has_the_format_that_introduced_it(number: int) -> None:
+    assert operators(number) == {part: use for part, use in released(number).items() if part.startswith("%")}
+
+
+def test_headers_have_no_new_operator() -> None:
+    new = [name for name, use in operators(FORMAT).items() if "headers" in use and name not in released(2)]
+    assert new == [], "layout_for changes only logs and traces, so older proxies would reject a header with these"
 
 
 @pytest.mark.slow

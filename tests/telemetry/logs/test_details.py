@@ -13,8 +13,9 @@ from meshd.config.model.mesh import Mesh as MeshModel
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ResponseFlag
 from meshd.request.exchange import Exchange
+from meshd.telemetry.logs import operators
 from meshd.telemetry.logs.details import OPERATORS
-from meshd.telemetry.logs.operators import DETAILS, LOG_OPERATORS, compile_format_parts, parse_format
+from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, parse_format
 from meshd.testing import Mesh, respond
 from meshd.testing.logs import Records
 from tests.support.builders.documents import documents
@@ -27,7 +28,7 @@ def shown(form: str, exchange: Exchange, now: float = 104.0) -> str:
 
 
 def test_all_names_are_listed() -> None:
-    assert set(OPERATORS) == DETAILS
+    assert set(OPERATORS) == {name for name, each in operators.OPERATORS.items() if each.factory is None}
 
 
 @pytest.mark.parametrize(
