@@ -102,12 +102,13 @@ def test_parts_are_what_their_names_say(store: Keystore, tmp_path: Path) -> None
     store.save_part(name(b"one"), b"one")
     assert store.load_part(name(b"one")) == b"one"
     assert store.load_part(name(b"two")) is None
-    assert store.load_part("../identity.json") is None
+    assert store.load_unchecked(f"../parts/{name(b'one')}") is None
     (tmp_path / "state" / "parts" / name(b"one")).write_bytes(b"on")
     assert store.load_part(name(b"one")) is None
 
 
 def test_a_name_that_is_no_digest_is_not_written(store: Keystore, tmp_path: Path) -> None:
+    store.save_part(name(b"one"), b"one")
     store.save_part("../evil", b"x")
     assert not (tmp_path / "state" / "evil").exists()
 

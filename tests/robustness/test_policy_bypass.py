@@ -192,6 +192,8 @@ async def test_other_words_for_a_host_or_a_method(mesh: Mesh) -> None:
     two = b"GET / HTTP/1.1\r\nHost: a.example\r\nHost: secret.example.com\r\n\r\n"
     assert status(await raw(mesh, door, two)) == 400
     assert app.requests == []
+    # Without a route for every host, 404 would say nothing about the policy.
+    assert status(await raw(mesh, door, request(b"/", b"public.example.com"))) == 200
 
 
 ALLOW = """

@@ -175,4 +175,6 @@ async def test_the_interface_for_programs() -> None:
 async def test_static_files() -> None:
     shop = ProductPageApp("v1", Services(), b"k")
     assert (await shop(get("/static/bookinfo.css"))).content_type.startswith(b"text/css")
-    assert (await shop(get("/static/../apps.py"))).status == 404
+    for name in ("../bookinfo.py", "../static/bookinfo.css", bookinfo.__file__):
+        assert await (trio.Path(bookinfo.__file__).with_name("static") / name).is_file()
+        assert (await shop(get(f"/static/{name}"))).status == 404

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from meshd.app.docker.cleaner import CleanerContainer, clean_up
+from meshd.app.docker.cleaner import CleanerContainer, clean_up, find_wait_path
 from meshd.capture.docker.containers import COMPOSE_PROJECT, OWNER, ROLE
 from meshd.capture.docker.firewall import Firewall
 from meshd.capture.docker.plan import make_plan
@@ -60,3 +60,10 @@ async def test_the_agent_keeps_and_removes_only_a_cleaner(role):
     await cleaner.start()
     await cleaner.remove()
     assert (engine.request.called, engine.remove.called) == (role != "cleaner", role == "cleaner")
+
+
+@pytest.mark.parametrize("state", ["created", "running", "paused", "restarting", "removing", "exited", "dead"])
+def test_a_container_needs_the_rules_until_it_has_stopped(state):
+    (summary,) = state_of(container("db")).summaries
+    expected = "" if state in {"created", "removing", "exited", "dead"} else "/containers/db/wait"
+    assert find_wait_path([{**summary, "State": state}], "shop") == expected

@@ -116,9 +116,9 @@ def test_bound_to_a_node(store: TokenStore) -> None:
 
 def test_revoked(store: TokenStore) -> None:
     token, text = store.create("default", "reviews")
+    assert not store.revoke(f"../tokens/{token.id}")
     assert store.revoke(token.id)
     assert not store.revoke(token.id)
-    assert not store.revoke("../../etc/passwd")
     with pytest.raises(IdentityError, match="does not know this join token"):
         store.redeem(text, PIN)
     assert store.list() == ()

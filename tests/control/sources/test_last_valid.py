@@ -303,3 +303,15 @@ def test_a_wrong_copy_is_not_restored(tmp_path, name, text):
     key = ["security.istio.io", "AuthorizationPolicy", "default", "p"]
     (tmp_path / INDEX).write_text(json.dumps([[key, "f", name, 0]]))
     assert not keep(LastValidResourceStore(tmp_path), "#")
+
+
+def test_the_index_cannot_name_a_file_outside_the_state(root: Path) -> None:
+    write(root, policy())
+    Life(root).read()
+    write(root, broken())
+    assert Life(root).read(save=False) == {"p": "/a"}
+    index = root / "state" / INDEX
+    (copy,) = set(index.parent.iterdir()) - {index}
+    copy.rename(root / copy.name)
+    index.write_text(index.read_text().replace(copy.name, f"../{copy.name}"))
+    assert Life(root).read() == {}

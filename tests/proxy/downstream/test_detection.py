@@ -236,3 +236,44 @@ async def test_an_external_proxy_at_the_port_of_an_http_service(nursery, autojum
         machine = await RunningProxy.start(nursery, network=sidecars.network.machine(each.host))
         await machine.raw_upstream(str(each), sidecars.serve)
     assert await sidecars.send(data, await sidecars.connect(destination)) == (data if passes else b"")
+
+
+def denying(*rules):
+    return security("AuthorizationPolicy", {"selector": SELECTOR, "action": "DENY", "rules": rules})
+
+
+def access_lists(*attributes):
+    spec = {"selector": SELECTOR, "action": "DENY", "entries": OTHERS}
+    return "".join(resource("AccessList", f"list-{at}", {**spec, "by": each}) for at, each in enumerate(attributes))
+
+
+def receiver_settings(**settings):
+    return envoy_filter(within("SIDECAR_INBOUND", manager(settings)))
+
+
+SELECTOR = {"matchLabels": {"app": "web"}}
+OTHERS = ["192.0.2.1"]
+BY_PEER = {"from": [{"source": {"ipBlocks": OTHERS}}], "when": [{"key": "source.ip", "values": OTHERS}]}
+SETTINGS = {
+    "peer address": (denying(BY_PEER), True),
+    "notRemoteIpBlocks": (from_source("DENY", notRemoteIpBlocks=["10.0.0.0/8"]), False),
+    "ALLOW": (from_source("ALLOW", remoteIpBlocks=["10.0.0.0/8"]), False),
+    "second source": (denying({"from": [*BY_PEER["from"], {"source": {"remoteIpBlocks": OTHERS}}]}), False),
+    "second rule": (denying(BY_PEER, {"when": [*BY_PEER["when"], {"key": "remote.ip", "values": OTHERS}]}), False),
+    "list of peers": (access_lists("source.ip"), True),
+    "second list": (access_lists("source.ip", "remote.ip"), False),
+    "header count": (receiver_settings(common_http_protocol_options={"max_headers_count": 50}), False),
+    "underscores": (
+        receiver_settings(common_http_protocol_options={"headers_with_underscores_action": "REJECT_REQUEST"}),
+        False,
+    ),
+}
+"""Settings that admit the caller, and whether they also work without the headers of a request."""
+
+
+@pytest.mark.parametrize("name", SETTINGS)
+async def test_a_setting_that_reads_headers_prevents_a_tunnel(nursery, autojump_clock, name):
+    text, passes = SETTINGS[name]
+    sidecars = await Sidecars().start(nursery, service() + text)
+    assert await sidecars.send(USUAL, await sidecars.connect(SERVER))
+    assert await sidecars.send(CONNECT, await sidecars.connect(SERVER)) == (CONNECT if passes else b"")

@@ -62,6 +62,13 @@ def test_what_a_browser_has_is_not_sent_again() -> None:
     assert fetch("/console/main.js", if_none_match='"another"')[0] == 200
 
 
-@pytest.mark.parametrize("path", ["/console/", "/console/../pages.py", "/console/%2e%2e/pages.py", "/index.html", ""])
+@pytest.mark.parametrize("path", ["/console/", "/index.html", ""])
 def test_nothing_else_is_a_page(path: str) -> None:
     assert static_response(path, Headers()) is None
+
+
+@pytest.mark.parametrize("name", ["../__init__.py", "../console/main.js"])
+def test_a_path_cannot_leave_the_directory(name: str) -> None:
+    assert FILES.joinpath(name).is_file()
+    for path in (name, name.replace("..", "%2e%2e")):
+        assert static_response(PREFIX + path, Headers()) is None
