@@ -114,10 +114,20 @@ def swap_quantifier(node: cst.Call) -> Iterator[cst.CSTNode]:
         yield node.with_changes(func=cst.Name(opposites[node.func.value]))
 
 
+def remove_member(node: cst.ComparisonTarget) -> Iterator[cst.CSTNode]:
+    """Omit one of the values in ``state in {"running", "paused"}``."""
+    if m.matches(node, m.ComparisonTarget(m.In() | m.NotIn(), m.Set() | m.Tuple() | m.List())):
+        members = node.comparator.elements
+        for omitted in members:
+            others = [each.with_changes(comma=cst.MaybeSentinel.DEFAULT) for each in members if each is not omitted]
+            yield node.with_changes(comparator=cst.List(others))
+
+
 OPERATORS = [
     (cst.If, "check", replace_condition),
     (cst.CompIf, "check", replace_condition),
     (cst.BooleanOperation, "check", remove_operand),
+    (cst.ComparisonTarget, "check", remove_member),
     (cst.Return, "check", replace_result),
     (cst.Assign, "check", replace_result),
     (cst.Arg, "check", replace_result),
