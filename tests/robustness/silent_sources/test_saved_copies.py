@@ -81,7 +81,7 @@ async def test_the_intermediate_from_vault(sources, damage, autojump_clock):
 @every_damage
 async def test_the_roots_of_another_trust_domain(sources, damage, autojump_clock):
     copy = await start_copy(FederatedBundle, sources)
-    (file,) = (sources.directory / "domains").iterdir()
+    (file,) = (each for each in (sources.directory / "domains").iterdir() if each.name != "trust.json")
     intact = file.read_bytes()
     file.write_bytes(damage(intact))
     copy.restart()
