@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from pathlib import Path
+from collections.abc import Iterator
 
 import pytest
 
@@ -14,7 +13,8 @@ from tests.interop.agreement.hashing import HASHING
 from tests.interop.agreement.localities import LOCALITIES
 from tests.interop.agreement.outliers import OUTLIERS
 from tests.interop.agreement.pools import POOLS
-from tests.interop.agreement.proxies import EnvoyResult, by_envoy, by_meshd
+from tests.interop.agreement.proxies import EnvoyResult, by_meshd
+from tests.interop.agreement.results import EnvoyResults
 from tests.interop.agreement.retries import RETRIES
 from tests.interop.agreement.routes import ROUTES
 from tests.interop.agreement.scenario import Scenario
@@ -33,40 +33,44 @@ OWN_TIME = {
 """As Istio lets calls by gRPC say their time, they end as unavailable then; as meshd says it to Envoy, as gRPC has it."""
 
 
-@pytest.fixture(scope="module")
-def envoy(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, EnvoyResult]:
-    return by_envoy(SCENARIOS, tmp_path_factory.mktemp("envoy"))
+@pytest.fixture(scope="module", params=["recorded", pytest.param("live", marks=pytest.mark.long)])
+def live(request: pytest.FixtureRequest) -> bool:
+    return request.param == "live"
 
 
 @pytest.fixture(scope="module")
-def translated(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, EnvoyResult]:
+def envoy(tmp_path_factory: pytest.TempPathFactory, live) -> Iterator[EnvoyResults]:
+    results = EnvoyResults(SCENARIOS, tmp_path_factory, live=live)
+    yield results
+    results.records.save()
+
+
+@pytest.fixture(scope="module")
+def translated(tmp_path_factory: pytest.TempPathFactory, live) -> Iterator[EnvoyResults]:
     """Envoy again, with what meshd would tell it."""
-    return by_envoy(AGAIN, tmp_path_factory.mktemp("translated"), translated=True)
+    results = EnvoyResults(AGAIN, tmp_path_factory, live=live, translated=True)
+    yield results
+    results.records.save()
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
-def test_meshd_does_as_envoy(envoy: Mapping[str, EnvoyResult], scenario: Scenario, tmp_path: Path) -> None:
-    if _disagreements(scenario, envoy[scenario.name]):
-        # Envoy lives in real time, and a busy machine can be late. Who differs each time, differs.
-        for number in range(3):
-            (again := tmp_path / str(number)).mkdir()
-            found = _disagreements(scenario, by_envoy([scenario], again)[scenario.name])
-            if not found:
-                return
-        pytest.fail(found)
+def test_meshd_does_as_envoy(envoy: EnvoyResults, scenario: Scenario) -> None:
+    envoy.check(scenario, lambda result: _disagreements(scenario, result))
 
 
 @pytest.mark.parametrize("scenario", AGAIN, ids=lambda scenario: scenario.name)
-def test_so_does_envoy_with_a_snapshot(
-    envoy: Mapping[str, EnvoyResult], translated: Mapping[str, EnvoyResult], scenario: Scenario, tmp_path: Path
-) -> None:
+def test_so_does_envoy_with_a_snapshot(envoy: EnvoyResults, translated: EnvoyResults, scenario: Scenario) -> None:
     """Where meshd differs from Envoy on purpose, either will do."""
-    if _odd(scenario, translated[scenario.name], envoy[scenario.name]):
-        again = by_envoy([scenario], tmp_path, translated=True)[scenario.name]
-        assert not _odd(scenario, again, envoy[scenario.name]), (again.outcome, envoy[scenario.name].outcome)
+    translated.check(scenario, lambda result: _odd(scenario, result, envoy.results[scenario.name]))
 
 
-def _odd(scenario: Scenario, played: EnvoyResult, before: EnvoyResult) -> bool:
+@pytest.mark.long
+def test_the_records_are_current(envoy: EnvoyResults, translated: EnvoyResults) -> None:
+    missing = envoy.records.missing + translated.records.missing
+    assert missing == [], "CI needs a real Envoy for these scenarios. Record them: see docs/develop/tests.md"
+
+
+def _odd(scenario: Scenario, played: EnvoyResult, before: EnvoyResult) -> str:
     pairs = zip(played.outcome.lines, before.outcome.lines, strict=True)
     own = OWN_TIME.get(scenario.name)
     same = all(
@@ -74,7 +78,7 @@ def _odd(scenario: Scenario, played: EnvoyResult, before: EnvoyResult) -> bool:
         for at, (ours, theirs) in enumerate(pairs)
     )
     # What goes by hashes of addresses, or by chance, only meshd can judge that had the same.
-    return (scenario.shares or not same) and bool(_disagreements(scenario, played))
+    return _disagreements(scenario, played) if scenario.shares or not same else ""
 
 
 def _without_ports(line: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
@@ -88,12 +89,7 @@ async def by_envoy(
                     run = backends[each.name][name].run
                     found[name] = await nursery.start(run, network, Address(LOOPBACK, 0))
         log = folder / "access.log"
-        writer = _translated if translated else _of_istio
-        made = {each.name: writer(each, places[each.name], folder) for each in scenarios}
-        resources = _resources(scenarios, {name: routes for name, (_, routes) in made.items()}, log)
-        if translated:
-            resources["listeners"] = [_hearing(each) for each in resources["listeners"]]
-        resources["clusters"] = [cluster for clusters, _ in made.values() for cluster in clusters]
+        resources = _configuration(scenarios, places, log, translated=translated)
         ports = stack.enter_context(real_envoy(folder, resources, "--file-flush-interval-msec", "20"))
 
         async def one(scenario: Scenario) -> None:
@@ -113,6 +109,25 @@ async def by_envoy(
         each.name: EnvoyResult(outcome(each, asked[each.name], backends[each.name], logged), places[each.name])
         for each in scenarios
     }
+
+
+def envoy_input(scenario: Scenario, folder: Path, *, translated: bool) -> object:
+    """All that the result of ``by_envoy`` depends on, with fixed ports and paths."""
+    places = {name: Address(LOOPBACK, port) for port, name in enumerate(_everybody(scenario), 10_000)}
+    resources = _configuration([scenario], {scenario.name: places}, folder / "access.log", translated=translated)
+    return scenario, json.dumps(resources).replace(str(folder), ""), inspect.getmodule(run_scenario)
+
+
+def _configuration(
+    scenarios: Sequence[Scenario], places: Mapping[str, Places], log: Path, *, translated: bool
+) -> dict[str, Any]:
+    writer = _translated if translated else _of_istio
+    made = {each.name: writer(each, places[each.name], log.parent) for each in scenarios}
+    resources = _resources(scenarios, {name: routes for name, (_, routes) in made.items()}, log)
+    if translated:
+        resources["listeners"] = [_hearing(each) for each in resources["listeners"]]
+    resources["clusters"] = [cluster for clusters, _ in made.values() for cluster in clusters]
+    return resources
 
 
 def _by_call(lines: Iterable[Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
