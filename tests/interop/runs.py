@@ -63,10 +63,12 @@ def dead_address(*, silent: bool = False) -> Iterator[Address]:
 
 
 @contextmanager
-def real_gateway(home: Path, text: str, ports: dict[str, int], *flags: str, **options: Any) -> Iterator[dict[str, int]]:
+def real_gateway(
+    home: Path, text: str, ports: dict[str, int], *flags: str, forked: bool = True
+) -> Iterator[dict[str, int]]:
     """The counterpart of ``real_envoy``: a process of meshd with this YAML. It gives the bound port for each name."""
     (home / "mesh.yaml").write_text(text)
     flags += (*NO_SERVERS, *(f"--port={number}=127.0.0.1:0" for number in ports.values()))
-    with running(home, "gateway", "--config", "mesh.yaml", *flags, **options) as program:
+    with running(home, "gateway", "--config", "mesh.yaml", *flags, forked=forked) as program:
         bound = dict(re.findall(r"_(\d+)=127\.0\.0\.1:(\d+)", program.wait_for(r"INFO ready .*")[0]))
         yield {name: int(bound[str(number)]) for name, number in ports.items()}

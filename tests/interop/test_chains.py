@@ -40,19 +40,18 @@ def test_some_scripts_in_memory():
 
 
 @pytest.mark.parametrize("hops", ALL_HOPS)
-@pytest.mark.parametrize("rounds", [pytest.param(2, marks=pytest.mark.slow), pytest.param(30, marks=LONG)])
+@pytest.mark.parametrize("rounds", [pytest.param(1, marks=pytest.mark.slow), pytest.param(30, marks=LONG)])
 def test_scripts_in_memory(hops, rounds):
     check_in_memory(hops, rounds)
 
 
 SAMPLE = [
-    Chain("java", "1111"),
     Chain("curl", "21122", "nginx"),
     Chain("node", "11221", "haproxy", ("server",)),
-    Chain("chromium", "2111", envoys=("gateway",)),
     Chain("python", "12211", "envoy", ("client",)),
 ]
-"""Each client, each other proxy, both versions on each hop, and Envoy in each place."""
+"""Each other proxy, both versions on each hop, and Envoy in each sidecar."""
+EXPENSIVE_CLIENTS = [Chain("java", "1111"), Chain("chromium", "2111", envoys=("gateway",))]
 
 
 def further_chains():
@@ -73,6 +72,7 @@ def further_chains():
     ("chain", "groups"),
     [
         *(pytest.param(chain, 1, marks=pytest.mark.slow, id=str(chain)) for chain in SAMPLE),
+        *(pytest.param(chain, 1, marks=LONG, id=str(chain)) for chain in EXPENSIVE_CLIENTS),
         *(pytest.param(chain, 2 if chain.mesh_hops else 1, marks=LONG, id=str(chain)) for chain in further_chains()),
     ],
 )

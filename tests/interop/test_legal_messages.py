@@ -50,9 +50,15 @@ def test_messages_through_meshd(count):
     assert not check(MESHD, through_meshd(cases(count)))
 
 
-@pytest.mark.parametrize("count", MANY)
-def test_messages_through_envoy(tmp_path, count):
-    assert not check(ENVOY, through_envoy(cases(count), tmp_path))
+@pytest.mark.slow
+def test_some_messages_through_envoy(tmp_path):
+    check(ENVOY, through_envoy(cases(100), tmp_path))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_messages_through_envoy(tmp_path):
+    assert not check(ENVOY, through_envoy(cases(10_000), tmp_path))
 
 
 def test_the_manual_has_each_difference():

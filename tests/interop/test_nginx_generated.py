@@ -38,8 +38,9 @@ async def check(seeds, home) -> Report:
     return report
 
 
-async def test_some_hundred_configurations(tmp_path) -> None:
-    report = await check(range(200 // SITES), tmp_path)
+@pytest.mark.parametrize("count", [50, pytest.param(200, marks=pytest.mark.long)])
+async def test_the_first_configurations(tmp_path, count: int) -> None:
+    report = await check(range(count // SITES), tmp_path)
     assert report.compared > 4 * report.excused
     assert report.requests > 20 * report.malformed
 

@@ -82,13 +82,14 @@ def rewrites() -> Iterator[tuple[StringMatch | None, Forward | Redirect]]:
         yield path, forward(regex=("^/([^/]*)/?(.*)$", r"/\2/\1"), host="other:80")
 
 
-def test_paths(tmp_path: Path) -> None:
+@pytest.mark.parametrize("step", [5, pytest.param(1, marks=pytest.mark.long)])
+def test_paths(tmp_path: Path, step: int) -> None:
     tables = [
         one_host(f"t{index}", Route("r", RouteMatch(path=path), action))
         for index, (path, action) in enumerate(rewrites())
     ]
     targets = ["/", "/foo", "/foo/", "/foo/x", "/foo//x", "/foobar/x", "/FOO/x?q=/foo", "/a/b/x", "/foo?q", "/bar/foo"]
-    compare(tmp_path, {table: [Ask(target) for target in targets] for table in tables})
+    compare(tmp_path, {table: [Ask(target) for target in targets] for table in tables[::step]})
 
 
 S, K = StringMatch, MatchKind
