@@ -17,7 +17,8 @@ class Hello(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True  # Else a body waits 40 ms until the head before it is acknowledged.
 
     def do_GET(self) -> None:
-        certificate = self.headers.get("x-forwarded-client-cert", "")
+        # Callers can write all entries but the last. For access control, read x-meshd-caller as the quickstart does.
+        certificate = self.headers.get("x-forwarded-client-cert", "").rpartition(",")[2]
         found = re.search(r"URI=([^;,]+)", certificate)
         caller = found[1] if found else "somebody without a certificate"
         body = f"{GREETING}, {caller}!\n".encode()

@@ -7,11 +7,12 @@ pass one of these functions: Envoy rejects the whole resource if it does not kno
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from meshd.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, extension, header_option, non_empty
 from meshd.errors import ConfigError
+from meshd.policy.headers.edits import underscored_pattern
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import is_editable_header
 from meshd.telemetry.logs.operators import OPERATOR
@@ -115,6 +116,17 @@ def header_mutations(operations: HeaderOperations) -> list[Json]:
         *({"remove": name} for name in operations.remove),
         *({"append": each} for each in _header_value_options(operations)),
     ]
+
+
+def request_mutations(operations: HeaderOperations) -> list[Json]:
+    """``header_mutations`` with the meaning of ``compile_request_policy``."""
+    return [*remove_underscored(operations.remove), *header_mutations(operations)]
+
+
+def remove_underscored(names: Iterable[str]) -> list[Json]:
+    """The mutations that remove ``x_user`` for the name ``x-user``."""
+    pattern = underscored_pattern(names)
+    return [{"remove_on_match": {"key_matcher": {"safe_regex": {"regex": pattern}}}}] if pattern else []
 
 
 def _header_value_options(operations: HeaderOperations, predicate: Callable[[str], bool] = bool) -> list[Json]:

@@ -41,6 +41,7 @@ from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
+from meshd.protocol.snapshot.names import CALLER_HEADER, CALLER_SPELLINGS
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
 from meshd.telemetry import peers
 from meshd.text import exclusion_regex
@@ -92,13 +93,15 @@ def _copy_header(name: str, source: str) -> Json:
 
 WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*"
 """Many servers treat ``x_forwarded_for`` as ``x-forwarded-for`` (``net/http/validation.py``)."""
-MESH_HEADERS: Final = f"x-meshd-.*|{WITH_UNDERSCORES}"
+MESH_HEADERS: Final = f"x-meshd-.*|{CALLER_SPELLINGS}|{WITH_UNDERSCORES}"
 """Headers between meshd's own proxies."""
 RESERVED_HEADERS: Final = f"x-(envoy|meshd)-.*|{WITH_UNDERSCORES}"
 """Headers that even a trusted proxy cannot set."""
 CHECKED_BY_ENVOY: Final = frozenset(("for", "proto", "client-cert"))
 """The ``x-forwarded-*`` headers that Envoy itself checks."""
-UNTRUSTED_HEADERS: Final = f"forwarded|{RESERVED_HEADERS}|x-real-ip|x-forwarded-{exclusion_regex(CHECKED_BY_ENVOY)}"
+UNTRUSTED_HEADERS: Final = (
+    f"forwarded|{RESERVED_HEADERS}|x[-_]real[-_]ip|x-forwarded-{exclusion_regex(CHECKED_BY_ENVOY)}"
+)
 
 
 def remove_untrusted_headers(manager: HttpManager) -> Json:
@@ -236,6 +239,17 @@ class FilterChainContext:
     origin: ConnectionOrigin
     host: str = ""
     """The original address of all of them, "" if there are several."""
+    identifies_callers: bool = False
+    """See ``FilterChain.identifies_callers``."""
+
+
+def _early_mutations(manager: HttpManager, chain: FilterChainContext) -> list[Json]:
+    mutations = [remove_untrusted_headers(manager)]
+    if chain.direction is Direction.OUTBOUND:
+        mutations.append(save_application_headers())
+    elif chain.direction is Direction.INBOUND and chain.identifies_callers:
+        mutations.append(_early_mutation([{"append": header_option(CALLER_HEADER, "%DOWNSTREAM_PEER_URI_SAN%")}]))
+    return mutations
 
 
 _IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("tls/", "http/", "h2c")]
@@ -278,10 +292,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         },
         # The server decides whether a client sends its body.
         "proxy_100_continue": True,
-        "early_header_mutation_extensions": [
-            remove_untrusted_headers(manager),
-            *([save_application_headers()] if outbound else []),
-        ],
+        "early_header_mutation_extensions": _early_mutations(manager, chain),
         "strip_trailing_host_dot": True,
         # Envoy forwards the server header of the upstream, and does not add its own.
         "server_header_transformation": "PASS_THROUGH",

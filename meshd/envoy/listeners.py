@@ -322,7 +322,11 @@ def _chain(
     )
     origin = ConnectionOrigin(port, verified=chain.tls is None or not chain.tls.trust_anyone)
     chain_context = FilterChainContext(
-        f"{spec.direction}_{spec.name};", spec.direction, origin, "" if is_any_address(spec.host) else spec.host
+        f"{spec.direction}_{spec.name};",
+        spec.direction,
+        origin,
+        "" if is_any_address(spec.host) else spec.host,
+        identifies_callers=chain.identifies_callers,
     )
     banned = revoked_certificate_filters(context.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
     filters = [*banned, *network_filters(chain.filters, origin=origin)]

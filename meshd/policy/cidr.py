@@ -38,17 +38,20 @@ def compile_blocks(blocks: Iterable[str]) -> Callable[[str], bool]:
 
 
 def read_block(block: str) -> IPv4Network | IPv6Network:
-    """Read a block in the form of policies.
+    """Read a block in the form of policies. An IPv4-mapped block, such as ``::ffff:10.0.0.1``, becomes IPv4.
 
     Raises:
         ConfigError: the text is neither an address nor a CIDR range.
     """
     try:
-        return ip_network(block, strict=False)
+        network = ip_network(block, strict=False)
     except ValueError as error:
         raise ConfigError(
             f"{block!r} is not an address block; expected 10.0.0.0/8, 2001:db8::/32 or one address"
         ) from error
+    if isinstance(network, IPv6Network) and (mapped := network.network_address.ipv4_mapped) is not None:
+        return IPv4Network((mapped, network.prefixlen - 96))
+    return network
 
 
 class _Mask(NamedTuple):

@@ -22,7 +22,7 @@ from tests.support.builders.tls import (
     PEER_CONTEXTS,
 )
 from tests.support.mesh.engine import EPOCH
-from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, start_proxy
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, SIDECAR, UNDECLARED, start_proxy
 
 SERIAL = x509.load_pem_x509_certificate(FRIEND.chain_pem.encode()).serial_number
 FOREIGN_ROOTS = write_federated_roots({"other.example": OTHER_CA.pem})
@@ -102,6 +102,16 @@ async def test_a_gateway_replaces_the_headers_that_name_the_client(nursery: trio
     names = ("x-forwarded-client-cert", "x-real-ip", "x-envoy-internal", "x-envoy-external-address", "x-forwarded-for")
     assert await proxy.status("/", dict.fromkeys(names, "192.0.2.1")) == 200
     assert [proxy.received(each) for each in names] == [None, None, None, CLIENT, f"192.0.2.1,{CLIENT}"]
+
+
+@pytest.mark.parametrize("protocol", ["HTTP", ""])
+@pytest.mark.parametrize("name", ["x-meshd-caller", "x_meshd-caller", "x.meshd.caller"])
+async def test_only_a_declared_port_names_the_caller(nursery: trio.Nursery, autojump_clock, protocol, name) -> None:
+    proxy = await start_proxy(nursery, "", SIDECAR if protocol else UNDECLARED)
+    assert await proxy.status("/", {name: "forged"}) == 200
+    assert proxy.received(name) is None
+    assert await proxy.status("/", {name: "forged"}, context=PEER_CONTEXTS["friend"]) == 200
+    assert proxy.received("x-meshd-caller") == (RATINGS if protocol else None)
 
 
 async def test_only_the_connection_names_the_client_certificate(nursery: trio.Nursery, autojump_clock) -> None:

@@ -16,7 +16,7 @@ import attrs
 from meshd.envoy.filters import ext_authz, jwt, rate_limits, rbac
 from meshd.envoy.filters.compressor import compressors
 from meshd.envoy.filters.rbac import ConnectionOrigin
-from meshd.envoy.formats import header_mutations
+from meshd.envoy.formats import header_mutations, request_mutations
 from meshd.envoy.values import (
     HEADER_MUTATION,
     Json,
@@ -147,7 +147,7 @@ def header_edit(spec: HeaderEdit) -> Json:
             "Envoy can only change the headers of all requests of a route: start this proxy without --envoy"
         )
     edits = {
-        "request_mutations": header_mutations(spec.request),
+        "request_mutations": request_mutations(spec.request),
         "response_mutations": header_mutations(spec.response),
     }
     return typed(f"{_EXTENSIONS}.header_mutation.v3.HeaderMutationPerRoute", mutations=edits)
@@ -168,7 +168,7 @@ def header_policies(spec: HeaderPolicies) -> Json:
                 origin=rule.resource,
             )
     edits = {
-        "request_mutations": [each for rule in rules for each in header_mutations(rule.request)],
+        "request_mutations": [each for rule in rules for each in request_mutations(rule.request)],
         "response_mutations": [each for rule in rules for each in header_mutations(rule.response)],
     }
     return extension("header policies", HEADER_MUTATION, mutations=edits)

@@ -15,10 +15,20 @@ import attrs
 
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
-from meshd.envoy.formats import header_mutations, value_format
+from meshd.envoy.formats import remove_underscored, request_mutations, value_format
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.unsupported import check_authorizer, foreign_setting_error
-from meshd.envoy.values import HEADER_MUTATION, Json, duration, extension, non_empty, string_matcher, typed
+from meshd.envoy.values import (
+    HEADER_MUTATION,
+    Json,
+    duration,
+    extension,
+    non_empty,
+    request_mutation_filter,
+    string_matcher,
+    typed,
+)
+from meshd.policy.ext_authz.result import trusted_headers
 from meshd.protocol.snapshot.filters import ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import StringMatch
 
@@ -53,7 +63,8 @@ def route_authorizer_settings(spec: RouteAuthorization) -> Json:
     """The entries in the ``typed_per_filter_config`` of a route."""
     check = extension(HTTP_FILTER, _HTTP, transport_api_version="V3", **_request_settings(spec.authorization))
     action = extension("check", f"{_COMPOSITE}.ExecuteFilterAction", typed_config=check)
-    edits = {"request_mutations": header_mutations(spec.request_headers)}
+    forged = remove_underscored(trusted_headers(spec.authorization))
+    edits = {"request_mutations": [*request_mutations(spec.request_headers), *forged]}
     return {
         ROUTE_EDITS: typed(f"{HEADER_MUTATION}PerRoute", mutations=edits),
         ROUTE_AUTHORIZER: typed(
@@ -85,7 +96,9 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
     }
     if not origin.http:
         return [selector, extension(NETWORK_FILTER, _TCP, stat_prefix="tcp.", **settings, **_grpc_settings(spec))]
-    return [selector, extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))]
+    forged = remove_underscored(trusted_headers(spec))
+    removal = [request_mutation_filter("meshd.forged_headers", forged)] if forged else []
+    return [*removal, selector, extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))]
 
 
 def _request_settings(spec: ExternalAuthorization) -> Json:

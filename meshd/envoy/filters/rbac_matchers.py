@@ -9,7 +9,6 @@ ALLOW rules compare as Envoy does. DENY rules match as much as in meshd's own pr
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, TypeVar
@@ -18,7 +17,7 @@ import attrs
 
 from meshd.envoy.values import Json, regex_matcher, string_match_regex, string_matcher
 from meshd.errors import ConfigError
-from meshd.policy.authz.rules import OVERRIDES
+from meshd.policy.authz.rules import OVERRIDES, equivalent_names
 from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
@@ -229,10 +228,8 @@ def _header(name: str, matcher: Json | None) -> Json:
 
 
 def _equivalent_names(name: str) -> tuple[str, ...]:
-    """All names of one header in CGI, WSGI and similar interfaces, which treat ``x_user`` as ``x-user``."""
-    first, *rest = parts = re.split("[-_]", name)
-    if len(parts) > MAX_NAME_PARTS:
+    if len(re.split("[-_]", name)) > MAX_NAME_PARTS:
         raise ConfigError(
             f"Envoy cannot deny all spellings of the header {name}: use a name with at most {MAX_NAME_PARTS} parts"
         )
-    return tuple(map("".join, itertools.product((first,), *((f"-{each}", f"_{each}") for each in rest))))
+    return equivalent_names(name)

@@ -11,6 +11,7 @@ of ALLOW) recognize all of them. Fields that allow recognize only the form that 
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Final, TypeVar
@@ -236,10 +237,16 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
         yield Field("method", f"not {_format_values(not_values, describe)}", test, _all_methods)
 
 
+def equivalent_names(name: str) -> tuple[str, ...]:
+    """All names of one header in CGI, WSGI and similar interfaces, which treat ``x_user`` as ``x-user``."""
+    first, *rest = re.split("[-_]", name)
+    return tuple(map("".join, itertools.product((first,), *((f"-{each}", f"_{each}") for each in rest))))
+
+
 OVERRIDES: Final = tuple(
-    equivalent
-    for name in (b"x-http-method-override", b"x-http-method", b"x-method-override")
-    for equivalent in (name, name.replace(b"-", b"_"))
+    equivalent.encode()
+    for name in ("x-http-method-override", "x-http-method", "x-method-override")
+    for equivalent in equivalent_names(name)
 )
 """Headers with which many frameworks override the method of a request."""
 _OVERRIDE_NAMES: Final = NameGroups(b"|".join(OVERRIDES))
@@ -252,7 +259,9 @@ def _all_methods(subject: Subject) -> bytes:
 def method_override_values(request: RequestHead) -> Iterable[bytes]:
     """The methods with which headers override that of the request."""
     for name in OVERRIDES:
-        yield from (value.upper() for value in request.headers.get_all(name) if value)
+        for value in request.headers.get_all(name):
+            # Express takes the first member of a list.
+            yield from filter(None, [member.strip().upper() for member in value.split(b",")])
 
 
 def _blocks(

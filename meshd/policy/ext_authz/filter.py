@@ -16,13 +16,14 @@ from typing import Final, Protocol
 import attrs
 
 from meshd.errors import ResponseFlag
-from meshd.net.http.headers import ResponseHead
+from meshd.net.http.headers import NameGroups, ResponseHead
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules
 from meshd.policy.context import FilterContext, filter_step
-from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
+from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request, trusted_headers
+from meshd.policy.headers.edits import underscored_pattern
 from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import Recorder, Step
@@ -98,7 +99,7 @@ class ExternalAuthorizer:
         ConfigError: a rule, or a header for the authorizer, is invalid.
     """
 
-    __slots__ = ("_counters", "_enabled", "_hints", "_protocol", "_rules", "_specification")
+    __slots__ = ("_counters", "_enabled", "_forged", "_hints", "_protocol", "_rules", "_specification")
 
     def __init__(
         self, specification: ExternalAuthorization, context: FilterContext, hints: _Hints | None = None
@@ -109,9 +110,12 @@ class ExternalAuthorizer:
         self._protocol = authorizer_protocol_for(specification, context)
         self._counters = Counters(context.registry)
         self._enabled = None if specification.only_if is None else compile_metadata_match(specification.only_if)
+        # Many servers would join a client's ``x_user`` with the authorizer's ``x-user``.
+        self._forged = NameGroups(underscored_pattern(trusted_headers(specification)).encode())
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
+        exchange.request.headers.cut(self._forged)
         matches = exchange.get_state(_EarlyMatches)
         rule = matches[specification] if matches and specification in matches else self._rules.match(exchange)
         selected = rule is not None or (specification.resource and (self._enabled is None or self._enabled(exchange)))

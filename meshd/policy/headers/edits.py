@@ -12,7 +12,7 @@ message format or the connection.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from meshd.errors import ConfigError
@@ -70,13 +70,13 @@ def check_operations(operations: HeaderOperations, *, request: bool) -> None:
     _Edits(operations, request=request)
 
 
-def compile_request(operations: HeaderOperations) -> RequestEdit | None:
-    """Compile changes of a request; None if there are none.
+def compile_request(operations: HeaderOperations, *, also_removed: str = "") -> RequestEdit | None:
+    """Compile changes of a request; None if there are none. ``also_removed`` is an expression for further names.
 
     Raises:
         ConfigError: a name or a format is invalid.
     """
-    edits = _Edits(operations, request=True)
+    edits = _Edits(operations, request=True, also_removed=also_removed)
     host = edits.host
     if host is None:
         if edits.empty:
@@ -91,6 +91,19 @@ def compile_request(operations: HeaderOperations) -> RequestEdit | None:
             head.authority = authority
 
     return edit
+
+
+def underscored_pattern(names: Iterable[str]) -> str:
+    """An expression for the spellings of header names with ``_`` for any ``-``; "" if there are none."""
+    split = (list(map(re.escape, name.lower().split("-"))) for name in names)
+    return "|".join(
+        f"{'-'.join(parts[:index])}_{'[-_]'.join(parts[index:])}" for parts in split for index in range(1, len(parts))
+    )
+
+
+def compile_request_policy(operations: HeaderOperations) -> RequestEdit | None:
+    """As ``compile_request``, but a removal of ``x-user`` includes ``x_user``, which many servers read in its place."""
+    return compile_request(operations, also_removed=underscored_pattern(operations.remove))
 
 
 def compile_response(operations: HeaderOperations) -> ResponseEdit | None:
@@ -117,7 +130,7 @@ class _Edits:
 
     __slots__ = ("_conditional", "_dynamic", "_names", "_removed", "_static", "empty", "host")
 
-    def __init__(self, operations: HeaderOperations, *, request: bool) -> None:
+    def __init__(self, operations: HeaderOperations, *, request: bool, also_removed: str = "") -> None:
         self.host: Callable[[Exchange], bytes] | None = None
         removed = [name.lower().encode() for name in operations.remove if is_editable_header(name)]
         static: list[tuple[bytes, bytes]] = []
@@ -148,8 +161,7 @@ class _Edits:
             elif template:
                 static.append((name.encode(), template))
         self._removed = tuple(dict.fromkeys(removed))
-        names = b"|".join(map(re.escape, self._removed))
-        self._names = NameGroups(names) if len(self._removed) > _MAX_LINEAR_SCAN else None
+        self._names = _name_groups(self._removed, also_removed)
         self._dynamic = tuple(dynamic)
         self._static = Headers.of(static) if static else None
         self.empty = not (removed or static or dynamic or conditional)
@@ -184,6 +196,12 @@ class _Edits:
         for overwrite, name, value in rendered:
             if value and not overwrite:
                 headers.add(name, value)
+
+
+def _name_groups(names: tuple[bytes, ...], pattern: str) -> NameGroups | None:
+    if len(names) <= _MAX_LINEAR_SCAN and not pattern:
+        return None
+    return NameGroups(b"|".join([*map(re.escape, names), pattern.encode()]))
 
 
 def _conditional_edits(operations: HeaderOperations) -> Iterator[tuple[bool, bytes, Callable[[Exchange], bytes]]]:
@@ -237,7 +255,7 @@ class HeaderEdits:
     __slots__ = ("_request", "_response", "_when")
 
     def __init__(self, specification: HeaderEdit) -> None:
-        self._request = compile_request(specification.request)
+        self._request = compile_request_policy(specification.request)
         self._response = compile_response(specification.response)
         self._when = tuple(compile_header(match) for match in specification.when)
 

@@ -35,6 +35,7 @@ from meshd.policy.headers.edits import (
     SelectedPages,
     check_host,
     compile_request,
+    compile_request_policy,
     compile_response,
 )
 from meshd.policy.matchers import RequestPredicate, compile_conditions
@@ -410,7 +411,7 @@ class _Rule:
         self.specification = specification
         self.matches = tuple(_Match.of(specification, match) for match in specification.matches or (RouteMatch(),))
         self.edit_response = compile_response(specification.response)
-        self._edit = compile_request(specification.request)
+        self._edit = compile_request_policy(specification.request)
         self._host = compile_host(specification.host) if specification.host else None
         self._redirect = None if specification.redirect is None else redirector(RouteMatch(), specification.redirect)
         self._normalize = normalize

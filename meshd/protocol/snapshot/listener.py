@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, Direction
+from meshd.protocol.snapshot.names import MESH_ALPN
 from meshd.protocol.snapshot.route import Origin, Route
 
 if TYPE_CHECKING:
@@ -224,6 +225,15 @@ class FilterChain:
         differently.
         """
         return f"{self.name} {'http' if self.http is not None else 'tcp'}{'+tls' if self.tls is not None else ''}"
+
+    @property
+    def identifies_callers(self) -> bool:
+        """Whether an inbound chain reads every connection with the mesh's mutual TLS as HTTP.
+
+        Only then does the application get ``CALLER_HEADER``. At a port with protocol detection, a caller can pass as
+        TCP with any header, so applications must not learn to rely on it there.
+        """
+        return self.tls is not None and self.tls.of_the_mesh and self.match.application_protocols in ((), MESH_ALPN)
 
     def closed(self, reason: str) -> FilterChain:
         """A replacement that closes the connections of this chain. Without it, another chain could get them."""

@@ -36,6 +36,11 @@ SPECIAL: Final = {
     DYNAMIC_DNS: "the host of the call, resolved with DNS",
 }
 
+CALLER_HEADER: Final = "x-meshd-caller"
+"""Tells an application the SPIFFE ID of its caller."""
+CALLER_SPELLINGS: Final = "x[^a-z0-9]meshd[^a-z0-9]caller"
+"""The names that servers read as this header. PHP, for example, also replaces dots."""
+
 MESH_HTTP_ALPN: Final = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
 MESH_TCP_ALPN: Final = ("istio", "istio-peer-exchange")
 MESH_ALPN: Final = (*MESH_TCP_ALPN, *MESH_HTTP_ALPN)

@@ -189,7 +189,7 @@ class HttpConnection:
             stream.close_after()
             last = self._last_config()
             return self._config if last is None or last is config else self._adopt(last, stream)
-        if chain.manager.http != self._manager.http:
+        if chain.manager.http != self._manager.http or chain.chain.match != self._manager.chain.match:
             self._forwarding = self._forwarding_headers(chain.manager, config)
         self._config = config
         self._manager = chain.manager
@@ -199,7 +199,10 @@ class HttpConnection:
         connection, http = self.connection, manager.http
         if self._is_unread and http.forward_client_cert == "append_forward":
             http = attrs.evolve(http, forward_client_cert="sanitize_set")
-        return ForwardingHeaders(http, connection.peer, connection.tls, request_id=config.request_ids.take)
+        identifies = self.info.direction is Direction.INBOUND and manager.chain.identifies_callers
+        return ForwardingHeaders(
+            http, connection.peer, connection.tls, request_id=config.request_ids.take, identifies_caller=identifies
+        )
 
     async def _exchange_with_upload(self, exchange: ProxyExchange) -> None:
         # This nursery runs the upload. The upload reports failures through the exchange and raises nothing. When the

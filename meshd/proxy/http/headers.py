@@ -22,6 +22,7 @@ from meshd.net.http.headers import Headers, NameGroups
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
+from meshd.protocol.snapshot.names import CALLER_HEADER, CALLER_SPELLINGS
 from meshd.request.exchange import Exchange
 
 REQUEST_ID: Final = b"x-request-id"
@@ -56,8 +57,9 @@ _ID: Final = 6
 _PROTO: Final = 7
 _METADATA: Final = 8
 _OVERRIDES: Final = 9
+_CALLER: Final = 10
 _SENDER: Final = rb"(x-forwarded-for)|(x-meshd-login)|(x-envoy-attempt-count)"
-_ORIGIN: Final = _SENDER + rb"|(x-real-ip|forwarded)"
+_ORIGIN: Final = _SENDER + rb"|(x[-_]real[-_]ip|forwarded)"
 
 # Headers that untrusted clients must not set, and those that even a trusted proxy must not set. The second value of each
 # pair keeps the client's certificate (``always_forward``).
@@ -73,7 +75,11 @@ _PEER_METADATA: Final = b"x-meshd-peer-metadata"
 _INSPECTED: Final = NameGroups(
     _ORIGIN + rb"|x-(?:(forwarded-client-cert)|(request-id)|(forwarded-proto)"
     rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-).*))"
+    + b"|(%b)"
+    % CALLER_SPELLINGS.encode()
 )
+_CALLER_HEADER: Final = CALLER_HEADER.encode()
+_CALLER_NAMES: Final = NameGroups(CALLER_SPELLINGS.encode())
 
 
 def has_login(headers: Headers, name: bytes) -> bool:
@@ -135,6 +141,7 @@ class ForwardingHeaders:
 
     __slots__ = (
         "_appends_certificate",
+        "_caller_line",
         "_cert_entry",
         "_cert_line",
         "_forwards_certificate",
@@ -156,7 +163,10 @@ class ForwardingHeaders:
         tls: TlsInfo | None,
         *,
         request_id: Callable[[], bytes],
+        identifies_caller: bool = False,
     ) -> None:
+        caller = tls.peer_uri if identifies_caller and tls is not None else ""
+        self._caller_line = b"%b: %b" % (_CALLER_HEADER, caller.encode()) if caller else b""
         self.has_seen_proxy = False
         """Whether a request had ``ATTEMPT_COUNT``, which all releases of meshd send."""
         self._untrusted = http.use_remote_address
@@ -207,6 +217,10 @@ class ForwardingHeaders:
         if certificates is not None and not self._forwards_certificate:
             headers.remove(CLIENT_CERT)
         self._add_certificate(headers, certificates)
+        if _CALLER in values:
+            headers.cut(_CALLER_NAMES)
+        if self._caller_line:
+            headers.put(_CALLER_HEADER, self._caller_line)
         forwarded_for = values.get(_XFF)
         if forwarded_for:
             exchange.remote_host = _host_before(forwarded_for, self._trusted_hops)
