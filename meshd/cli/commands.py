@@ -77,6 +77,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "operator": Entry("operator.command:app", "Manage operator credentials and roles"),
         "login": Entry("login.command:login", "Log in to a control plane on another machine"),
         "logout": Entry("login.command:logout", "Delete the stored credential"),
+        "password": Entry("password:password", "Hash a password for basic authentication"),
         "cert": Entry("cert.command:app", "Show, verify, fetch and ban certificates"),
         "ca": Entry("ca.command:app", "Show and rotate the CA"),
     },
@@ -98,7 +99,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
 COMMANDS: Final[Mapping[str, Entry]] = {name: entry for group in GROUPS.values() for name, entry in group.items()}
 OPERATOR_COMMANDS: Final = frozenset(
     {*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"], *GROUPS["Secure a mesh"], "join", "state", "bug-report"}
-    - {"test", "schema", "login", "logout"}
+    - {"test", "schema", "login", "logout", "password"}
 )
 """The commands that use a running mesh or its state. The others run proxies, or need no mesh."""
 CONTEXT_SETTINGS: Final[Mapping[str, dict[str, Any]]] = {

@@ -22,6 +22,7 @@ import attrs
 from meshd.errors import MeshdError
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
+from meshd.protocol.snapshot.spellings import canonical_host, canonical_path
 from meshd.request.exchange import Exchange
 from meshd.request.exchange import Response as ProxyResponse
 
@@ -144,6 +145,16 @@ class Request:
     def host(self) -> str:
         """The host of the request, such as ``shop.example.com``, with the port if the client sent one."""
         return _text(self._exchange.request.authority)
+
+    @property
+    def canonical_host(self) -> str:
+        """The host for comparisons: in lower case, without the port and a final dot."""
+        return _text(canonical_host(_bytes(self.host)))
+
+    @property
+    def canonical_path(self) -> str:
+        """The path for comparisons: decoded, in lower case, without ``;x``, ``..``, and repeated or final slashes."""
+        return _text(canonical_path(_bytes(self.path)))
 
     @property
     def server_name(self) -> str:

@@ -26,6 +26,7 @@ from meshd.policy.faults import make_abort, make_delay
 from meshd.policy.grpc_web import GrpcWebCalls
 from meshd.policy.headers.edits import HeaderEdits
 from meshd.policy.limits.filter import RateLimiter
+from meshd.policy.scopes import ScopedConnectionFilter, scoped_filter
 from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
@@ -43,6 +44,7 @@ from meshd.protocol.snapshot.filters import (
     HeaderPolicies,
     InsertedFilter,
     LocalRateLimit,
+    Password,
     Quotas,
     RateLimits,
     RateLimitService,
@@ -50,6 +52,7 @@ from meshd.protocol.snapshot.filters import (
     ResponseDecompression,
     RouteAuthorization,
     RouteCors,
+    Scoped,
     TokenRequirements,
     TokenRules,
 )
@@ -140,6 +143,15 @@ def _build_inserted(
     return route_variant_steps(specification.name, {"": build(specification.filters), **variants})
 
 
+def _build_scoped(_: FilterRegistration[Scoped], scoped: Scoped, context: FilterContext) -> Iterator[NamedFilter]:
+    for each in build_filters((scoped.filter,), context):
+        yield attrs.evolve(each, item=scoped_filter(scoped, each.item), identity=scoped)
+
+
+def _scoped_connections(scoped: Scoped, context: FilterContext) -> AnyConnectionFilter:
+    return ScopedConnectionFilter(scoped, build_connection_filters((scoped.filter,), context)[0])
+
+
 # With a declared type, mypy would not compare the specification of each line with its factories.
 FILTERS: Final = (
     FilterRegistration("tracing", Tracing, (factories.tracer,)),
@@ -162,6 +174,8 @@ FILTERS: Final = (
     FilterRegistration("access-list", AccessLists, (factories.access_list,), factories.connection_access_list),
     FilterRegistration("rate-limit", RateLimits, (_SHARED_LIMITS, RateLimiter)),
     FilterRegistration("rate-limit-service", RateLimitService, (factories.service_limiter,)),
+    # Rate limits also count wrong passwords, but quotas do not.
+    FilterRegistration("password", Password, (factories.password,)),
     FilterRegistration("quota", Quotas, (factories.quota,)),
     FilterRegistration("mixer", MixerRules, (factories.mixer,)),
     FilterRegistration("adapter", Adapter, (factories.adapter,)),
@@ -196,6 +210,8 @@ FILTERS: Final = (
     FilterRegistration("route-cors", RouteCors, (lambda _specification, _context: EarlyCrossOrigin(),)),
     # Responses to errors do not pass the filters, so ``proxy/http/replies.py`` applies these settings.
     FilterRegistration("local-replies", LocalReplies, ()),
+    # It has the position and the name of the filter that it contains.
+    FilterRegistration("scope", Scoped, (), _scoped_connections, build=_build_scoped),
     # Its own position is that of the router, which follows all filters.
     FilterRegistration("router", InsertedFilter, (), before=lambda inserted: inserted.before, build=_build_inserted),
 )
@@ -219,6 +235,8 @@ def registrations_in_order(
     by_name = {registration.name: position for position, registration in enumerate(registrations)}
 
     def sort_key(each: FilterSpec) -> float:
+        if isinstance(each, Scoped):
+            return sort_key(each.filter)
         position = positions[type(each)]
         if not (before := registrations[position].before(each)):
             return position

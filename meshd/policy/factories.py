@@ -15,6 +15,7 @@ from meshd.protocol.snapshot.filters import (
     GlobalRateLimit,
     HeaderPolicies,
     LocalRateLimit,
+    Password,
     Quotas,
     RateLimits,
     RateLimitService,
@@ -111,6 +112,12 @@ def service_limiter(specification: RateLimitService, context: FilterContext) -> 
     from meshd.policy.limits.service import ServiceLimiter
 
     return ServiceLimiter(specification, context)
+
+
+def password(specification: Password, context: FilterContext) -> AnyFilter:
+    from meshd.policy.passwords.filter import PasswordFilter
+
+    return PasswordFilter(specification, context)
 
 
 def quota(specification: Quotas, context: FilterContext) -> AnyFilter:

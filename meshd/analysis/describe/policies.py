@@ -154,6 +154,7 @@ _ORDER = (
     "AUDIT",
     "AccessList",
     "RateLimit",
+    "Password",
     "Quota",
     "Adapter",
 )

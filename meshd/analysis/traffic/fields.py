@@ -31,13 +31,14 @@ _ADDRESSES: Final = "the addresses of callers"
 _UNRECORDED_KINDS: Final = {
     "AccessList": "the addresses and keys of callers",
     "Adapter": "the decisions of its code",
+    "Password": "the passwords of callers",
     "Quota": "the number of requests of each customer",
     "RateLimit": "the number of requests in each moment",
     "RequestAuthentication": "the signatures and lifetimes of tokens",
     "EnvoyFilter": "the decisions of its filters",
     "WasmPlugin": "the decisions of its code",
 }
-_POLICY_KINDS: Final = ("RateLimit", "AccessList", "HeaderPolicy", "Quota")
+_POLICY_KINDS: Final = ("RateLimit", "AccessList", "HeaderPolicy", "Quota", "Password", "Adapter")
 """The kinds of meshd whose rules compare requests."""
 
 

@@ -52,6 +52,7 @@ ACCESS_FILTERS: Final = (
     filters.ExternalAuthorization,
     filters.AccessLists,
     filters.Adapter,
+    filters.Scoped,
     filters.TokenRules,
     filters.InsertedFilter,
 )

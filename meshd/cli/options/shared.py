@@ -98,7 +98,7 @@ ListsOption = Annotated[
         "--lists",
         exists=True,
         file_okay=False,
-        help="The only directory from which AccessList resources may read files.",
+        help="The only directory from which AccessLists and Passwords may read files.",
         show_default="none",
     ),
 ]

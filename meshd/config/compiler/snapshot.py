@@ -57,6 +57,7 @@ from meshd.protocol.snapshot.filters import (
     Quotas,
     RateLimits,
     RateLimitService,
+    Scoped,
 )
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.listener import Listener
@@ -303,6 +304,7 @@ def _compile_port_policies(view: ProxyView) -> tuple[InboundPolicies, CompiledAu
     return attrs.evolve(compiled[attached[0]][0], by_port=by_port), CompiledAuthorizers(
         clusters=tuple(item for _, each in compiled.values() for item in each.clusters),
         endpoints=tuple(item for _, each in compiled.values() for item in each.endpoints),
+        secrets=tuple(item for _, each in compiled.values() for item in each.secrets),
     )
 
 
@@ -359,6 +361,7 @@ def _compile_policies(
     )
     return inbound_policies, attrs.evolve(
         authorizers,
+        secrets=extensions.secrets,
         clusters=(*authorizers.clusters, *extensions.clusters, *(one for each in issuers for one in each.clusters)),
         endpoints=(*authorizers.endpoints, *extensions.endpoints, *(one for each in issuers for one in each.endpoints)),
     )
@@ -366,6 +369,9 @@ def _compile_policies(
 
 def _filter_position(specification: FilterSpec) -> int:
     """The place of a filter in a snapshot. It decides only the version; ``policy/chain.py`` orders the filters."""
+    if isinstance(specification, Scoped):
+        # Adapters run in the order of their names, with or without a scope.
+        return _filter_position(specification.filter)
     order = (RateLimits, RateLimitService, MixerRules, AccessLists, Quotas, HeaderPolicies, Adapter)
     return order.index(type(specification)) if type(specification) in order else len(order)
 
@@ -404,7 +410,7 @@ def _assemble(
             served=compile_served_ports(view),
         ),
         secrets=secret_refs(
-            secret_names_of_listeners(ordered) | secrets_of(proxy_clusters) | set(passwords),
+            secret_names_of_listeners(ordered) | secrets_of(proxy_clusters) | {*passwords, *authorizers.secrets},
             scope.namespace,
             view.mesh.secrets,
         ),

@@ -30,6 +30,7 @@ class CompiledFilters:
     tcp: tuple[FilterSpec, ...] = ()
     clusters: tuple[Cluster, ...] = ()
     endpoints: tuple[EndpointGroup, ...] = ()
+    secrets: tuple[str, ...] = ()
 
     def __add__(self, other: CompiledFilters) -> CompiledFilters:
         return CompiledFilters(
@@ -37,6 +38,7 @@ class CompiledFilters:
             self.tcp + other.tcp,
             self.clusters + other.clusters,
             self.endpoints + other.endpoints,
+            self.secrets + other.secrets,
         )
 
 
@@ -79,6 +81,14 @@ class Compiler(Protocol):
 
     def rule(self, policy: NamedResource[Any], rule: Rule) -> AuthorizationRule | None:
         """The requests that ``from``, ``to`` and ``when`` select; None means all."""
+        ...
+
+    def scope(self, policy: NamedResource[Any], rule: Rule, *, tcp: bool = False) -> AuthorizationRule:
+        """The same for a protection. With ``tcp``, conditions on requests count as true."""
+        ...
+
+    def secret(self, policy: NamedResource[Any]) -> str:
+        """The name in a snapshot of a policy's private entries; "" if it has none."""
         ...
 
     def service(self, host: str, port: int, namespace: str) -> ServiceCluster:

@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
+from meshd.config.extensions.scope import check_scope, check_secret_name, connection_scope, scope_of
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.kinds.fields import Duration, PolicyTargetReference, WorkloadSelector
 from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.security import Condition, From, Rule, To
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Document, Path
@@ -51,6 +53,12 @@ class AccessList:
     allowed. Without ``failOpen``, a list with ``DENY`` allows all callers until then, and a list with ``ALLOW``
     allows none.
 
+    ``secret`` names a Secret of this namespace, whose key ``entries`` has further entries. With it, ``failOpen`` is
+    false by default.
+
+    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The list applies only to requests that
+    match them, in any spelling of their host and path. ``ALLOW`` lists are alternatives only if these fields are equal.
+
     It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
     workloads of all namespaces.
     """
@@ -62,6 +70,10 @@ class AccessList:
     url: str = ""
     refresh: Duration = Duration(60.0)
     failOpen: bool | None = None
+    secret: str = ""
+    from_: tuple[From, ...] = ()
+    to: tuple[To, ...] = ()
+    when: tuple[Condition, ...] = ()
     selector: WorkloadSelector | None = None
     targetRefs: tuple[PolicyTargetReference, ...] = ()
 
@@ -88,8 +100,8 @@ def _validate(document: Document) -> Iterator[Problem]:
 
     policy: AccessList = document.resource
     path: Path = ("spec",)
-    if not (policy.entries or policy.file or policy.url) and not document.has((*path, "entries")):
-        yield error(path, "the list is empty: set entries: [192.0.2.0/24], a file or a url", at_value=False)
+    if not (policy.entries or policy.file or policy.url or policy.secret) and not document.has((*path, "entries")):
+        yield error(path, "the list is empty: set entries: [192.0.2.0/24], a secret, a file or a url", at_value=False)
     try:
         kind = kind_of(policy.by)
     except ConfigError as caught:
@@ -100,7 +112,9 @@ def _validate(document: Document) -> Iterator[Problem]:
         reason = f'"{policy.file}" is not a file name without a path, such as blocked.txt or partners.csv'
         yield error((*path, "file"), reason)
     yield from _check_url(policy, document, path)
-    if policy.failOpen is not None and not (policy.file or policy.url):
+    yield from check_secret_name(policy.secret)
+    yield from check_scope(document)
+    if policy.failOpen is not None and not (policy.file or policy.url or policy.secret):
         yield warning((*path, "failOpen"), "it has no effect without a file or a url")
 
 
@@ -135,12 +149,29 @@ def _attribute_hint(attribute: str) -> str:
 # Compilation.
 
 
-def _compile(policies: Sequence[NamedResource[AccessList]], _compiler: Compiler) -> CompiledFilters:
-    lists = filters.AccessLists(tuple(map(_compile_list, policies)))
-    return CompiledFilters(http=(lists,), tcp=(lists,))
+def _compile(policies: Sequence[NamedResource[AccessList]], compiler: Compiler) -> CompiledFilters:
+    """One filter for each scope. Otherwise, the key for one path would admit requests that a wider list protects."""
+    by_scope: dict[filters.AuthorizationRule, list[NamedResource[AccessList]]] = {}
+    for policy in policies:
+        rule = compiler.rule(policy, scope_of(policy.resource)) or filters.AuthorizationRule()
+        by_scope.setdefault(rule, []).append(policy)
+    return sum((_compile_scope(each, compiler) for each in by_scope.values()), CompiledFilters())
 
 
-def _compile_list(policy: NamedResource[AccessList]) -> filters.AccessList:
+def _compile_scope(policies: Sequence[NamedResource[AccessList]], compiler: Compiler) -> CompiledFilters:
+    lists = filters.AccessLists(tuple(_compile_list(each, compiler) for each in policies))
+    first, names = policies[0], tuple(map(str, policies))
+    rule = scope_of(first.resource)
+    if rule == Rule() and not any(each.secret for each in lists.lists):
+        return CompiledFilters(http=(lists,), tcp=(lists,))
+    tcp_rule = connection_scope(rule)
+    return CompiledFilters(
+        http=(filters.Scoped(names, compiler.scope(first, rule), lists),),
+        tcp=() if tcp_rule is None else (filters.Scoped(names, compiler.scope(first, tcp_rule, tcp=True), lists),),
+    )
+
+
+def _compile_list(policy: NamedResource[AccessList], compiler: Compiler) -> filters.AccessList:
     spec = policy.resource
     allows = spec.action is Action.ALLOW
     return filters.AccessList(
@@ -152,7 +183,8 @@ def _compile_list(policy: NamedResource[AccessList]) -> filters.AccessList:
         url=spec.url,
         refresh=spec.refresh,
         content=spec.content if isinstance(spec, AccessListRead) else "",
-        fail_open=not allows if spec.failOpen is None else spec.failOpen,
+        secret=compiler.secret(policy),
+        fail_open=not (allows or spec.secret) if spec.failOpen is None else spec.failOpen,
     )
 
 

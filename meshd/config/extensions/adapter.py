@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 
 from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
+from meshd.config.extensions.scope import check_scope, scope_of
 from meshd.config.kinds.fields import (
     Duration,
     IntOrString,
@@ -21,6 +22,7 @@ from meshd.config.kinds.fields import (
     WorkloadSelector,
 )
 from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.security import Condition, From, Rule, To
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Document, Path
@@ -35,6 +37,9 @@ class Adapter:
     this file, and it gets ``settings``. It must decide within ``timeout``. If it fails, the proxy answers the request
     with 500, or forwards it if ``failOpen`` is set.
 
+    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The code gets only requests that match
+    them, in any spelling of their host and path.
+
     It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
     workloads of all namespaces.
     """
@@ -44,6 +49,9 @@ class Adapter:
     settings: Map[str, IntOrString] = Map()
     timeout: Duration = Duration(0.1)
     failOpen: bool = False
+    from_: tuple[From, ...] = ()
+    to: tuple[To, ...] = ()
+    when: tuple[Condition, ...] = ()
     selector: WorkloadSelector | None = None
     targetRefs: tuple[PolicyTargetReference, ...] = ()
 
@@ -69,6 +77,7 @@ def _validate(document: Document) -> Iterator[Problem]:
         )
     if not policy.name.isidentifier():
         yield error((*path, "name"), f'"{policy.name}" is not a valid name of a function or class')
+    yield from check_scope(document)
     yield from fields.check_duration(policy.timeout, (*path, "timeout"))
     if policy.timeout > MAX_TIMEOUT:
         yield error((*path, "timeout"), f"more than {MAX_TIMEOUT:g} s")
@@ -77,8 +86,14 @@ def _validate(document: Document) -> Iterator[Problem]:
 # Compilation.
 
 
-def _compile(policies: Sequence[NamedResource[Adapter]], _compiler: Compiler) -> CompiledFilters:
-    return CompiledFilters(http=tuple(map(_compile_adapter, policies)))
+def _compile(policies: Sequence[NamedResource[Adapter]], compiler: Compiler) -> CompiledFilters:
+    compiled: list[filters.FilterSpec] = []
+    for policy in policies:
+        adapter, rule = _compile_adapter(policy), scope_of(policy.resource)
+        compiled.append(
+            adapter if rule == Rule() else filters.Scoped((str(policy),), compiler.scope(policy, rule), adapter)
+        )
+    return CompiledFilters(http=tuple(compiled))
 
 
 def _compile_adapter(policy: NamedResource[Adapter]) -> filters.Adapter:

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.config.extensions import access_list, adapter, header_policy, quota, rate_limit, workload_identity
+from meshd.config.extensions import access_list, adapter, header_policy, password, quota, rate_limit, workload_identity
 from meshd.config.kinds.registry import ISTIO_KINDS, KUBERNETES_KINDS, MESHD, Kind
 
 MESHD_KINDS: Final = (
     rate_limit.EXTENSION,
     adapter.EXTENSION,
     access_list.EXTENSION,
+    password.EXTENSION,
     header_policy.EXTENSION,
     quota.EXTENSION,
     workload_identity.EXTENSION,

@@ -47,7 +47,7 @@ from meshd.config.model.proxy import Groups
 from meshd.config.model.resource import NamedResource, Resource
 from meshd.config.model.routing import ingress
 from meshd.config.model.routing.delegates import merge_delegates
-from meshd.config.model.secrets import ca_config_maps
+from meshd.config.model.secrets import ca_config_maps, inline_users, policy_grants
 from meshd.config.model.settings import config_of
 from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenforced
 from meshd.config.model.unsupported.policies import selected_gateway
@@ -234,6 +234,7 @@ class Mesh:
         translated = translate(gateway_api, kinds, config, lists)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, lists)
         envoy_filters = index.envoy_filters(config, lists)
+        extensions = tuple(each for kind in POLICY_KINDS for each in resources(kind.name))
         return cls(
             config=config,
             services=services,
@@ -245,7 +246,7 @@ class Mesh:
             peer_authentications=resources("PeerAuthentication"),
             authorization_policies=resources("AuthorizationPolicy"),
             request_authentications=resources("RequestAuthentication"),
-            extensions=tuple(each for kind in POLICY_KINDS for each in resources(kind.name)),
+            extensions=extensions,
             envoy_filters=envoy_filters,
             raw_resources=index.raw_resources(config),
             refusals=index.refusals(config, envoy_filters),
@@ -254,12 +255,13 @@ class Mesh:
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),
             telemetries=resources("Telemetry"),
-            gateway_secrets=translated.secrets | nginx.secrets,
+            gateway_secrets=translated.secrets.union(nginx.secrets, policy_grants(extensions, config.rootNamespace)),
             gateway_accounts=frozenset(
                 (each.namespace, account(each)) for each in gateway_api.get("Gateway", ()) if is_deployed(each)
             ),
             nginx=nginx.additions,
             secrets=ca_config_maps(kinds.get("ConfigMap", ()))
+            | inline_users(extensions)
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},
             by_host={},
         )

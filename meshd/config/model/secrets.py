@@ -12,15 +12,16 @@ import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.model.discovery.kubernetes import GATEWAY_ACCOUNT, GATEWAY_NAMESPACE
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.replacement import CHART_NAMESPACE
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation.fields import HTTP, parse_protocol_name
 from meshd.config.validation.gateway import names_no_certificate
@@ -38,7 +39,11 @@ PASSWORD_FILE: Final = "htpasswd://"  # noqa: S105 - a scheme
 """The prefix of ``NAMESPACE/NAME`` for the password hashes in the key ``auth`` of a Secret."""
 PASSWORD_MAP: Final = "htpasswd-map://"  # noqa: S105 - a scheme
 """The same for a Secret with one key for each user."""
-PASSWORD_PREFIXES: Final = (PASSWORD_FILE, PASSWORD_MAP)
+LIST_ENTRIES: Final = "entries://"
+"""The same for the key ``entries``, which has the API keys or other entries of an AccessList."""
+PASSWORD_PREFIXES: Final = (PASSWORD_FILE, PASSWORD_MAP, LIST_ENTRIES)
+_INLINE_USERS: Final = "Password/"
+"""The prefix of a Password's name among Secrets, for its field ``users``."""
 VERSION_LENGTH: Final = 16
 _GATEWAY_ACCOUNTS: Final = ("istio-ingressgateway", GATEWAY_ACCOUNT)
 _ALL_HOSTS: Final = "/"
@@ -70,6 +75,9 @@ def may_have_key(
     This is the only such decision. It takes only what a certificate proves, because a proxy declares its own kind,
     labels and name. ``granted`` is ``Mesh.gateway_secrets``, or ``acme_grants`` for an automatic certificate.
     """
+    if name.startswith(PASSWORD_FILE) and f"/{_INLINE_USERS}" in name:
+        # Kubernetes has no such Secret, so its RBAC does not apply.
+        return (namespace, name) in granted
     if access is KeyAccess.NONE or (access is KeyAccess.GATEWAY_API and not name.startswith(CREDENTIAL)):
         return False
     if name.startswith((ACME_CERTIFICATE, ACME_CHALLENGE)):
@@ -131,6 +139,37 @@ def _wildcard_of(host: str) -> str:
     return f"*.{host.partition('.')[2]}"
 
 
+def policy_secret(policy: NamedResource[Any]) -> str:
+    """The name in a snapshot for the private entries of a Password or an AccessList; "" if there are none."""
+    if policy.kind == "Password" and not policy.resource.file:
+        return f"{PASSWORD_FILE}{policy.namespace}/{policy.resource.secret or _INLINE_USERS + policy.name}"
+    if policy.kind == "AccessList" and policy.resource.secret:
+        return f"{LIST_ENTRIES}{policy.namespace}/{policy.resource.secret}"
+    return ""
+
+
+def policy_grants(policies: Iterable[NamedResource[Any]], root_namespace: str) -> Iterator[tuple[str, str]]:
+    """The namespaces, each with a ``policy_secret`` that it may have.
+
+    A selector grants nothing, because a proxy declares its own labels. So the secrets of the root namespace go only to
+    the namespaces of the mesh's own gateways.
+    """
+    for policy in policies:
+        if name := policy_secret(policy):
+            yield policy.namespace, name
+            if policy.namespace in (root_namespace, GATEWAY_NAMESPACE):
+                yield from ((GATEWAY_NAMESPACE, name), (CHART_NAMESPACE, name))
+
+
+def inline_users(policies: Iterable[NamedResource[Any]]) -> dict[tuple[str, str], Secret]:
+    """The ``users`` of Passwords in the form of ``Mesh.secrets``, so that no snapshot contains a hash."""
+    return {
+        (each.namespace, _INLINE_USERS + each.name): Secret(stringData=Map({"auth": "\n".join(each.resource.users)}))
+        for each in policies
+        if each.kind == "Password" and each.resource.users
+    }
+
+
 def find_secret(
     secrets: Mapping[tuple[str, str], Secret],
     scope: ProxyAttributes,
@@ -166,9 +205,10 @@ def find_secret(
 
 
 def _password_file(secret: Secret, name: str) -> str:
-    """The hashes in the form of htpasswd; "" if they are too large. Proxies protect them like a private key."""
+    """Hashes as in htpasswd, or list entries; "" if they are too large. Proxies protect them like a private key."""
     lines = (f"{user}:{value_of(secret, user).strip()}" for user in sorted({*secret.data, *secret.stringData}))
-    text = "\n".join(lines) if name.startswith(PASSWORD_MAP) else value_of(secret, "auth")
+    key = "entries" if name.startswith(LIST_ENTRIES) else "auth"
+    text = "\n".join(lines) if name.startswith(PASSWORD_MAP) else value_of(secret, key)
     return text if len(text) <= MAX_PEM_SIZE else ""
 
 
@@ -190,7 +230,7 @@ def available_secret_names(
     for (namespace, name), secret in secrets.items():
         if name.startswith(CONFIG_MAP_PREFIX):
             yield f"{CONFIG_MAP}{namespace}/{name.removeprefix(CONFIG_MAP_PREFIX)}{CA_SUFFIX}"
-        elif namespace == scope.namespace:
+        elif namespace == scope.namespace and not name.startswith(_INLINE_USERS):
             yield f"{KUBERNETES_PREFIX}{name}"
             if (namespace, f"{name}{CA_SUFFIX}") not in secrets and value_of(secret, "ca.crt", "cacert"):
                 yield f"{KUBERNETES_PREFIX}{name}{CA_SUFFIX}"

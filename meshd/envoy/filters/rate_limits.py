@@ -29,6 +29,7 @@ from meshd.protocol.snapshot.filters import (
     RateLimits,
     RateLimitService,
 )
+from meshd.protocol.snapshot.spellings import with_all_spellings
 
 ADDRESS: Final = "masked_remote_address"
 _STRING_CLAIMS: Final = frozenset({("iss",), ("sub",), ("jti",)})
@@ -119,7 +120,7 @@ def local_rate_limit_http_filters(spec: RateLimits, origin: ConnectionOrigin) ->
                 f"{each.resource}"
             )
     marks = [
-        request_mark_filter(_limit_name(each), _limit_name(each), each.only, origin)
+        request_mark_filter(_limit_name(each), _limit_name(each), with_all_spellings(each.only), origin)
         for each in spec.limits
         if each.only is not None
     ]
@@ -216,7 +217,7 @@ def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOr
                     origin=spec.resource,
                 )
             chosen = each.entries[position]
-            marks.append(request_mark_filter(name, chosen.value, rule, origin))
+            marks.append(request_mark_filter(name, chosen.value, with_all_spellings(rule), origin))
             actions[position] = request_mark_action(name, chosen.key)
         limits.append({"actions": actions})
     return [*marks, _service_filter(spec, limits)]

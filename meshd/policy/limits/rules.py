@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from hashlib import blake2b
 from typing import Final, Protocol
 
-from meshd.policy.authz.rules import Rule, compile_rule
+from meshd.policy.authz.rules import Rule, compile_scope
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.buckets import Buckets
@@ -100,7 +100,7 @@ class CompiledLimit:
         self.rule: Rule | None = None
         """The requests to which the limit applies; None for all."""
         if limit.only is not None:
-            self.rule = compile_rule(limit.only, limit.resource, limit.rule, http=True, denies=True)
+            self.rule = compile_scope(limit.only, limit.resource, limit.rule)
 
     def explain(self, exchange: Exchange, record: Recorder) -> None:
         """Report the limit to a recorder. It is unknown whether it is reached."""

@@ -18,7 +18,7 @@ from meshd.errors import ResponseFlag
 from meshd.net.grpc.messages import declare, decode, to_json
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import Headers
-from meshd.policy.authz.rules import Rule, compile_rule
+from meshd.policy.authz.rules import Rule, compile_scope
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, edit_headers
 from meshd.policy.grpc import grpc_request, response_message
@@ -85,7 +85,7 @@ class Descriptor:
         """
         keys = tuple((each.key, each.value, reader_of(each.by) if each.by else None) for each in specification.entries)
         only = specification.only
-        return cls(keys, None if only is None else compile_rule(only, resource, index, http=True, denies=True))
+        return cls(keys, None if only is None else compile_scope(only, resource, index))
 
     def read(self, exchange: Exchange) -> Entries:
         """The entries for a request; empty if one of the values is missing."""

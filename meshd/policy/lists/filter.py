@@ -23,6 +23,7 @@ from meshd.policy.authz.filter import ConnectionSubject
 from meshd.policy.authz.rules import HEADER_KEY
 from meshd.policy.context import FilterContext
 from meshd.policy.lists.parser import EntryType, SearchableList, read_entries, read_list, run_all_steps
+from meshd.policy.lists.secret import SecretContent
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES, text
@@ -112,7 +113,7 @@ class CompiledList:
     specification: AccessList
     inline: SearchableList | None
     """The entries in the resource."""
-    contents: tuple[Content, ...]
+    contents: tuple[Content | SecretContent, ...]
     """The entries that the proxy loads."""
     find: Find
     describe_caller: DescribeCaller
@@ -159,7 +160,9 @@ class CompiledLists:
         self.lists = tuple(_compile_list(each, context) for each in specification.lists)
         self._denying = tuple(each for each in self.lists if not each.specification.allows)
         self._allowing = tuple(each for each in self.lists if each.specification.allows)
-        self._contents = tuple(content for each in self.lists for content in each.contents)
+        self._contents = tuple(
+            content for each in self.lists for content in each.contents if not isinstance(content, SecretContent)
+        )
         self.waits = bool(self._contents) and context.surroundings is not None
         """Whether the proxy loads lists that may not be available yet."""
         self._refused = context.registry.counter(
@@ -195,7 +198,7 @@ class CompiledLists:
             specification = access_list.specification
             entry, position = access_list.locate(subject)
             sources = (specification.file if not specification.content else "", specification.url.partition("?")[0])
-            other_sources = " and ".join(filter(None, sources))
+            other_sources = " and ".join(filter(None, (*sources, specification.secret and SecretContent.name)))
             caller = access_list.describe_caller(subject)
             result = f"on the list ({position})" if position else "not on the list"
             reason = f"{caller} is {result}" if caller else f"the request has no {specification.by}"
@@ -204,7 +207,7 @@ class CompiledLists:
             record(Step("filter", entry - 1, bool(position), reason, specification.resource, specification.resource))
             if position:
                 break
-            if other_sources and specification.allows:
+            if other_sources and specification.allows and (caller or not specification.by.startswith("request.")):
                 return None
         return self.decide(subject)
 
@@ -231,7 +234,7 @@ def _compile_list(specification: AccessList, context: FilterContext) -> Compiled
         # Every filter chain of a proxy has the same lists.
         key = ("entries of a list", specification.resource, kind, specification.entries)
         inline = context.kept.find(key, lambda: read_entries(specification.entries, kind))
-    contents: tuple[Content, ...] = ()
+    contents: tuple[Content | SecretContent, ...] = ()
     if context.surroundings is None and specification.content:
         from meshd.policy.lists.loader import Content
 
@@ -249,6 +252,9 @@ def _compile_list(specification: AccessList, context: FilterContext) -> Compiled
             for source in (specification.file, specification.url)
             if source
         )
+    if context.surroundings is not None and specification.secret:
+        read = partial(context.secret, specification.secret)
+        contents += (context.kept.find(("list", specification.secret, kind), lambda: SecretContent(read, kind)),)
     return CompiledList(
         specification, inline, contents, *_lookup_functions(specification.by, allows=specification.allows)
     )

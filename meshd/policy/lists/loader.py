@@ -29,7 +29,7 @@ from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.policy.copies import SavedCopy
 from meshd.policy.lists.parser import MAX_LIST_SIZE, Reader, SearchableList
-from meshd.policy.lists.urls import FILE
+from meshd.policy.lists.urls import FILE, HTPASSWD_FILE
 from meshd.units import SECONDS
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class FileOrigin:
 
     def __init__(self, file: str, folder: str) -> None:
         self.name = file
-        self._path = Path(folder) / file if folder and FILE.fullmatch(file) else None
+        self._path = Path(folder) / file if folder and (FILE.fullmatch(file) or HTPASSWD_FILE.fullmatch(file)) else None
         self._loaded_stamp: tuple[int, ...] = ()
         self._loaded_size = -1
         self._last_size = -1

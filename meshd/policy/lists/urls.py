@@ -10,6 +10,8 @@ from meshd.errors import ConfigError
 
 FILE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*\.(?:txt|csv|tsv|list|conf|netset|ipset|zone)")
 """A file directly in the proxy's directory. The extensions exclude keys and programs."""
+HTPASSWD_FILE: Final = re.compile(r"[A-Za-z0-9_.-]*htpasswd")
+"""No AccessList can name such a file, so its errors cannot reveal a hash."""
 
 
 def check_url(url: str) -> None:

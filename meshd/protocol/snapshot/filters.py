@@ -19,6 +19,7 @@ from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.mutations import HeaderMutation, HeaderMutations, LocalReplies
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacRules
+from meshd.protocol.snapshot.spellings import with_all_spellings
 from meshd.protocol.snapshot.tracing import Tracing
 
 
@@ -43,6 +44,8 @@ class AccessList:
     fail_open: bool = False
     content: str = ""
     """The content of ``file``, for explanations only; proxies read the file themselves."""
+    secret: str = ""
+    """The name of a secret of the snapshot with further entries."""
 
 
 @attrs.frozen
@@ -723,6 +726,35 @@ class InsertedFilter:
     variants: tuple[FilterVariant, ...] = ()
 
 
+@attrs.frozen
+class Password:
+    """Basic authentication with the hashes in a ``secret`` of the snapshot, or in a ``file`` of the proxy."""
+
+    resource: str
+    secret: str
+    file: str
+    realm: str
+    forwards_header: bool
+
+
+@attrs.frozen
+class Scoped:
+    """A protection that applies only to the traffic that matches ``rule`` in any spelling (``spellings.py``)."""
+
+    resources: tuple[str, ...]
+    rule: AuthorizationRule
+    filter: FilterSpec
+
+    @property
+    def substitute(self) -> Authorization:
+        """The filter for older proxies and for Envoy. It denies the same traffic."""
+        names = ", ".join(self.resources)
+        reason = f"this proxy cannot enforce {names}: upgrade it, and start it without --envoy"
+        return Authorization(
+            (AuthorizationPolicy(names.replace(" ", "_"), (with_all_spellings(self.rule),), reason=reason),)
+        )
+
+
 FilterSpec = (
     Authorization
     | Fault
@@ -756,6 +788,8 @@ FilterSpec = (
     | CustomMatch
     | RouteAuthorization
     | InsertedFilter
+    | Password
+    | Scoped
 )
 
 SNAPSHOT_FEATURES = (
@@ -839,6 +873,9 @@ SNAPSHOT_FEATURES = (
     Feature("filters between the rules of a CUSTOM policy and its authorizer", 5, "CustomMatch", protects=False),
     Feature("the filter ExternalAuth (its routes respond with 500)", 7, "RouteAuthorization", protects=True),
     Feature("401 instead of 403 (meshd.dev/www-authenticate)", 7, "AuthorizationPolicy.challenge", protects=False),
+    Feature("passwords, scopes and lists in Secrets (their traffic is denied)", 9, "Scoped", protects=True),
+    # These occur only inside of ``Scoped``.
+    Feature("passwords and lists in Secrets", 9, "Password", "AccessList.secret", protects=True),
     *FEATURES,
 )
 """The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -11,7 +11,8 @@ import pytest
 import trio
 
 from meshd.control.sources.kubernetes.cache import is_relevant_object
-from meshd.policy.nginx.passwords import BasicAuthentication, verify
+from meshd.policy.nginx.passwords import BasicAuthentication
+from meshd.policy.passwords.verifier import verify
 from meshd.protocol.snapshot.nginx import NginxLocation
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.tokens import basic

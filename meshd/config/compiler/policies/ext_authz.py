@@ -37,6 +37,8 @@ class CompiledAuthorizers:
     clusters: tuple[Cluster, ...] = ()
     """The clusters that the workload needs in addition to those of its routes."""
     endpoints: tuple[EndpointGroup, ...] = ()
+    secrets: tuple[str, ...] = ()
+    """The secrets that the workload's other policies need."""
 
 
 def compile_external_authorization(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import attrs
 
@@ -19,8 +19,16 @@ from meshd.config.kinds.networking.virtual_service import Headers, HTTPMatchRequ
 from meshd.config.kinds.security import Action, AuthorizationPolicy, Rule
 from meshd.config.model.providers import find_service
 from meshd.config.model.resource import NamedResource
-from meshd.protocol.snapshot.filters import AuthorizationRule
+from meshd.config.model.secrets import policy_secret
+from meshd.protocol.snapshot.filters import AccessList, AccessLists, AuthorizationRule, Operation, Scoped
 from meshd.protocol.snapshot.matches import HeaderOperations, Redirect, RouteMatch
+from meshd.protocol.snapshot.matching import compile_any
+from meshd.protocol.snapshot.spellings import host_pattern
+
+_FORMATS_WITHOUT_SCOPES: Final = range(2, 9)
+_REQUIRE_HTTP: Final = AccessLists((AccessList("AccessList scopes", by="request.headers[authorization]"),))
+"""An empty list, which denies nothing. Without a filter that reads requests, an older sidecar forwards unusual ones as
+TCP at a port without a declared protocol, where they would bypass ``Scoped.substitute``."""
 
 
 def compile_extensions(
@@ -38,7 +46,12 @@ def compile_extensions(
         selected = [each for each in policies if each.kind == kind.name]
         if selected and kind.compile is not None:
             compiled += kind.compile(selected, compiler)
-    return compiled
+    if scope.reads in _FORMATS_WITHOUT_SCOPES and any(isinstance(each, Scoped) for each in compiled.http):
+        return compiled + CompiledFilters(http=() if view.is_gateway else (_REQUIRE_HTTP,))
+    secrets = filter(None, map(policy_secret, () if scope.envoy else policies))
+    return attrs.evolve(
+        compiled, secrets=tuple(each for each in secrets if (scope.namespace, each) in mesh.gateway_secrets)
+    )
 
 
 @attrs.frozen
@@ -68,12 +81,29 @@ class _Compiler:
         return compile_redirect(redirect)
 
     def rule(self, policy: NamedResource[Any], rule: Rule) -> AuthorizationRule | None:
-        if rule == Rule():
-            return None
+        return None if rule == Rule() else self._denial(policy, rule, tcp=False)
+
+    def scope(self, policy: NamedResource[Any], rule: Rule, *, tcp: bool = False) -> AuthorizationRule:
+        compiled = self._denial(policy, rule, tcp=tcp)
+        return attrs.evolve(compiled, operations=tuple(map(self._without_own_hosts, compiled.operations)))
+
+    def _without_own_hosts(self, operation: Operation) -> Operation:
+        """A service has many names, and its sidecar forwards requests with any host."""
+        if self.is_gateway or not operation.hosts:
+            return operation
+        holds = compile_any(map(host_pattern, operation.hosts))
+        hosts = (each.service.host.encode().split(b".") for each in self.view.targets)
+        names = (b".".join(parts[: end + 1]) for parts in hosts for end in range(len(parts)))
+        return attrs.evolve(operation, hosts=()) if any(map(holds, names)) else operation
+
+    def secret(self, policy: NamedResource[Any]) -> str:
+        return policy_secret(policy)
+
+    def _denial(self, policy: NamedResource[Any], rule: Rule, *, tcp: bool) -> AuthorizationRule:
         # As for a DENY rule: a different spelling of the same request must not bypass the policy.
         denial = AuthorizationPolicy(rules=(rule,), action=Action.DENY)
         named = NamedResource("AuthorizationPolicy", policy.namespace, policy.name, denial)
-        compiled = compile_authorization((named,), self.trust_domains, tcp=False, tokens=self.tokens)
+        compiled = compile_authorization((named,), self.trust_domains, tcp=tcp, tokens=self.tokens)
         assert compiled is not None
         return compiled.deny[0].rules[0]
 

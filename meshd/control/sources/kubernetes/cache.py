@@ -85,7 +85,7 @@ def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
     if is_remote_cluster_secret(kind, str(metadata.get("namespace")), metadata.get("labels")):
         return True
     if kind == "Secret":
-        return not CERTIFICATE_KEYS.isdisjoint(data) or _has_passwords(data)
+        return not CERTIFICATE_KEYS.isdisjoint(data) or _has_passwords(data) or "entries" in data
     name = str(metadata.get("name"))
     return (
         holds_settings(name)

@@ -1,0 +1,53 @@
+"""``meshd password``: makes an entry for a Password, an htpasswd file or a Docker label."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated, Final
+
+import typer
+
+from meshd.errors import ConfigError
+from meshd.optional import BCRYPT_LIBRARY, library_problem
+from meshd.policy.passwords.htpasswd import MAX_BCRYPT_PASSWORD_SIZE, USER
+from meshd.text import NotText, read_text
+from meshd.units import KIB
+
+BCRYPT_COST: Final = 10
+"""About 60 ms, which a proxy spends on each wrong password."""
+
+
+def password(
+    user: Annotated[str, typer.Argument(metavar="USER", help="The name that the user logs in with.")],
+    compose: Annotated[bool, typer.Option("--compose", help="Write each $ as $$, for a Compose file.")] = False,
+) -> None:
+    """Print USER:HASH for a Password resource, an htpasswd file or the label meshd.dev/password.
+
+    It asks for the password, or reads one line from stdin. The hash is bcrypt.
+    """
+    if not (USER.fullmatch(user) and user.isprintable()):
+        raise typer.BadParameter("use up to 128 characters without spaces, colons and commas, and no # or / first")
+    entry = make_entry(user, _read_password())
+    print(entry.replace("$", "$$") if compose else entry)
+
+
+def _read_password() -> str:
+    if sys.stdin.isatty():
+        text: str = typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
+    else:
+        try:
+            text = read_text(sys.stdin.buffer.read(KIB)).rstrip("\r\n")
+        except NotText as error:
+            raise typer.BadParameter("the password must be text in UTF-8") from error
+    if not text.isprintable() or not 0 < len(text.encode()) <= MAX_BCRYPT_PASSWORD_SIZE:
+        raise typer.BadParameter(f"the password must be one line of 1 to {MAX_BCRYPT_PASSWORD_SIZE} bytes")
+    return text
+
+
+def make_entry(user: str, text: str) -> str:
+    """``USER:HASH`` with a new salt."""
+    if problem := library_problem(BCRYPT_LIBRARY):
+        raise ConfigError(f"this command {problem}: install it, or use the hash from `openssl passwd -6`")
+    import bcrypt
+
+    return f"{user}:{bcrypt.hashpw(text.encode(), bcrypt.gensalt(BCRYPT_COST)).decode()}"

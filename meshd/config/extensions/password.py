@@ -1,0 +1,84 @@
+"""Password: basic authentication for a workload, a host or a path. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
+from meshd.config.extensions.scope import check_scope, check_secret_name, scope_of
+from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
+from meshd.config.kinds.problems import Problem, error, with_paths
+from meshd.config.kinds.security import Condition, From, To
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Document
+from meshd.policy.lists.urls import HTPASSWD_FILE
+from meshd.policy.passwords.htpasswd import entry_problem
+from meshd.protocol.snapshot import filters
+
+MAX_USERS: Final = 200
+"""Proxies get them as one secret, whose size is limited."""
+
+
+@attrs.frozen
+class Password:
+    """Requires a user and a password (HTTP basic authentication). Other requests get 401.
+
+    Exactly one field has the entries, each ``USER:HASH`` from ``meshd password`` or ``htpasswd``: ``users``, the key
+    ``auth`` of the ``secret`` in this namespace, or a ``file`` in the directory that the proxies got with ``--lists``.
+    Browsers keep one password for each ``realm``. The application gets the header ``authorization`` only with
+    ``forwardHeader``.
+
+    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. Only requests that match them need the
+    password, in any spelling of their host and path.
+
+    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
+    workloads of all namespaces, but these need a ``file``.
+    """
+
+    users: tuple[str, ...] = ()
+    secret: str = ""
+    file: str = ""
+    realm: str = "restricted"
+    forwardHeader: bool = False
+    from_: tuple[From, ...] = ()
+    to: tuple[To, ...] = ()
+    when: tuple[Condition, ...] = ()
+    selector: WorkloadSelector | None = None
+    targetRefs: tuple[PolicyTargetReference, ...] = ()
+
+
+def _validate(document: Document) -> Iterator[Problem]:
+    policy: Password = document.resource
+    if sum(map(bool, (policy.users, policy.secret, policy.file))) != 1:
+        yield error(("spec",), "set exactly one of users, secret and file", at_value=False)
+    yield from fields.check_count(policy.users, MAX_USERS, ("spec", "users"), "users")
+    users = set()
+    for path, entry in with_paths(policy.users[:MAX_USERS], "spec", "users"):
+        user = entry.strip().partition(":")[0]
+        if problem := entry_problem(entry):
+            yield error(path, problem)
+        elif user in users:
+            yield error(path, f'"{user}" is here twice: remove the old entry')
+        users.add(user)
+    if policy.file and not HTPASSWD_FILE.fullmatch(policy.file):
+        yield error(("spec", "file"), f'"{policy.file}" must end in htpasswd and have no path, as in staff.htpasswd')
+    if not policy.realm.isprintable() or not set(policy.realm).isdisjoint('"\\'):
+        yield error(("spec", "realm"), "a realm is one line without double quotes and backslashes")
+    yield from check_secret_name(policy.secret)
+    yield from check_scope(document)
+
+
+def _compile(policies: Sequence[NamedResource[Password]], compiler: Compiler) -> CompiledFilters:
+    compiled = []
+    for policy in policies:
+        spec = policy.resource
+        password = filters.Password(str(policy), compiler.secret(policy), spec.file, spec.realm, spec.forwardHeader)
+        compiled.append(filters.Scoped((str(policy),), compiler.scope(policy, scope_of(spec)), password))
+    return CompiledFilters(http=tuple(compiled))
+
+
+EXTENSION: Final = Extension(Password, _validate, _compile, protects=True)

@@ -1,0 +1,1 @@
+"""Basic authentication, for the kind Password and for the Ingresses of ingress-nginx."""

@@ -1,0 +1,118 @@
+"""The filter of the kind Password."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import Final
+
+import attrs
+
+from meshd.policy.context import FilterContext, filter_step
+from meshd.policy.limits.attributes import reader_of
+from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
+from meshd.policy.limits.rules import counter_for, seconds_to_wait
+from meshd.policy.lists.loader import ListReader, keep_list
+from meshd.policy.lists.parser import SearchableList, Steps, decode_list
+from meshd.policy.passwords.htpasswd import read_hashes
+from meshd.policy.passwords.verifier import Credentials, Verifier, credentials_of, digest_of
+from meshd.protocol.snapshot.filters import Password, RateLimit
+from meshd.protocol.snapshot.matches import Recorder
+from meshd.request.exchange import Exchange, Next, Reply, Response
+
+MAX_ATTEMPTS_PER_MINUTE: Final = 10
+"""For one user from one address, without remembered passwords. It leaves room for typing errors."""
+_client_address: Final = reader_of("remote.ip")
+
+
+@attrs.frozen(eq=False)
+class _PasswordFile(SearchableList):
+    hashes: Mapping[str, str] = attrs.field(repr=False)
+
+
+def _read_file(data: bytes) -> Steps[SearchableList]:
+    hashes = read_hashes(decode_list(data))
+    yield
+    return _PasswordFile(hashes.__contains__, len(hashes), hashes)
+
+
+class PasswordFilter:
+    """Lets only requests with a correct password pass."""
+
+    def __init__(self, specification: Password, context: FilterContext) -> None:
+        resource, file = specification.resource, specification.file
+        self._specification = specification
+        self._verifier = Verifier(resource, specification.realm, specification.secret, context)
+        limit = RateLimit(resource, 0, MAX_ATTEMPTS_PER_MINUTE, 60.0, MAX_ATTEMPTS_PER_MINUTE, by=("remote.ip",))
+        self._attempts = counter_for(limit, ("wrong passwords", resource), context)
+        self._running: set[bytes] = set()
+        """The attempts whose hash is being computed. Browsers send many requests with the same password at once."""
+        self._file = None
+        if file and context.surroundings is not None:
+            self._file = keep_list(resource, file, 0.0, ListReader("htpasswd", _read_file), context)
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        reply = await self._check(exchange)
+        return await next(exchange) if reply is None else reply
+
+    async def _check(self, exchange: Exchange) -> Reply | None:
+        verifier = self._verifier
+        if self._file is None:
+            hashes = verifier.hashes_of_secret()
+            problem = "its Secret is missing, has no users, or belongs to another namespace: see `meshd analyze`"
+        else:
+            if not self._file.attempted.is_set():
+                await self._file.wait_loaded()
+            hashes = self._file.members.hashes if isinstance(self._file.members, _PasswordFile) else {}
+            problem = f"its file has no users: {self._file.problem or 'add one with `meshd password`'}"
+        if not hashes:
+            return verifier.unavailable(problem)
+        credentials = self._take_credentials(exchange)
+        if credentials is None:
+            return verifier.challenge()
+        return await self._attempt(credentials, hashes, exchange)
+
+    async def _attempt(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
+        key = blake2b(b"%b %b" % (_client_address(exchange), credentials.user.encode()), digest_size=16).digest()
+        attempt = key + digest_of(credentials, hashes)
+        if attempt in self._running:
+            return await self._verifier.check(credentials, hashes)
+        # The limit precedes the cache, which would otherwise confirm a correct guess.
+        reply = self._limit_reply(key, exchange)
+        if reply is not None or self._verifier.is_remembered(credentials, hashes):
+            return reply
+        # An attempt counts at its start, because a client can send many at once, or cancel those that take long.
+        self._attempts.take(key, exchange)
+        self._running.add(attempt)
+        try:
+            return await self._verifier.check(credentials, hashes)
+        finally:
+            self._running.remove(attempt)
+
+    def _take_credentials(self, exchange: Exchange) -> Credentials | None:
+        # An earlier Password may have removed the header.
+        credentials = exchange.get_state(Credentials) or credentials_of(exchange)
+        if credentials is not None and not self._specification.forwards_header:
+            exchange.set_state(credentials)
+            exchange.request.headers.remove(b"authorization")
+        return credentials
+
+    def _limit_reply(self, key: bytes, exchange: Exchange) -> Reply | None:
+        left = self._attempts.left(key, exchange)
+        if left >= 1.0:
+            return None
+        return Reply(
+            429,
+            b"too many wrong passwords",
+            ((b"retry-after", b"%d" % max(1, seconds_to_wait(self._attempts, left))), NO_RETRY_HEADER),
+            detail="basic_auth_limited",
+            reason=f"{self._specification.resource} got too many wrong passwords for this user from this address",
+            grpc_status=RESOURCE_EXHAUSTED,
+        )
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """Explanations have no hashes, so they assume that a password is correct."""
+        is_missing = self._take_credentials(exchange) is None
+        reason = "the request has no password" if is_missing else "a proxy checks the password; explanations do not"
+        record(filter_step("password", reason, self._specification.resource))
+        return self._verifier.challenge() if is_missing else None

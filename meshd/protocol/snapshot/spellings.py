@@ -1,0 +1,164 @@
+r"""The spellings of a host or path that a scope (``from``, ``to`` and ``when`` of a protection) covers. Pure.
+
+A proxy forwards ``//a``, ``/%2Fa``, ``/a;x``, ``/A`` and ``/a/`` unchanged, and some server reads each as ``/a``. So a
+path is in ``paths`` if any reading matches, and in ``notPaths`` only if all do. Servers resolve ``..`` in too many ways,
+so a path that still has such a segment after normalization is in all ``paths``, and in no ``notPaths``.
+
+Envoy and older proxies get regular expressions that select at least the same requests.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.filters import AuthorizationRule, Operation
+
+_UNUSUAL: Final = re.compile(rb"[%;\\]|/[/.]")
+_ESCAPES: Final = re.compile(rb"(?:%[0-9a-fA-F]{2})+")
+_ENCODED_SLASH: Final = re.compile(rb"(?i)%2f|%5c")
+_PARAMETERS: Final = re.compile(rb";[^/]*")
+_EMPTY_SEGMENTS: Final = re.compile(rb"/(?:\.?/|\.\Z)+")
+_AUTHORITY: Final = re.compile(rb"\A[/\\]{2,}[^/\\]*")
+_OPERATOR: Final = re.compile(r"\\(.)|(\.\*|\[[^\]]*\][+*])|(.)", re.DOTALL)
+"""The parts of the expression for a path template: an escaped character, an operator, or a plain character."""
+
+
+def canonical_host(authority: bytes) -> bytes:
+    """The host in lower case, without its port and final dots."""
+    host = authority[: authority.find(b"]") + 1] if authority[:1] == b"[" else authority.partition(b":")[0]
+    return host.rstrip(b".").lower()
+
+
+def canonical_path(path: bytes) -> bytes:
+    """The path decoded and in lower case, without parameters, dot segments, and repeated or final slashes."""
+    segments: list[bytes] = []
+    for segment in _PARAMETERS.sub(b"", _decode(path)).lower().split(b"/"):
+        if segment == b"..":
+            del segments[-1:]
+        elif segment not in (b"", b"."):
+            segments.append(segment)
+    return b"/" + b"/".join(segments)
+
+
+@lru_cache(maxsize=1)
+def path_readings(path: bytes) -> tuple[bytes, ...] | None:
+    """The decoded paths that common servers make of this one. None if it can be any path."""
+    if _UNUSUAL.search(path) is None:
+        return (path,)
+    readings = set()
+    # A server that parses the path as a URL takes the beginning of //x/a for a host.
+    for each in {path, _AUTHORITY.sub(b"/", path)}:
+        decoded = _decode(each)
+        # Other servers split the path first, so that an encoded slash stays in its segment.
+        readings.update((decoded, _decode(_ENCODED_SLASH.sub(b"%252f", each))))
+        if b";" in decoded:
+            readings.update((_PARAMETERS.sub(b"", decoded), _decode(_PARAMETERS.sub(b"", each))))
+    if any(b"/../" in each + b"/" for each in readings):
+        return None
+    return tuple({_EMPTY_SEGMENTS.sub(b"/", each) for each in readings})
+
+
+def _decode(path: bytes) -> bytes:
+    return _ESCAPES.sub(lambda match: bytes.fromhex(match[0].replace(b"%", b"").decode()), path).replace(b"\\", b"/")
+
+
+def host_pattern(match: StringMatch) -> StringMatch:
+    """A value of ``hosts`` for comparisons with ``canonical_host``. Routing ignores the port that a client writes."""
+    if match.kind is MatchKind.PREFIX and ":" not in match.value:
+        return StringMatch(match.kind, match.value.lower())
+    kind = MatchKind.EXACT if match.kind is MatchKind.PREFIX else match.kind
+    return StringMatch(kind, canonical_host(match.value.encode()).decode())
+
+
+def names_port(match: StringMatch) -> bool:
+    """Whether a value of ``notHosts`` has a port. It then excludes only that spelling."""
+    return ":" in match.value.rpartition("]")[2]
+
+
+def path_pattern(match: StringMatch, *, lower: bool) -> StringMatch:
+    """A value of ``paths`` for comparisons with ``path_readings``."""
+    parts = [each.lower() if lower else each for each in _path_parts(match)]
+    literal = b"".join(each for each in parts if isinstance(each, bytes))
+    if match.kind is not MatchKind.REGEX and literal.isascii():
+        return StringMatch(match.kind, literal.decode())
+    texts = (each if isinstance(each, str) else "".join(f"\\x{byte:02x}" for byte in each) for each in parts)
+    return StringMatch(MatchKind.REGEX, "(?s)" + "".join(texts))
+
+
+def _path_parts(match: StringMatch) -> list[bytes | str]:
+    """Decoded text as bytes, and wildcards as expressions."""
+    parts: list[bytes | str] = [".*"] if match.kind in (MatchKind.SUFFIX, MatchKind.NON_EMPTY) else []
+    text = match.value
+    if match.kind is MatchKind.REGEX:
+        text = ""
+        for escaped, operator, plain in _OPERATOR.findall(match.value):
+            text += escaped + plain
+            if operator:
+                parts += [_decode(text.encode()), ".*" if operator.endswith("*") else "[^/]+"]
+                text = ""
+    parts += [_decode(text.encode()), ".*" if match.kind is MatchKind.PREFIX else ""]
+    return [re.sub(rb"//+", b"/", each) if isinstance(each, bytes) else each for each in parts if each]
+
+
+# The same as RE2 expressions, which ignore case.
+
+_SLASH: Final = r"(?:[/\\]|%2f|%5c)"
+_DOT: Final = r"(?:\.|%2e)"
+_PARAMETER: Final = "(?:(?:;|%3b)[^/]*)?"
+_SEPARATOR: Final = f"{_PARAMETER}{_SLASH}(?:{_DOT}?{_PARAMETER}{_SLASH})*"
+_CHARACTER: Final = r"(?:[^/\\;%.]|%(?:[0146-9a-f][0-9a-f]|2[0-9a-d]|3[0-9ac-f]|5[0-9abd-f]))"
+_ANY_PATH: Final = StringMatch(MatchKind.REGEX, f"(?i).*{_SLASH}{_DOT}{_DOT}(?:(?:{_SLASH}|;|%3b).*)?")
+_ONE_READING: Final = StringMatch(MatchKind.REGEX, rf"(?i)(?:/\.*{_CHARACTER}(?:{_CHARACTER}|\.)*)*/?")
+
+
+def with_all_spellings(rule: AuthorizationRule) -> AuthorizationRule:
+    """A scope as the rule of a DENY policy."""
+    return attrs.evolve(rule, operations=tuple(_operations(rule.operations)))
+
+
+def _operations(operations: Iterable[Operation]) -> Iterator[Operation]:
+    for each in operations:
+        operation = attrs.evolve(
+            each,
+            hosts=tuple(_host_expression(host, r"\.*(?::.*)?") for host in each.hosts),
+            not_hosts=tuple(
+                host if names_port(host) else _host_expression(host, "(?::[0-9]*)?") for host in each.not_hosts
+            ),
+            paths=(*map(_path_expression, each.paths), _ANY_PATH) if each.paths else (),
+        )
+        yield operation
+        if each.not_paths:
+            yield attrs.evolve(operation, not_paths=(_ONE_READING,))
+
+
+def _host_expression(match: StringMatch, ending: str) -> StringMatch:
+    pattern = host_pattern(match)
+    if pattern.kind not in (MatchKind.EXACT, MatchKind.SUFFIX):
+        return match
+    beginning = ".*" if pattern.kind is MatchKind.SUFFIX else ""
+    return StringMatch(MatchKind.REGEX, f"(?i){beginning}{re.escape(pattern.value)}{ending}")
+
+
+def _path_expression(match: StringMatch) -> StringMatch:
+    parts = (each if isinstance(each, str) else "".join(map(_byte_expression, each)) for each in _path_parts(match))
+    body = "".join(parts).removesuffix(_SEPARATOR)
+    if body.endswith(below := f"{_SEPARATOR}.*"):
+        body = f"{body.removesuffix(below)}(?:{below})?"
+    return StringMatch(MatchKind.REGEX, rf"(?i)(?:[/\\]{{2,}}[^/\\]*)?{body}(?:{_SEPARATOR}{_DOT}?)?{_PARAMETER}")
+
+
+def _byte_expression(byte: int) -> str:
+    character = bytes((byte,))
+    if character == b"/":
+        return _SEPARATOR
+    codes = sorted({f"%{each.hex()}" for each in (character.lower(), character.upper())})
+    plain = character.decode() if character.isalnum() else f"\\x{byte:02x}"
+    return f"(?:{'|'.join((plain, *codes))})"
