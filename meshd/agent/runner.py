@@ -246,9 +246,13 @@ class Agent:
         line = mask_unprintable(problem[:MAX_REASON_LENGTH])
         self._set_registration(attrs.evolve(self._registration, healthy=healthy, problem=line))
 
-    def set_container(self, address: str, ports: tuple[ContainerPort, ...], sites: tuple[str, ...]) -> None:
+    def set_container(
+        self, address: str, ports: tuple[ContainerPort, ...], sites: tuple[str, ...], password: str = ""
+    ) -> None:
         """Report the present address, ports and published hosts of a container."""
-        self._set_registration(attrs.evolve(self._registration, address=address, ports=ports, sites=sites))
+        self._set_registration(
+            attrs.evolve(self._registration, address=address, ports=ports, sites=sites, password=password)
+        )
 
     def _set_registration(self, registration: Registration) -> None:
         if registration != self._registration:

@@ -83,11 +83,12 @@ def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> 
 def test_protect(environ: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/protect.md"
     (tmp_path / "adapters").mkdir()
-    _, uploads = re.findall(r"```python\n(.*?)```", read_page(name), re.DOTALL)
-    adapter = example(name, "kind: Adapter").replace("login", "uploads") + "  timeout: 60s\n"
+    (uploads,) = re.findall(r"```python\n(.*?)```", read_page(name), re.DOTALL)
+    head = example(name, "kind: Password").partition("  to:")[0]
+    adapter = head.replace("Password", "Adapter") + "  file: uploads.py\n  timeout: 60s\n"
     text = (
         read_page(name)
-        + command(f"{GATEWAY} http://127.0.0.1:8080/account/", "wrong name or password")
+        + command(f"{GATEWAY} http://127.0.0.1:8080/account/", "Unauthorized")
         + command(f"{GATEWAY} --user admin:a-long-random-password http://127.0.0.1:8080/account/", "v1 /account/")
         + save("adapters/uploads.py", uploads)
         + save("mesh/uploads.yaml", adapter)

@@ -28,9 +28,12 @@ spec:
               one end. The list is the union of `entries`, `file` and `url`. `file` is a file in the directory that the proxies
               got with `--lists`. The proxies fetch `url` at every `refresh`. If loading fails, the proxies keep the last
               list that they loaded. Until a list was loaded for the first time, `failOpen` decides whether callers are allowed.
-              Without `failOpen`, a list with `DENY` allows all callers until then, and a list with `ALLOW` allows none. It
-              applies to the workloads of its namespace that `selector` selects. In the root namespace it applies to workloads
-              of all namespaces.'
+              Without `failOpen`, a list with `DENY` allows all callers until then, and a list with `ALLOW` allows none. `secret`
+              names a Secret of this namespace, whose key `entries` has further entries. With it, `failOpen` is false by default.
+              `from`, `to` and `when` are those of an AuthorizationPolicy''s rule. The list applies only to requests that
+              match them, in any spelling of their host and path. `ALLOW` lists are alternatives only if these fields are
+              equal. It applies to the workloads of its namespace that `selector` selects. In the root namespace it applies
+              to workloads of all namespaces.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -49,6 +52,169 @@ spec:
               refresh: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                   .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
               failOpen: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              secret: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              from:
+                description: One alternative of `from`.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    source:
+                      description: A condition on the caller. All non-empty fields must match; a field matches if one of its
+                        values does.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        principals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        requestPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notRequestPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        namespaces:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notNamespaces:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        serviceAccounts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notServiceAccounts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        ipBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        remoteIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notRemoteIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        trustDomains:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notTrustDomains:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                      nullable: true
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+              to:
+                description: One alternative of `to`.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    operation:
+                      description: A condition on the request, evaluated as in `Source`.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        hosts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notHosts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        ports:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPorts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        methods:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notMethods:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        paths:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPaths:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                      nullable: true
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+              when:
+                description: The allowed or the forbidden values of an attribute.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    values:
+                      type: array
+                      items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                    notValues:
+                      type: array
+                      items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                  required: [key]
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
               selector:
                 description: '`istio.type.v1beta1`: workloads that have all of these labels.'
                 type: object

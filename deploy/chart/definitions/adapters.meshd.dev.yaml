@@ -24,8 +24,9 @@ spec:
             description: Calls a Python function or class, on the machine of the proxy, for each request of a workload. `file`
               is a file in the directory that the proxy got with `--adapters`. `name` is the function or class in this file,
               and it gets `settings`. It must decide within `timeout`. If it fails, the proxy answers the request with 500,
-              or forwards it if `failOpen` is set. It applies to the workloads of its namespace that `selector` selects. In
-              the root namespace it applies to workloads of all namespaces.
+              or forwards it if `failOpen` is set. `from`, `to` and `when` are those of an AuthorizationPolicy's rule. The
+              code gets only requests that match them, in any spelling of their host and path. It applies to the workloads
+              of its namespace that `selector` selects. In the root namespace it applies to workloads of all namespaces.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -39,6 +40,168 @@ spec:
               timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                   .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
               failOpen: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              from:
+                description: One alternative of `from`.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    source:
+                      description: A condition on the caller. All non-empty fields must match; a field matches if one of its
+                        values does.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        principals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        requestPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notRequestPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        namespaces:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notNamespaces:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        serviceAccounts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notServiceAccounts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        ipBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        remoteIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notRemoteIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        trustDomains:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notTrustDomains:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                      nullable: true
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+              to:
+                description: One alternative of `to`.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    operation:
+                      description: A condition on the request, evaluated as in `Source`.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        hosts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notHosts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        ports:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPorts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        methods:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notMethods:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        paths:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPaths:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                      nullable: true
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+              when:
+                description: The allowed or the forbidden values of an attribute.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    values:
+                      type: array
+                      items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                    notValues:
+                      type: array
+                      items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                  required: [key]
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
               selector:
                 description: '`istio.type.v1beta1`: workloads that have all of these labels.'
                 type: object

@@ -113,7 +113,7 @@ class ContainerProxy:
             if proxy.engine is not None:
                 proxy.engine.deps.speakers.forget({address for each in state.peers for address in each.addresses})
             if not self.plan.is_gateway:
-                proxy.feed.agent.set_container(state.registered_host, state.ports, state.sites)
+                proxy.feed.agent.set_container(state.registered_host, state.ports, state.sites, state.password)
                 proxy.feed.agent.set_health(state.healthy, state.trouble)
             while (received := await _receive_state(channel)) is None:
                 channel.close()

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from meshd.capture.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
+from meshd.config.documents.passwords import overlap, parse_password
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
@@ -25,6 +26,7 @@ from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_SITES, Regist
 
 INJECT: Final = "sidecar.istio.io/inject"
 HOST: Final = "meshd.dev/host"
+PASSWORD: Final = "meshd.dev/password"  # noqa: S105 - the name of a label
 SERVICE: Final = "meshd.dev/service"
 NAMESPACE: Final = "meshd.dev/namespace"
 SERVICE_ACCOUNT: Final = "meshd.dev/service-account"
@@ -33,7 +35,7 @@ EXCLUDED_INBOUND: Final = "traffic.sidecar.istio.io/excludeInboundPorts"
 EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
-KNOWN_LABELS: Final = PORT_LABELS | {INTERCEPTION_MODE, INJECT, HOST, SERVICE, NAMESPACE, SERVICE_ACCOUNT}
+KNOWN_LABELS: Final = PORT_LABELS | {INTERCEPTION_MODE, INJECT, HOST, PASSWORD, SERVICE, NAMESPACE, SERVICE_ACCOUNT}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""
@@ -261,6 +263,7 @@ class ContainerWorkload:
     finds_ports: bool = True
     """Whether the ports at which the application listens count, too."""
     sites: tuple[str, ...] = ()
+    password: str = attrs.field(default="", repr=False)
     excluded_inbound: tuple[int, ...] = ()
     excluded_outbound: tuple[int, ...] = ()
     udp_inbound: tuple[range, ...] = ()
@@ -390,13 +393,14 @@ def workload_of(container: Container) -> ContainerWorkload:
         ports=tuple(each for each in ports if each.number not in excluded) if serves else (),
         finds_ports=serves and PORTS not in labels,
         sites=_sites(labels.get(HOST, "")) if serves else (),
+        password=_password(labels),
         excluded_inbound=excluded,
         excluded_outbound=excluded_outbound,
         udp_inbound=udp_inbound,
         udp_outbound=udp_outbound,
     )
     # This checks the limits. Without one of its labels, a container could escape from a policy.
-    Registration(labels=workload.labels, sites=workload.sites)
+    Registration(labels=workload.labels, sites=workload.sites, password=workload.password)
     return workload
 
 
@@ -470,7 +474,7 @@ def _name(labels: Mapping[str, str], label: str, default: str) -> str:
 
 def _is_selectable(name: str, value: str) -> bool:
     """Whether a selector can name this label. Selectors have the syntax of Kubernetes."""
-    if name.startswith((*IGNORED_LABELS, PERMISSIVE_PORTS)) or name in {INJECT, HOST, *PORT_LABELS}:
+    if name.startswith((*IGNORED_LABELS, PERMISSIVE_PORTS)) or name in {INJECT, HOST, PASSWORD, *PORT_LABELS}:
         return False
     try:
         Registration(labels=((name, value),))
@@ -551,6 +555,21 @@ def _sites(text: str) -> tuple[str, ...]:
         except ConfigError as error:
             raise ConfigError(f"{HOST}: {error}") from error
     return tuple(_items(text))
+
+
+def _password(labels: Mapping[str, str]) -> str:
+    """An empty label is invalid, because Compose makes one from a missing variable."""
+    if PASSWORD not in labels:
+        return ""
+    try:
+        password = parse_password(labels[PASSWORD])
+    except ConfigError as error:
+        raise ConfigError(f"{PASSWORD}: {error} (in a Compose file, write each $ as $$)") from error
+    published = [parse_site(each).path for each in _sites(labels.get(HOST, ""))]
+    for path in password.paths:
+        if not any(overlap(path, each) for each in published):
+            raise ConfigError(f"{PASSWORD} applies only at the gateway: publish {path or 'the service'} with {HOST}")
+    return labels[PASSWORD]
 
 
 def is_owner(project: str, agent_projects: Iterable[str], agent_project: str | None) -> bool:

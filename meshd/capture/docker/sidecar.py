@@ -428,6 +428,7 @@ class CapturedContainer:
             registered_host=self._registered_host,
             ports=tuple(ContainerPort(each.number, each.protocol, self._tunnel_port) for each in ports),
             sites=self.workload.sites,
+            password=self.workload.password,
             healthy=self._is_healthy,
             trouble=problem,
             peers=tuple(each.as_peer(self.container) for each in others),

@@ -180,6 +180,8 @@ class Registration:
     dns: bool = False
     """Whether the sidecar answers the DNS queries of its application."""
     topology: GatewayTopology | None = None
+    password: str = attrs.field(default="", repr=False, validator=at_most(4 * KIB))
+    """The label ``meshd.dev/password``, which protects ``sites``."""
 
     @property
     def failure(self) -> str:

@@ -196,6 +196,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 8, "Listener.service", "Listener.addresses", protects=True),
     Feature("gatewayTopology for one gateway", 8, "Registration.topology", protects=True),
     Feature("", 8, "Registration.dns", "Listener.kept_addresses", protects=False),
+    Feature("the label meshd.dev/password", 9, "Registration.password", protects=True),
 )
 
 

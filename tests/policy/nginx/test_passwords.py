@@ -95,7 +95,7 @@ async def test_only_few_passwords_wait_for_their_check(autojump_clock, nursery, 
         await trio.sleep(2)
         return function()
 
-    monkeypatch.setattr("meshd.policy.nginx.passwords.MAX_WAITING_REQUESTS", 1)
+    monkeypatch.setattr("meshd.policy.passwords.verifier.MAX_WAITING_REQUESTS", 1)
     hashed = base64.b64encode(hashlib.sha1(b"a:b", usedforsecurity=False).digest()).decode()
     context = Mock(secret=lambda _: f"ann:{{SHA}}{hashed}", in_thread=in_thread, kept=Mock(find=lambda _, make: make()))
     check = BasicAuthentication(NginxLocation("web"), context)

@@ -13,8 +13,10 @@ from typing import Final
 
 import attrs
 
+from meshd.config.documents.passwords import SitePassword, parse_password, password_resource
 from meshd.config.documents.publish import (
     Destination,
+    Resource,
     Site,
     is_public_name,
     resources_text,
@@ -27,6 +29,7 @@ from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.errors import ConfigError
 from meshd.net.owners import report_resource_bug
 from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line, report
 
@@ -43,6 +46,7 @@ class _Label:
     service: str
     port: int = 0
     """0 while the service does not run."""
+    password: SitePassword | None = None
 
     @property
     def location(self) -> str:
@@ -62,6 +66,7 @@ class PublishedSites:
     """A service that ``meshd forget`` has removed keeps no host."""
     _owners: dict[str, _Label] = attrs.field(factory=dict, init=False)
     _routes: dict[Site, Destination | HTTPStatus] = attrs.field(factory=dict, init=False)
+    _passwords: list[Resource] = attrs.field(factory=list, init=False)
     _problems: dict[Site, str] = attrs.field(factory=dict, init=False)
     _conflicts: set[str] = attrs.field(factory=set, init=False)
     _refusals: set[str] = attrs.field(factory=set, init=False)
@@ -75,9 +80,17 @@ class PublishedSites:
         known, sites = self._problems, {each.site for each in labels}
         self._problems = {each: known[each] if each in known else self._find_problem(each) for each in sites}
         routes = self._make_routes(labels, {_service_of(each) for each in containers})
-        if routes != self._routes:
-            self._routes, self._entries = routes, self._read(routes)
+        passwords = list(filter(None, self._password_resources(routes)))
+        if (routes, passwords) != (self._routes, self._passwords):
+            self._routes, self._passwords, self._entries = routes, passwords, self._read(routes, passwords)
         return self._entries
+
+    def _password_resources(self, sites: Collection[Site]) -> Iterator[Resource | None]:
+        owners = {site: owner for site in sites if (owner := self._owners.get(site.host + site.path))}
+        for site, owner in owners.items():
+            if owner.password is not None:
+                others = [each for each, other in owners.items() if other.service != owner.service]
+                yield password_resource(owner.password, site, others, name=NAME, namespace=GATEWAY_NAMESPACE)
 
     def check(self) -> Iterator[Line]:
         """The lines of ``meshd check``, which are also logged."""
@@ -108,7 +121,9 @@ class PublishedSites:
             owner = self._owners.get(label.location, label)
             project = project_since, label.site.path, owner.namespace != label.namespace, f"{label.namespace}."
             service = not label.port, since, owner.service != label.service, label.service
-            return *project, *service, not self._wants_https(label.site), label.port
+            # While the instances of a service have different labels, one with a password counts.
+            password = label.password is None, attrs.astuple(label.password) if label.password else ()
+            return *project, *service, *password, not self._wants_https(label.site), label.port
 
         return sorted(labels, key=order)
 
@@ -170,8 +185,12 @@ class PublishedSites:
         entries = self._read({attrs.evolve(site, https=self._wants_https(site)): HTTPStatus.NOT_FOUND})
         return next((each.message for entry in entries for each in entry.findings if each.level is Level.ERROR), "")
 
-    def _read(self, routes: Mapping[Site, Destination | HTTPStatus]) -> tuple[Entry, ...]:
-        text = resources_text(route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True))
+    def _read(
+        self, routes: Mapping[Site, Destination | HTTPStatus], passwords: Iterable[Resource] = ()
+    ) -> tuple[Entry, ...]:
+        text = resources_text(
+            (*route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True), *passwords)
+        )
         return read_entries(self._loader, text, ORIGIN)
 
     @cached_property
@@ -185,6 +204,11 @@ def _service_of(workload: Workload) -> str:
 
 def _labels_of(workload: Workload, allows: Callable[[str, str, str], bool]) -> Iterator[_Label]:
     registration = workload.registration
+    try:
+        password = parse_password(registration.password) if registration.password else None
+    except ConfigError:
+        # The node agent reports such a label. Its hosts must not be published without the password.
+        return
     texts = (each for each in registration.sites if allows(workload.namespace, workload.service_account, each))
     for site in () if workload.refused else parse_sites(texts):
-        yield _Label(site, workload.namespace, _service_of(workload), registration.ports[0].number)
+        yield _Label(site, workload.namespace, _service_of(workload), registration.ports[0].number, password)

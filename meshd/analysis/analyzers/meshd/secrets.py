@@ -1,0 +1,70 @@
+"""Finds Passwords and AccessLists whose entries do not reach the proxies. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer
+from meshd.config.extensions.access_list import AccessList
+from meshd.config.extensions.password import Password
+from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import CORE
+from meshd.config.model.codes import Code
+from meshd.config.model.findings import Finding, findings_of
+from meshd.config.model.resource import selector_labels
+from meshd.config.model.secrets import value_of
+from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
+from meshd.policy.lists.filter import kind_of
+from meshd.policy.lists.secret import read_secret_list
+from meshd.policy.passwords.htpasswd import read_hashes
+from meshd.protocol.messages.proxy import MAX_PEM_SIZE
+from meshd.units import KIB
+
+ENTRIES_MISSING: Final = Code(
+    "MD0210",
+    "PolicyEntriesMissing",
+    Level.WARNING,
+    "The Secret of a Password or an AccessList is missing or invalid, or the resource selects workloads that may not "
+    "have its entries. Proxies without the entries deny the requests in its scope.",
+    "Put the resource and its Secret into the namespace of the workloads. A Password reads the key `auth`, and an "
+    "AccessList the key `entries`.",
+)
+
+
+@analyzer("meshd.PolicyEntries", "proxies get the entries of Passwords and AccessLists", ENTRIES_MISSING)
+def missing_entries(context: AnalyzerContext) -> Iterable[Finding]:
+    """Checks the fields ``secret`` and ``users``."""
+    for document in (*context.all(Password), *context.all(AccessList)):
+        policy = document.resource
+        field = "secret" if policy.secret else "users"
+        if not getattr(policy, field, ()):
+            continue
+        problem = _secret_problem(context, document) if policy.secret else ""
+        is_for_gateway = (
+            policy.targetRefs or "gateway" in str(selector_labels(policy)) or "istio" in selector_labels(policy)
+        )
+        if not problem and document.namespace == context.mesh.root_namespace and not is_for_gateway:
+            problem = "workloads of other namespaces do not get these entries: move the resource to their namespace"
+        yield from findings_of(document, [ENTRIES_MISSING.problem(("spec", field), problem)] if problem else [])
+
+
+def _secret_problem(context: AnalyzerContext, document: Document) -> str:
+    policy, namespace = document.resource, document.namespace
+    name, key = f"Secret {namespace}/{policy.secret}", "auth" if isinstance(policy, Password) else "entries"
+    secret = context.secret(namespace, policy.secret)
+    if secret is None and context.exists(CORE, "Secret", namespace, policy.secret):
+        return ""
+    text = "" if secret is None else value_of(secret, key)
+    if not text:
+        return f"there is no {name} with the key {key}: create it"
+    if len(text) > MAX_PEM_SIZE:
+        return f"{name} has more than {MAX_PEM_SIZE // KIB} KiB: use a file"
+    if isinstance(policy, Password):
+        return "" if read_hashes(text) else f"{name} has no line USER:HASH: create one with `meshd password USER`"
+    try:
+        read_secret_list(text, kind_of(policy.by))
+    except ConfigError as error:
+        return f"the list in {name} {error.message}"
+    return ""

@@ -1,0 +1,83 @@
+"""Translates the password of a published host, as in the label ``meshd.dev/password``, to a resource. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection
+
+import attrs
+
+from meshd.config.documents.publish import INGRESS_SELECTOR, Resource, Site, parse_site
+from meshd.config.model.hosts import covers, is_wildcard
+from meshd.errors import ConfigError
+from meshd.policy.passwords.htpasswd import entry_problem, read_hashes
+
+
+@attrs.frozen
+class SitePassword:
+    """Users, and the paths that only they may request. Each path includes all below it."""
+
+    users: tuple[str, ...] = attrs.field(repr=False)
+    paths: tuple[str, ...] = ("",)
+
+    def paths_at(self, site: Site) -> list[str]:
+        """The protected paths that belong to a site."""
+        return [max(each, site.path, key=len) for each in self.paths if overlap(each, site.path)]
+
+
+def overlap(first: str, second: str) -> bool:
+    """Whether one path is the other, or below it."""
+    return f"{first}/".startswith(f"{second}/") or f"{second}/".startswith(f"{first}/")
+
+
+def parse_password(text: str) -> SitePassword:
+    """Parse ``[/PATH...] USER:HASH...``, with spaces or commas.
+
+    Raises:
+        ConfigError: the text has another form.
+    """
+    items = text.replace(",", " ").split()
+    users = tuple(each for each in items if not each.startswith("/"))
+    for each in users or ("",):
+        if problem := entry_problem(each):
+            raise ConfigError(problem)
+    if len(read_hashes("\n".join(users))) < len(users):
+        raise ConfigError("a user has two entries: remove the old one")
+    paths = tuple(parse_site(f"*{each}").path for each in items if each.startswith("/"))
+    if any("{" in each or "}" in each for each in paths):
+        raise ConfigError("a path has a pattern: write a path such as /admin, which includes all below it")
+    return SitePassword(users, paths or ("",))
+
+
+def password_resource(
+    password: SitePassword, site: Site, others: Collection[Site], *, name: str, namespace: str
+) -> Resource | None:
+    """The Password for one site, without the ``others`` that lead to other services. None if no path is protected."""
+    paths = password.paths_at(site)
+    if not paths:
+        return None
+    longer = sorted(each.path for each in others if each.host == site.host and each.path.startswith(f"{site.path}/"))
+    fields = {
+        "hosts": [] if site.host == "*" else [_authority(site)],
+        "notHosts": sorted({_authority(each) for each in others if _takes_host(each, site)}),
+        "paths": [] if "" in paths else [f"{each}/*" for each in paths],
+        "notPaths": [text for each in longer if set(each).isdisjoint("{}") for text in (each, f"{each}/*")],
+    }
+    operation = {key: values for key, values in fields.items() if values}
+    spec: Resource = {"selector": {"matchLabels": dict(INGRESS_SELECTOR)}, "users": list(password.users)}
+    if operation:
+        spec["to"] = [{"operation": operation}]
+    digest = hashlib.sha256(f"{site.host}{site.path}".encode()).hexdigest()[:32]
+    metadata = {"name": f"{name}-{digest}", "namespace": namespace}
+    return {"apiVersion": "meshd.dev/v1", "kind": "Password", "metadata": metadata, "spec": spec}
+
+
+def _authority(site: Site) -> str:
+    return f"[{site.host}]" if ":" in site.host else site.host
+
+
+def _takes_host(other: Site, wildcard: Site) -> bool:
+    """Whether no request for the other host reaches the wildcard's service. With HTTPS, the server name decides."""
+    has_all_paths = "." in other.host or not other.path
+    is_covered = is_wildcard(wildcard.host) and not is_wildcard(other.host) and covers(wildcard.host, other.host)
+    return is_covered and has_all_paths and not wildcard.https

@@ -1,0 +1,138 @@
+"""Scopes of protections: their spellings, and what proxies do that cannot enforce them."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from meshd.config.compiler.policies.authz import path_match, string_match
+from meshd.net.http.headers import RequestHead
+from meshd.policy.authz.rules import compile_rule, compile_scope
+from meshd.protocol.snapshot.filters import AuthorizationRule, Operation
+from meshd.protocol.snapshot.spellings import canonical_path, with_all_spellings
+from meshd.request.exchange import Exchange
+from tests.support.mesh.proxies import CLIENT, UNDECLARED, start_proxy
+
+
+def selectors(field, value):
+    """The decision of a proxy, and that of Envoy or an older proxy."""
+    match = path_match(value, lax=field == "paths") if "paths" in field else string_match(value, ignore_case=True)
+    rule = AuthorizationRule(operations=(Operation(**{field: (match,)}),))
+    rules = compile_scope(rule, "", 0), compile_rule(with_all_spellings(rule), "", 0, http=True, denies=True)
+
+    def decide(text):
+        exchange = Exchange(None, RequestHead(b"GET", text.encode(), text.encode()), 0.0)
+        return [bool(each.test(exchange)) for each in rules]
+
+    return decide
+
+
+TABLE = [
+    ("paths", "/a/b", r"/a/b /A/b/ //a//b /%61%2fb /a%5Cb /a\b /a;x/b;y /a;x%2Fy/b /a%3Bx/b", "/ /a /a/bc /a/b/c"),
+    ("paths", "/a", "/a?x /a%2F. /.%2Fa /;/a //x/a /x/..%2Fa /a%2F..%2Fx /x/..;/a", "/x/a /x?/../a /a..b /%2561"),
+    ("paths", "/a/*", "/a /a/ /a;x /A/x /%2Fa/x", "/ab /x/a/ /x%2Fy //x"),
+    ("paths", "/", "/ // /;x", "/a"),
+    ("paths", "/A*", "/a /ab", "/b"),
+    ("paths", "*.php", "/a.PHP /a.php;x /a;.php /a%2ephp/", "/a.phps"),
+    ("paths", "/u/{*}/k-1", "/u/1/k-1 //U/1/k%2d1/ /u/a%2Fb/k-1 /u/%0A/k-1", "/u/k-1 /u/1/2/k-1"),
+    ("paths", "/u/{**}", "/u /U/%0A", "/us"),
+    ("paths", "/café", "/caf%C3%A9 /CAF%c3%a9", "/cafe"),
+    ("paths", "/a%20b:c", "/a%20b%3Ac", "/ab:c"),
+    ("not_paths", "/p/*", "/x /P/x /p/..%2Fx /p/%2e%2e%5Cx /p/..;/x //p/x /p%2Fx", "/p/ /p/x /p/.a/a%20b"),
+    ("not_paths", "*.css", "/a;.css /a%3B.css /a?.css", "/a.css"),
+    ("not_paths", "/p/{*}", "/p/a%2Fb", "/p/a"),
+    ("hosts", "A.test", "a.test A.TEST:80 a.test. a.test..:1 a.test:x", "b.test a.testx"),
+    ("hosts", "a.test:8443", "a.test a.test:1", "b.test:8443"),
+    ("hosts", "a.test:*", "a.test a.test:1", "a.tests"),
+    ("hosts", "*.a.test", "b.A.test:1", "a.test"),
+    ("hosts", "[::1]", "[::1] [::1]:80", "[::2]"),
+    ("not_hosts", "a.test", "b.test a.test:x.b.test", "a.test A.test:80"),
+    ("not_hosts", "a.test:80", "a.test a.test:81", "a.test:80"),
+]
+PATH_SELECTORS = [selectors(*each[:2]) for each in TABLE if "paths" in each[0]]
+PIECES = ["/", "/", "a", "A", "b", "p", "u", ".", ";", "%2F", "%2e", "%3b", "%5c", "%61", "%", ".css", ".php", "/k-1"]
+
+
+@pytest.mark.parametrize(("field", "value", "inside", "outside"), TABLE)
+def test_spellings(field, value, inside, outside):
+    decide = selectors(field, value)
+    assert [each for each in inside.split() if not all(decide(each))] == []
+    assert [each for each in outside.split() if any(decide(each))] == []
+
+
+@given(st.lists(st.sampled_from(PIECES), max_size=8))
+def test_the_expressions_select_at_least_the_same_paths(pieces):
+    assert [True, False] not in [decide("/" + "".join(pieces)) for decide in PATH_SELECTORS]
+
+
+def test_the_path_for_filters():
+    assert {canonical_path(each) for each in (b"//A;x/b/", b"/x/..%2Fa%5C./b", b"/../a/b")} == {b"/a/b"}
+
+
+def resource(kind, spec, name="a", namespace="default"):
+    return f"---\n{{apiVersion: meshd.dev/v1, kind: {kind}, metadata: {{name: {name}, namespace: {namespace}}}, spec: {{{spec}}}}}\n"
+
+
+def to(fields):
+    return f"to: [{{operation: {{{fields}}}}}]"
+
+
+KEYS = "action: ALLOW, by: 'request.headers[key]'"
+API = to("paths: [/api/*]")
+
+
+async def test_only_lists_with_the_same_scope_are_alternatives(nursery, autojump_clock):
+    text = "".join(resource("AccessList", f"{KEYS}, entries: [{each}], {API}", each) for each in "ab")
+    proxy = await start_proxy(
+        nursery, text + resource("AccessList", f"{KEYS}, entries: [b, c], {to('paths: [/api/x]')}", "c")
+    )
+    assert [await proxy.status(each) for each in ("/", "/api", "//API/y")] == [200, 403, 403]
+    assert [await proxy.status("/api/y", {"key": each}) for each in "abc"] == [200, 200, 403]
+    assert [await proxy.status("/api/x", {"key": each}) for each in "abc"] == [403, 200, 403]
+
+
+async def test_a_list_follows_its_secret(nursery, autojump_clock):
+    secrets = {}
+    proxy = await start_proxy(nursery, resource("AccessList", f"{KEYS}, secret: keys"), secret=secrets.get)
+    for text, status in (("", 403), ("\ufeffa\r\nb\r\n", 200), ("b", 403), ("a", 200), ("[a]", 403)):
+        secrets["entries://default/keys"] = text
+        assert await proxy.status("/", {"key": "a"}) == status
+    proxy.load(resource("AccessList", "secret: keys"))
+    assert await proxy.status() == 403
+
+
+@pytest.mark.parametrize(
+    ("scope", "passes"),
+    [
+        (API, True),
+        (to("notPaths: [/health]"), False),
+        (to("ports: ['9080']"), False),
+        (to("ports: ['1']"), True),
+        ("when: [{key: 'request.headers[a]', values: [b]}]", True),
+        ("when: [{key: 'request.headers[a]', notValues: [b]}]", False),
+        ("from: [{source: {requestPrincipals: ['*']}}]", True),
+        ("from: [{source: {notNamespaces: [a]}}]", False),
+    ],
+)
+async def test_connections(nursery, autojump_clock, scope, passes):
+    proxy = await start_proxy(
+        nursery, resource("AccessList", f"entries: [{CLIENT}], {scope}", "a", "other"), UNDECLARED
+    )
+    assert await proxy.forwards() == passes
+    if scope == API:
+        assert not await proxy.forwards(b"GET /api HTTP/1.0\r\n\r\n")
+
+
+@pytest.mark.parametrize(("host", "status"), [("web", 403), ("web.default.svc.cluster.local", 403), ("login", 200)])
+async def test_a_sidecar_covers_all_names_of_its_service(nursery, autojump_clock, host, status):
+    proxy = await start_proxy(nursery, resource("AccessList", f"entries: [{CLIENT}], {to(f'hosts: [{host}]')}"))
+    assert await proxy.status(host="10.0.0.2") == status
+
+
+async def test_a_rate_limit_counts_all_spellings(nursery, autojump_clock):
+    proxy = await start_proxy(
+        nursery, resource("RateLimit", f"limits: [{{requests: 1, per: hour, {to('paths: [/in]')}}}]")
+    )
+    paths = ("/in", "/out", "/IN/", "//in", "/in;x", "/x/..%2Fin")
+    assert [await proxy.status(each) for each in paths] == [200, 200, 429, 429, 429, 429]
