@@ -74,7 +74,7 @@ pytestmark = pytest.mark.slow
 REFUSED = (
     *("Adapter", "BodyLimit", "ConnectionRbac", "CustomMatch", "GlobalRateLimit", "HeaderMutations", "InsertedFilter"),
     *("LocalRateLimit", "LocalReplies", "LuaScript", "MixerRules", "NginxLocation", "Quotas", "RbacRules"),
-    *("ResponseCompression", "ResponseDecompression", "RouteCors", "TokenRequirements"),
+    *("ResponseCompression", "ResponseDecompression", "Password", "RouteCors", "TokenRequirements"),
 )
 """The filters with which the translation refuses a snapshot, so their fields do not matter."""
 WITHOUT_CONTENT = ("MetadataMatch", "MixerReports")
@@ -157,6 +157,7 @@ def patched(part, operation, destination="outbound|80||a", telemetry=Telemetry()
 
 INBOUND = "inbound|80||"
 CHECKS = (
+    filters.Scoped(("a",), RULE, filters.AccessLists((EXAMPLES[filters.AccessList],))),
     filters.Authorization((POLICY,), watched=(filters.WatchedPolicy("DENY", POLICY),)),
     filters.ExternalAuthorization("a", (POLICY,), cluster="a", max_body_size=1),
     filters.RateLimitService("a", "a", (filters.RateLimitDescriptor((filters.DescriptorEntry("a"),), RULE),)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,9 +10,13 @@ from hypothesis import strategies as st
 from meshd.config.compiler.policies.authz import path_match, string_match
 from meshd.net.http.headers import RequestHead
 from meshd.policy.authz.rules import compile_rule, compile_scope
-from meshd.protocol.snapshot.filters import AuthorizationRule, Operation
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule, Operation
+from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.spellings import canonical_path, with_all_spellings
 from meshd.request.exchange import Exchange
+from tests.support.builders.compiled import compiled
+from tests.support.builders.scopes import USERS, resource, to
 from tests.support.mesh.proxies import CLIENT, UNDECLARED, start_proxy
 
 
@@ -68,14 +73,6 @@ def test_the_expressions_select_at_least_the_same_paths(pieces):
 
 def test_the_path_for_filters():
     assert {canonical_path(each) for each in (b"//A;x/b/", b"/x/..%2Fa%5C./b", b"/../a/b")} == {b"/a/b"}
-
-
-def resource(kind, spec, name="a", namespace="default"):
-    return f"---\n{{apiVersion: meshd.dev/v1, kind: {kind}, metadata: {{name: {name}, namespace: {namespace}}}, spec: {{{spec}}}}}\n"
-
-
-def to(fields):
-    return f"to: [{{operation: {{{fields}}}}}]"
 
 
 KEYS = "action: ALLOW, by: 'request.headers[key]'"
@@ -136,3 +133,42 @@ async def test_a_rate_limit_counts_all_spellings(nursery, autojump_clock):
     )
     paths = ("/in", "/out", "/IN/", "//in", "/in;x", "/x/..%2Fin")
     assert [await proxy.status(each) for each in paths] == [200, 200, 429, 429, 429, 429]
+
+
+ADAPTER = """
+class adapter:
+    def __init__(self, settings):
+        pass
+
+    def request(self, request):
+        request.headers["seen"] = request.canonical_host + request.canonical_path
+
+    def response(self, response):
+        response.headers["seen"] = "yes"
+"""
+
+
+@pytest.mark.parametrize("prefix", ["", "async "])
+async def test_an_adapter_gets_only_the_requests_and_responses_in_its_scope(nursery, autojump_clock, tmp_path, prefix):
+    (tmp_path / "a.py").write_text(ADAPTER.replace("def re", f"{prefix}def re"))
+    proxy = await start_proxy(nursery, resource("Adapter", f"file: a.py, timeout: 60s, {API}"), adapters=str(tmp_path))
+    for path, seen in (("/", (None, None)), ("//API/x/", ("a.test/api/x", b"yes"))):
+        response = await proxy.client.request(proxy.address(80), "GET", path, host="A.test.:80")
+        assert (proxy.received("seen"), response.headers.get(b"seen")) == seen
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec"), [("Password", USERS), ("Adapter", "file: a.py"), ("AccessList", "secret: a")]
+)
+async def test_an_older_proxy_denies_only_the_scope(nursery, autojump_clock, kind, spec):
+    snapshot = compiled(resource(kind, f"{spec}, {API}", "a", "other"), attrs.evolve(UNDECLARED, reads=8))
+    codecs = Codecs(8, features=SNAPSHOT_FEATURES)
+    codec = codecs.of(Listener)
+    proxy = await start_proxy(nursery, "", UNDECLARED)
+    proxy.running.apply(
+        attrs.evolve(snapshot, listeners=tuple(codec.read(codec.write(each), "") for each in snapshot.listeners))
+    )
+    assert "scopes" in codecs.take_omitted()[0]
+    assert [await proxy.status(each) for each in ("/", "//API")] == [200, 403]
+    assert not await proxy.forwards(b"GET /api HTTP/1.0\r\n\r\n")
+    assert await proxy.forwards()

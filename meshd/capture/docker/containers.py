@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from meshd.capture.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
-from meshd.config.documents.passwords import overlap, parse_password
+from meshd.config.documents.passwords import parse_password
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
@@ -562,13 +562,9 @@ def _password(labels: Mapping[str, str]) -> str:
     if PASSWORD not in labels:
         return ""
     try:
-        password = parse_password(labels[PASSWORD])
+        parse_password(labels[PASSWORD], map(parse_site, _sites(labels.get(HOST, ""))))
     except ConfigError as error:
-        raise ConfigError(f"{PASSWORD}: {error} (in a Compose file, write each $ as $$)") from error
-    published = [parse_site(each).path for each in _sites(labels.get(HOST, ""))]
-    for path in password.paths:
-        if not any(overlap(path, each) for each in published):
-            raise ConfigError(f"{PASSWORD} applies only at the gateway: publish {path or 'the service'} with {HOST}")
+        raise ConfigError(f"{PASSWORD}: {error}") from error
     return labels[PASSWORD]
 
 

@@ -186,6 +186,7 @@ class ContainerState:
     registered_host: str = ""
     ports: tuple[ContainerPort, ...] = ()
     sites: tuple[str, ...] = ()
+    password: str = attrs.field(default="", repr=False)
     healthy: bool = True
     trouble: str = ""
     has_ended: bool = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 import attrs
 
@@ -22,31 +22,35 @@ class SitePassword:
 
     def paths_at(self, site: Site) -> list[str]:
         """The protected paths that belong to a site."""
-        return [max(each, site.path, key=len) for each in self.paths if overlap(each, site.path)]
+        return [max(each, site.path, key=len) for each in self.paths if _overlap(each, site.path)]
 
 
-def overlap(first: str, second: str) -> bool:
+def _overlap(first: str, second: str) -> bool:
     """Whether one path is the other, or below it."""
     return f"{first}/".startswith(f"{second}/") or f"{second}/".startswith(f"{first}/")
 
 
-def parse_password(text: str) -> SitePassword:
-    """Parse ``[/PATH...] USER:HASH...``, with spaces or commas.
+def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
+    """Parse ``[/PATH...] USER:HASH...``, with spaces or commas, for the sites of one service.
 
     Raises:
-        ConfigError: the text has another form.
+        ConfigError: the text has another form, or a path is not published.
     """
     items = text.replace(",", " ").split()
     users = tuple(each for each in items if not each.startswith("/"))
     for each in users or ("",):
         if problem := entry_problem(each):
-            raise ConfigError(problem)
+            raise ConfigError(f"{problem}, and in a Compose file write each $ as $$")
     if len(read_hashes("\n".join(users))) < len(users):
         raise ConfigError("a user has two entries: remove the old one")
-    paths = tuple(parse_site(f"*{each}").path for each in items if each.startswith("/"))
-    if any("{" in each or "}" in each for each in paths):
+    paths = tuple(parse_site(f"*{each}").path for each in items if each.startswith("/")) or ("",)
+    published = [each.path for each in sites]
+    if any("{" in each or "}" in each for each in (*paths, *published)):
         raise ConfigError("a path has a pattern: write a path such as /admin, which includes all below it")
-    return SitePassword(users, paths or ("",))
+    for path in paths:
+        if not any(_overlap(path, each) for each in published):
+            raise ConfigError(f"only the gateway checks it, but {path or 'the service'} is not published there")
+    return SitePassword(users, paths)
 
 
 def password_resource(

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of
 from meshd.config.extensions.access_list import AccessList
 from meshd.config.extensions.password import Password
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.codes import Code
-from meshd.config.model.findings import Finding, findings_of
+from meshd.config.model.findings import Finding
 from meshd.config.model.resource import selector_labels
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
@@ -54,7 +54,7 @@ def _secret_problem(context: AnalyzerContext, document: Document) -> str:
     policy, namespace = document.resource, document.namespace
     name, key = f"Secret {namespace}/{policy.secret}", "auth" if isinstance(policy, Password) else "entries"
     secret = context.secret(namespace, policy.secret)
-    if secret is None and context.exists(CORE, "Secret", namespace, policy.secret):
+    if secret is None and context.has("Secret", CORE, namespace, policy.secret):
         return ""
     text = "" if secret is None else value_of(secret, key)
     if not text:

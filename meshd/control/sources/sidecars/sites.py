@@ -205,7 +205,9 @@ def _service_of(workload: Workload) -> str:
 def _labels_of(workload: Workload, allows: Callable[[str, str, str], bool]) -> Iterator[_Label]:
     registration = workload.registration
     try:
-        password = parse_password(registration.password) if registration.password else None
+        password = (
+            parse_password(registration.password, parse_sites(registration.sites)) if registration.password else None
+        )
     except ConfigError:
         # The node agent reports such a label. Its hosts must not be published without the password.
         return

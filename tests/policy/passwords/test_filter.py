@@ -1,0 +1,123 @@
+"""The kind Password, from its validation to the application."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+import trio
+
+from meshd.analysis.analyzers.registry import analyze
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.secrets import KeyAccess, find_secret
+from tests.support.builders.compiled import compiled
+from tests.support.builders.documents import documents, problem_lines
+from tests.support.builders.scopes import HASH, USERS, resource, to
+from tests.support.builders.tokens import basic
+from tests.support.mesh.nginx import secret
+from tests.support.mesh.proxies import SIDECAR, start_proxy
+
+ACCOUNT = resource("Password", f"secret: a, {to('paths: [/account/*]')}")
+SECRETS = {"htpasswd://default/a": f"ann:{HASH}\nbob:{HASH}", "htpasswd://default/b": f"bob:{HASH}"}
+ANN, BOB = basic("ann:secret"), basic("bob:secret")
+
+
+async def test_requests(nursery, autojump_clock):
+    proxy = await start_proxy(nursery, ACCOUNT, secret=lambda name: SECRETS.get(name, ""))
+    headers = ({}, basic("ann:x"), basic("eve:secret"), ANN)
+    assert [await proxy.status("//account", each) for each in headers] == [401, 401, 401, 200]
+    assert proxy.received("authorization") is None
+    assert await proxy.status("/") == 200
+    proxy.load(ACCOUNT + resource("Password", "secret: b", "b"))
+    assert [await proxy.status("/account", each) for each in (ANN, BOB)] == [401, 200]
+    proxy.load(resource("Password", "secret: a, forwardHeader: true"))
+    assert (await proxy.status("/", ANN), proxy.received("authorization")) == (200, ANN["authorization"])
+    proxy.load(resource("Password", "secret: missing"))
+    assert await proxy.status("/", ANN) == 503
+
+
+async def test_attempts_are_limited_even_if_they_arrive_at_once(nursery, autojump_clock):
+    async def slowly(function):
+        await trio.sleep(0.01)
+        return function()
+
+    proxy = await start_proxy(nursery, resource("Password", "secret: a"), secret=SECRETS.get, in_thread=slowly)
+
+    async def at_once(passwords):
+        statuses = []
+
+        async def send(password):
+            headers = [(b"authorization", basic(f"ann:{password}")["authorization"].encode())]
+            statuses.append((await proxy.client.request(proxy.address(80), "GET", "/", headers=headers)).status)
+
+        async with trio.open_nursery() as clients:
+            for each in passwords:
+                clients.start_soon(send, each)
+        return sorted(statuses)
+
+    assert await at_once(["secret"] * 12) == [200] * 12
+    await trio.sleep(60)
+    assert await at_once(range(12)) == [401] * 10 + [429] * 2
+    assert [await proxy.status("/", each) for each in (ANN, BOB)] == [429, 200]
+    await trio.sleep(6)
+    assert [await proxy.status("/", ANN) for _ in range(3)] == [200] * 3
+
+
+async def test_a_file(nursery, autojump_clock, tmp_path):
+    proxy = await start_proxy(nursery, resource("Password", "file: .htpasswd"), lists=str(tmp_path))
+    assert await proxy.status("/", ANN) == 503
+    for text, status in ((f"\ufeffann:{HASH}\r\n", 200), (f"bob:{HASH}", 401), ("", 503)):
+        (tmp_path / ".htpasswd").write_bytes(text.encode())
+        await trio.sleep(5)
+        assert await proxy.status("/", ANN) == status
+
+
+@pytest.mark.parametrize(("owner", "readers"), [("a", {"a"}), ("istio-system", {"istio-system", "meshd-system"})])
+def test_only_the_namespace_of_the_resource_gets_the_hashes(owner, readers):
+    text, name = resource("Password", USERS, "p", owner), f"htpasswd://{owner}/Password/p"
+    mesh = Mesh.of(documents(text))
+    for namespace in ("a", "istio-system", "meshd-system"):
+        proxy = attrs.evolve(SIDECAR, namespace=namespace)
+        snapshot, found = (
+            compiled(text, proxy),
+            find_secret(mesh.secrets, proxy, name, mesh.gateway_secrets, KeyAccess.NONE),
+        )
+        assert bool(found) == bool(snapshot.secrets) == (namespace in readers)
+        assert HASH not in repr(snapshot)
+
+
+@pytest.mark.parametrize(
+    ("spec", "problem"),
+    [
+        ("realm: a", "exactly one"),
+        (f"{USERS}, secret: a", "exactly one"),
+        ("users: ['ann:hunter2']", "meshd password"),
+        (f"users: ['ann:{HASH}', 'ann:{HASH}']", "twice"),
+        ("secret: other/a", "namespace of this resource"),
+        ("file: ../htpasswd", "no path"),
+        (f"{USERS}, realm: 'a\"'", "quotes"),
+        *((f"{USERS}, {to(f'paths: [{each!r}]')}", "matches no path") for each in ("a", "/a/*/b", "/a?b", "*a*")),
+        (f"{USERS}, {to('hosts: [a.test/b]')}", "matches no host"),
+        (f"{USERS}, {to('methods: [post]')}", "write POST"),
+        (f"{USERS}, when: [{{key: 'request.headers[:path]', values: [/a]}}]", "bypass"),
+    ],
+)
+def test_errors(spec, problem):
+    lines = problem_lines(resource("Password", spec))
+    assert any(each.startswith("error") and problem in each for each in lines)
+    assert "hunter2" not in str(lines)
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        (ACCOUNT, "there is no Secret default/a"),
+        (ACCOUNT + secret("a", {"auth": "hunter2"}), "no line USER:HASH"),
+        (ACCOUNT + secret("a", {"auth": f"ann:{HASH}"}), ""),
+        (resource("AccessList", "secret: a") + secret("a", {"entries": "10.0.0.1\nhunter2"}), "line 2"),
+        (resource("Password", USERS, namespace="istio-system"), "other namespaces"),
+    ],
+    ids=range(5),
+)
+def test_findings(text, problem):
+    found = "".join(each.message for each in analyze(documents(text)) if each.code == "MD0210")
+    assert (problem in found, bool(found), "hunter2" in found) == (True, bool(problem), False)
