@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.envoy.filters import ext_authz, jwt, rate_limits, rbac
+from meshd.envoy.filters import ext_authz, jwt, rate_limits, rbac, scopes
 from meshd.envoy.filters.compressor import compressors
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -47,6 +47,7 @@ from meshd.protocol.snapshot.filters import (
     RateLimits,
     RateLimitService,
     RouteAuthorization,
+    Scoped,
     TokenRules,
 )
 from meshd.protocol.snapshot.mixer_rules import MixerRules
@@ -240,6 +241,7 @@ HTTP_WRITERS: Final[Mapping[type, Writer]] = {
     TokenRules: lambda spec, _origin: jwt.jwt_authn_http_filters(spec),
     Authorization: rbac.authorization_filters,
     AccessLists: rbac.access_list_filters,
+    Scoped: scopes.scoped_filters,
     RateLimits: rate_limits.local_rate_limit_http_filters,
     RateLimitService: rate_limits.rate_limit_service_http_filters,
     Quotas: _refusing_writer("Quotas", lambda each: (quota.allowance.name for quota in each.quotas)),
@@ -254,7 +256,7 @@ HTTP_WRITERS: Final[Mapping[type, Writer]] = {
 """The order of ``policy/chain.py``. A configuration with any other filter is refused."""
 
 NETWORK_WRITERS: Final[Mapping[type, Writer]] = {
-    kind: HTTP_WRITERS[kind] for kind in (ExternalAuthorization, Authorization, AccessLists)
+    kind: HTTP_WRITERS[kind] for kind in (ExternalAuthorization, Authorization, AccessLists, Scoped)
 }
 
 
@@ -279,6 +281,7 @@ def http_filters(
         ConfigError: Envoy does not support a security filter.
     """
     result = _translate(HTTP_WRITERS, filters, origin)
+    scopes.report_closed_scopes(filters, omit)
     if any(isinstance(each, RateLimits) for each in filters):
         omit(
             "one common counter of RateLimits for requests on several "
@@ -355,7 +358,7 @@ def upstream_connect_options(filters: Sequence[FilterSpec], omit: ReportOmission
     Envoy checks policies when the client's first byte arrives. By then, a server that sends first would already have
     sent data. So if a policy may refuse clients, Envoy connects to the server only after the client has sent data.
     """
-    if not any(isinstance(each, ExternalAuthorization | AccessLists) or _can_refuse(each) for each in filters):
+    if not any(isinstance(each, ExternalAuthorization | AccessLists | Scoped) or _can_refuse(each) for each in filters):
         return {}
     omit("connections to servers that send first, if a policy applies to them")
     return {"upstream_connect_mode": "ON_DOWNSTREAM_DATA", "max_early_data_bytes": MAX_EARLY_DATA_SIZE}

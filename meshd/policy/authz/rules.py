@@ -35,6 +35,7 @@ from meshd.protocol.snapshot.matching import (
     host_of,
     text,
 )
+from meshd.protocol.snapshot.spellings import canonical_host, host_pattern, names_port, path_pattern, path_readings
 
 Test = Callable[[Subject], object]
 Reader = Callable[[Subject], bytes]
@@ -99,6 +100,64 @@ def operation_fields(operation: Operation, *, http: bool, denies: bool) -> Itera
         yield from _hosts(operation.hosts, operation.not_hosts, denies=denies)
         yield from _methods(operation.methods, operation.not_methods, denies=denies)
         yield from _strings("path", attributes.path, operation.paths, operation.not_paths)
+
+
+def _scope_fields(operation: Operation) -> Iterable[Field]:
+    """The same for a scope, which covers all spellings of a host and a path."""
+    yield from _ports("destination port", operation.ports, operation.not_ports)
+    if operation.hosts:
+        hosts = tuple([host_pattern(each) for each in operation.hosts])
+        yield from _strings("host", _canonical_host, hosts, ())
+    if operation.not_hosts:
+        # Routing knows fewer spellings than servers do, so the others may lead to another host.
+        yield from _hosts((), tuple([each for each in operation.not_hosts if names_port(each)]), denies=True)
+        not_hosts = tuple([host_pattern(each) for each in operation.not_hosts if not names_port(each)])
+        yield from _strings("host", attributes.host_without_port, (), not_hosts)
+    yield from _methods(operation.methods, operation.not_methods, denies=True)
+    if operation.paths:
+        yield _any_reading(operation.paths)
+    if operation.not_paths:
+        yield _not_all_readings(operation.not_paths)
+
+
+def _canonical_host(subject: Subject) -> bytes:
+    return canonical_host(subject.request.authority)
+
+
+def _path_key(subject: Subject) -> bytes | None:
+    readings = path_readings(attributes.path(subject))
+    return readings[0].lower().removesuffix(b"/") if readings is not None and len(readings) == 1 else None
+
+
+def _any_reading(values: tuple[StringMatch, ...]) -> Field:
+    patterns = [path_pattern(each, lower=True) for each in values]
+    holds = compile_any(patterns)
+
+    def test(subject: Subject) -> object:
+        readings = path_readings(attributes.path(subject))
+        if readings is None:
+            return True
+        for reading in readings:
+            lowered = reading.lower().removesuffix(b"/")
+            if holds(lowered) or holds(lowered + b"/"):
+                return True
+        return False
+
+    keys: Keys = NO_KEYS
+    if all(each.kind is MatchKind.EXACT for each in patterns):
+        keys = {_path_key: frozenset([each.value.encode().removesuffix(b"/") for each in patterns])}
+    return Field("path", _format_values(values, describe), test, attributes.path, keys)
+
+
+def _not_all_readings(values: tuple[StringMatch, ...]) -> Field:
+    holds, holds_decoded = compile_any(values), compile_any([path_pattern(each, lower=False) for each in values])
+
+    def test(subject: Subject) -> object:
+        path = attributes.path(subject)
+        readings = path_readings(path) if holds(path) else None
+        return readings is None or not all(map(holds_decoded, readings))
+
+    return Field("path", f"not {_format_values(values, describe)}", test, attributes.path)
 
 
 def condition_fields(condition: Condition, *, denies: bool) -> Iterable[Field]:
@@ -475,6 +534,15 @@ def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool
     tests = [_any_of(part) for part in parts]
     is_impossible = rule.operations == _IMPOSSIBLE
     return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), is_impossible)
+
+
+def compile_scope(rule: AuthorizationRule, policy: str, index: int) -> Rule:
+    """Compile the ``from``, ``to`` and ``when`` of a protection or a limit. Raises as ``compile_rule``."""
+    parts = compile_rule(attrs.evolve(rule, operations=()), policy, index, http=True, denies=True).alternatives
+    if rule.operations:
+        parts = (tuple([tuple(_scope_fields(each)) for each in rule.operations]), *parts)
+    test = _all([_any_of(part) for part in parts])
+    return Rule(f"{policy}-rule[{index}]", policy, index, test, parts, rule.operations == _IMPOSSIBLE)
 
 
 def compile_rules(policies: Iterable[AuthorizationPolicy], *, http: bool, denies: bool) -> tuple[Rule, ...]:
