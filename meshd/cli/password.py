@@ -8,8 +8,8 @@ from typing import Annotated, Final
 import typer
 
 from meshd.errors import ConfigError
+from meshd.htpasswd import MAX_BCRYPT_PASSWORD_SIZE, USER
 from meshd.optional import BCRYPT_LIBRARY, library_problem
-from meshd.policy.passwords.htpasswd import MAX_BCRYPT_PASSWORD_SIZE, USER
 from meshd.text import NotText, read_text
 from meshd.units import KIB
 

@@ -172,6 +172,8 @@ FILTERS: Final = (
         _counting_factory(ConnectionAuthorization),
     ),
     FilterRegistration("access-list", AccessLists, (factories.access_list,), factories.connection_access_list),
+    # It has the position and the name of the filter that it contains.
+    FilterRegistration("scope", Scoped, (), _scoped_connections, build=_build_scoped),
     FilterRegistration("rate-limit", RateLimits, (_SHARED_LIMITS, RateLimiter)),
     FilterRegistration("rate-limit-service", RateLimitService, (factories.service_limiter,)),
     # Rate limits also count wrong passwords, but quotas do not.
@@ -210,8 +212,6 @@ FILTERS: Final = (
     FilterRegistration("route-cors", RouteCors, (lambda _specification, _context: EarlyCrossOrigin(),)),
     # Responses to errors do not pass the filters, so ``proxy/http/replies.py`` applies these settings.
     FilterRegistration("local-replies", LocalReplies, ()),
-    # It has the position and the name of the filter that it contains.
-    FilterRegistration("scope", Scoped, (), _scoped_connections, build=_build_scoped),
     # Its own position is that of the router, which follows all filters.
     FilterRegistration("router", InsertedFilter, (), before=lambda inserted: inserted.before, build=_build_inserted),
 )

@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application
-from meshd.policy.passwords.htpasswd import entry_problem
+from meshd.htpasswd import entry_problem
 from meshd.policy.passwords.verifier import verify
 
 

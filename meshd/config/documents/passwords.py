@@ -10,7 +10,7 @@ import attrs
 from meshd.config.documents.publish import INGRESS_SELECTOR, Resource, Site, parse_site
 from meshd.config.model.hosts import covers, is_wildcard
 from meshd.errors import ConfigError
-from meshd.policy.passwords.htpasswd import entry_problem, read_hashes
+from meshd.htpasswd import entry_problem, read_hashes
 
 
 @attrs.frozen

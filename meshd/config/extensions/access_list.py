@@ -24,6 +24,7 @@ from meshd.config.validation import fields
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.policy.lists.parser import read_entries
+from meshd.policy.lists.secret import read_secret_list
 from meshd.policy.lists.urls import FILE, check_url
 from meshd.protocol.snapshot import filters
 
@@ -116,6 +117,17 @@ def _validate(document: Document) -> Iterator[Problem]:
     yield from check_scope(document)
     if policy.failOpen is not None and not (policy.file or policy.url or policy.secret):
         yield warning((*path, "failOpen"), "it has no effect without a file or a url")
+
+
+def list_problem(policy: AccessList, text: str) -> str:
+    """Why proxies cannot use the text of a Secret; "" if they can."""
+    from meshd.policy.lists.filter import kind_of
+
+    try:
+        read_secret_list(text, kind_of(policy.by))
+    except ConfigError as caught:
+        return caught.message
+    return ""
 
 
 def _check_url(policy: AccessList, document: Document, path: Path) -> Iterator[Problem]:

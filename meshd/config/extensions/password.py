@@ -15,8 +15,8 @@ from meshd.config.kinds.security import Condition, From, To
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Document
+from meshd.htpasswd import entry_problem
 from meshd.policy.lists.urls import HTPASSWD_FILE
-from meshd.policy.passwords.htpasswd import entry_problem
 from meshd.protocol.snapshot import filters
 
 MAX_USERS: Final = 200

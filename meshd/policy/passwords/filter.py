@@ -8,13 +8,13 @@ from typing import Final
 
 import attrs
 
+from meshd.htpasswd import read_hashes
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import counter_for, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.parser import SearchableList, Steps, decode_list
-from meshd.policy.passwords.htpasswd import read_hashes
 from meshd.policy.passwords.verifier import Credentials, Verifier, credentials_of, digest_of
 from meshd.protocol.snapshot.filters import Password, RateLimit
 from meshd.protocol.snapshot.matches import Recorder

@@ -19,10 +19,10 @@ import passlib.hash
 import trio
 
 from meshd.caches import put_or_reset
+from meshd.htpasswd import BCRYPT, MAX_BCRYPT_PASSWORD_SIZE, read_hashes
 from meshd.net.shares import Slots
 from meshd.optional import BCRYPT_LIBRARY, library_problem
 from meshd.policy.context import FilterContext
-from meshd.policy.passwords.htpasswd import BCRYPT, MAX_BCRYPT_PASSWORD_SIZE, read_hashes
 from meshd.request.exchange import Exchange, Reply
 
 MAX_CREDENTIALS_SIZE: Final = 1024

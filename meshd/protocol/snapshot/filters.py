@@ -19,6 +19,10 @@ from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.mutations import HeaderMutation, HeaderMutations, LocalReplies
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacRules
+from meshd.protocol.snapshot.rules import AuthorizationRule as AuthorizationRule  # noqa: PLC0414
+from meshd.protocol.snapshot.rules import Condition as Condition  # noqa: PLC0414
+from meshd.protocol.snapshot.rules import Operation as Operation  # noqa: PLC0414
+from meshd.protocol.snapshot.rules import Source as Source  # noqa: PLC0414
 from meshd.protocol.snapshot.spellings import with_all_spellings
 from meshd.protocol.snapshot.tracing import Tracing
 
@@ -139,70 +143,6 @@ class Quotas:
     """All quotas of a proxy. The proxy refuses a request if one of them is used up."""
 
     quotas: tuple[Quota, ...]
-
-
-@attrs.frozen
-class Source:
-    """Conditions for the caller.
-
-    One value of every non-empty field must match, and no value of any ``not_`` field may match.
-
-    Principals have no ``spiffe://``: ``cluster.local/ns/default/sa/reviews``.
-    """
-
-    principals: tuple[StringMatch, ...] = ()
-    not_principals: tuple[StringMatch, ...] = ()
-    namespaces: tuple[StringMatch, ...] = ()
-    not_namespaces: tuple[StringMatch, ...] = ()
-    ip_blocks: tuple[str, ...] = ()
-    not_ip_blocks: tuple[str, ...] = ()
-    remote_ip_blocks: tuple[str, ...] = ()
-    not_remote_ip_blocks: tuple[str, ...] = ()
-    service_accounts: tuple[StringMatch, ...] = ()
-    """Compared with the principal, as the next fields. They are separate fields, because all fields of a source must
-    match."""
-    not_service_accounts: tuple[StringMatch, ...] = ()
-    trust_domains: tuple[StringMatch, ...] = ()
-    not_trust_domains: tuple[StringMatch, ...] = ()
-    request_principals: tuple[StringMatch, ...] = ()
-    """The principals of verified tokens, compared with ``principal`` of ``claims.py``."""
-    not_request_principals: tuple[StringMatch, ...] = ()
-
-
-@attrs.frozen
-class Operation:
-    """Conditions for the request; rules as in ``Source``."""
-
-    hosts: tuple[StringMatch, ...] = ()
-    not_hosts: tuple[StringMatch, ...] = ()
-    ports: tuple[int, ...] = ()
-    not_ports: tuple[int, ...] = ()
-    methods: tuple[StringMatch, ...] = ()
-    not_methods: tuple[StringMatch, ...] = ()
-    paths: tuple[StringMatch, ...] = ()
-    not_paths: tuple[StringMatch, ...] = ()
-
-
-@attrs.frozen
-class Condition:
-    """A ``when`` entry on one of Istio's keys (``request.headers[x]``, ``source.ip``, ...)."""
-
-    key: str
-    values: tuple[StringMatch, ...] = ()
-    not_values: tuple[StringMatch, ...] = ()
-
-
-@attrs.frozen
-class AuthorizationRule:
-    """One source and one operation (an empty list matches everything), and all conditions."""
-
-    sources: tuple[Source, ...] = ()
-    operations: tuple[Operation, ...] = ()
-    conditions: tuple[Condition, ...] = ()
-    claims: tuple[Condition, ...] = ()
-    """Conditions for a verified token: ``request.auth.principal`` or ``request.auth.claims[a][b]``."""
-    pseudo_headers: tuple[Condition, ...] = ()
-    """Conditions for ``:method``, ``:path`` (with its query), ``:authority`` and ``:scheme``, which are the keys."""
 
 
 @attrs.frozen

@@ -12,14 +12,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-
-if TYPE_CHECKING:
-    from meshd.protocol.snapshot.filters import AuthorizationRule, Operation
+from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
 
 _UNUSUAL: Final = re.compile(rb"[%;\\]|/[/.]")
 _ESCAPES: Final = re.compile(rb"(?:%[0-9a-fA-F]{2})+")

@@ -37,7 +37,7 @@ def test_good_lists(spec: str) -> None:
 @pytest.mark.parametrize(
     ("spec", "message"),
     [
-        ("action: ALLOW", "the list is empty: set entries: [192.0.2.0/24], a file or a url"),
+        ("action: ALLOW", "the list is empty: set entries: [192.0.2.0/24], a secret, a file or a url"),
         ("action: BLOCK, entries: [a]", "it must be one of DENY, ALLOW"),
         ("entries: [10.0.0.1, 10.0.0.300]", "spec.entries[1]: '10.0.0.300' is not an IP address"),
         ("entries: [' ']", "spec.entries[0]: it is empty"),

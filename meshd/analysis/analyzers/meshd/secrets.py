@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of
-from meshd.config.extensions.access_list import AccessList
+from meshd.config.extensions.access_list import AccessList, list_problem
 from meshd.config.extensions.password import Password
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import CORE
@@ -15,10 +15,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.resource import selector_labels
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
-from meshd.errors import ConfigError
-from meshd.policy.lists.filter import kind_of
-from meshd.policy.lists.secret import read_secret_list
-from meshd.policy.passwords.htpasswd import read_hashes
+from meshd.htpasswd import read_hashes
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE
 from meshd.units import KIB
 
@@ -63,8 +60,5 @@ def _secret_problem(context: AnalyzerContext, document: Document) -> str:
         return f"{name} has more than {MAX_PEM_SIZE // KIB} KiB: use a file"
     if isinstance(policy, Password):
         return "" if read_hashes(text) else f"{name} has no line USER:HASH: create one with `meshd password USER`"
-    try:
-        read_secret_list(text, kind_of(policy.by))
-    except ConfigError as error:
-        return f"the list in {name} {error.message}"
-    return ""
+    problem = list_problem(policy, text)
+    return problem and f"the list in {name} {problem}"
