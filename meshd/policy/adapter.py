@@ -5,7 +5,7 @@
     from meshd.policy import Answer, Request
 
     def adapter(request: Request) -> Answer | None:
-        if request.headers.get("x-plan") == "free" and request.path.startswith("/reports"):
+        if request.headers.get("x-plan") == "free" and request.canonical_path.startswith("/reports"):
             return Answer(402, "reports are not in the free plan")
         return None
 """
