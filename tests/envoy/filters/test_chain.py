@@ -202,4 +202,4 @@ def test_headers_of_every_request_are_edited_before_anybody_looks() -> None:
     made, _ = http_filters((Authorization(allow=()), HeaderPolicies((EDITED, EDITED))), (), fail_if_omitted)
     edits = made["typed_config"]["mutations"]["request_mutations"]
     assert [*edits[0], *edits[1], *edits[2]] == ["remove_on_match", "remove", "append"]
-    assert len(edits) == 4
+    assert len(edits) == 6
