@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.builders.scopes import HASH
 from tests.support.servers.docker import IMAGE, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
@@ -84,6 +85,14 @@ def test_only_a_faulty_label_is_refused(engine):
             "live",
         ]
         engine.until(REPORT, "index.html of web.wiki.* needs a certificate")
+
+
+def test_a_label_sets_a_password(engine):
+    labels = {HOST: "staff.localhost", "meshd.dev/password": f"/index.html ann:{HASH}"}
+    with project(engine, "staff", {"web": server("private", labels)}):
+        engine.until(visit("ann:secret@staff.localhost/index.html"), "private")
+        assert "401" in engine.run(visit("staff.localhost//index.html"))
+        assert "live" in engine.run(visit("shop.localhost/index.html"))
 
 
 def test_a_directory_neither_joins_another_project_nor_hides_a_host(engine):

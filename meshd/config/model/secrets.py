@@ -204,7 +204,18 @@ def find_secret(
     return SecretResponse(name, version(secret), *(texts if max(map(len, texts)) <= MAX_SECRET_SIZE else ()))
 
 
+_PASSWORD_FILES: WeakKeyDictionary[Secret, dict[str, str]] = WeakKeyDictionary()
+"""A proxy without a control plane asks for them in each request."""
+
+
 def _password_file(secret: Secret, name: str) -> str:
+    texts = _PASSWORD_FILES.setdefault(secret, {})
+    if name not in texts:
+        texts[name] = _decode_password_file(secret, name)
+    return texts[name]
+
+
+def _decode_password_file(secret: Secret, name: str) -> str:
     """Hashes as in htpasswd, or list entries; "" if they are too large. Proxies protect them like a private key."""
     lines = (f"{user}:{value_of(secret, user).strip()}" for user in sorted({*secret.data, *secret.stringData}))
     key = "entries" if name.startswith(LIST_ENTRIES) else "auth"
