@@ -114,7 +114,8 @@ async def test_a_saved_identity_must_have_the_configured_name(agent, clock):
     for settings in ({"namespace": "other"}, {"service_account": "other"}):
         assert [is_accepted(REVIEWS, each, **settings) for each in ({}, {"any_name": True})] == [False, True]
     machine = "spiffe://cluster.local/meshd/node/a"
-    assert [is_accepted(machine, {"of_node": True}, node=each) for each in "ab"] == [True, False]
+    assert [is_accepted(machine, {"of_node": True}, node=each) for each in ("a", "b", "")] == [True, False, True]
+    assert is_accepted(REVIEWS, {}, namespace="default", service_account="reviews")
     assert not is_accepted(REVIEWS, {"of_node": True}, node="")
     clock.skew = 2 * 86400
     assert not is_accepted(REVIEWS, {})

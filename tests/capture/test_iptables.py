@@ -14,6 +14,7 @@ from meshd.capture.iptables import (
     Mode,
     Rules,
     SavedRules,
+    _jumps_to_meshd,
     find_added_rules,
     parse,
     plan,
@@ -288,3 +289,8 @@ def test_each_switch_has_its_rules(is_on) -> None:
 def test_only_a_jump_makes_an_unnoted_rule_one_of_meshd() -> None:
     saved = parse("*nat\n-A OUTPUT -j ISTIO_OUTPUT\n-A OUTPUT -m comment --comment ISTIO_OUTPUT -j DROP")
     assert find_added_rules(saved, {}, saved) == {"nat": ("-A OUTPUT -j ISTIO_OUTPUT",)}
+
+
+@pytest.mark.parametrize(("flag", "jumps"), [("-j", True), ("-g", True), ("--comment", False)])
+def test_a_goto_counts_as_a_jump(flag, jumps):
+    assert _jumps_to_meshd(f"-A OUTPUT {flag} {PREFIX}OUTPUT") == jumps

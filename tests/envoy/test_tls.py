@@ -12,7 +12,9 @@ from meshd.envoy.context import EnvoySockets
 from meshd.envoy.sans import AcceptedIdentities, revoked_certificate_filters
 from meshd.envoy.tls import (
     SYSTEM_ROOTS_FILE,
+    WORKLOAD,
     accepted_identities,
+    certificate_of_client,
     downstream_socket,
     mesh_client_socket,
     names_of_mesh,
@@ -251,3 +253,8 @@ def test_only_tls_that_verifies_needs_roots():
     snapshot = Snapshot(listeners=(listener,), clusters=clusters)
     assert (secrets_of(snapshot), names_of_mesh(snapshot)[1:]) == ({"a", "default", "ROOTCA"}, ("a", "b"))
     assert ["validation_context" in repr(downstream_socket(each, SOCKETS)) for each in servers] == [False, True]
+
+
+@pytest.mark.parametrize("mode", [TlsMode.ISTIO_MUTUAL, TlsMode.AUTO])
+def test_a_client_in_the_mesh_shows_the_certificate_of_its_workload(mode):
+    assert certificate_of_client(UpstreamTls(mode)) == WORKLOAD

@@ -12,10 +12,14 @@ from meshd.capture.docker.containers import (
     COMPOSE_PROJECT,
     COMPOSE_REPLACE,
     ICC_OPTION,
+    INJECT,
     Bridge,
     Container,
+    _is_selectable,
+    _set_fields,
     closed_ports,
     docker_names,
+    is_closed_network,
     is_labelled,
     is_owner,
     is_successor,
@@ -228,3 +232,16 @@ def test_docker_answers_if_the_name_of_a_service_means_another_container(links, 
     cache = container({"com.docker.compose.service": "cache"}, networks={"front": ()}, aliases={"front": aliases})
     bridge = Bridge(interface="br-1", labels={}, subnets=(), outsiders=(), outsider_names=outsiders)
     assert docker_names(caller, [(each, workload_of(each)) for each in (db, cache)], [bridge]) == expected
+
+
+@pytest.mark.parametrize(("value", "closed"), [("False", True), ("f", True), ("0", True), ("true", False), ("", False)])
+def test_each_spelling_of_false_closes_a_network(value, closed):
+    assert is_closed_network({ICC_OPTION: value}) == closed
+
+
+def test_empty_fields_of_the_engine_count_as_missing():
+    assert _set_fields({"a": None, "b": "", "c": 0}) == {"c": 0}
+
+
+def test_the_label_for_injection_is_not_a_label_of_the_workload():
+    assert [_is_selectable(each, "true") for each in (INJECT, "app")] == [False, True]

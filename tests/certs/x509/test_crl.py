@@ -84,3 +84,9 @@ def test_a_list_applies_even_if_a_certificate_spells_its_issuer_differently() ->
     renamed = chain(BAD)[0].replace(b"between", b"BETWEEN")
     with pytest.raises(IdentityError, match="has been revoked"):
         Revocations(read_lists(make_crl(BETWEEN, BAD)), strict=False).check([renamed, *chain(BAD)[1:]], time.time())
+
+
+def test_a_certificate_is_revoked_also_if_the_chain_omits_its_issuer() -> None:
+    leaf, *_, root = chain(BAD)
+    with pytest.raises(IdentityError, match="certificate has been revoked"):
+        Revocations(read_lists(make_crl(BETWEEN, BAD)), strict=False).check([leaf, root], time.time())

@@ -82,6 +82,7 @@ def test_registry_only_is_for_sidecars():
 def test_the_addresses_of_pods_follow_changes():
     flow, builder = MeshDataflow(), MeshBuilder()
     others = pod("done", "10.0.0.2", "Succeeded") + pod("out", "10.0.0.3", **{"istio.io/dataplane-mode": "none"})
+    others += pod("failed", "10.0.0.5", "Failed")
     snapshot = compiled(AMBIENT_NAMESPACE + WEB + others, flow=flow, builder=builder)
     assert addresses(snapshot) == ["10.0.0.1"]
     assert next(each for each in snapshot.clusters if each.name == "PassthroughCluster").tls.mode is TlsMode.AUTO

@@ -13,11 +13,13 @@ import pytest
 import trio
 
 from meshd.analysis.explain.request import Call, RequestOptions
-from meshd.config.compiler.refusals import refused_clusters
+from meshd.config.compiler.refusals import _matches_cluster, matches_host, refused_clusters
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.unsupported.parts import Clusters, Routes
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.route import DirectResponse
+from meshd.protocol.snapshot.route import DirectResponse, VirtualHost
 from tests.support.builders.compiled import GATEWAY, REVIEWS_SIDECAR, compile_for, is_refused
 from tests.support.builders.configurations import CUSTOM, PROVIDER
 from tests.support.builders.configurations import SITE as PLAIN_SITE
@@ -193,6 +195,18 @@ SIDECARS = {
     "inbound cluster by name": (on_cluster(INBOUND, name="inbound|7000||"), "tcp"),
     "cluster of other ports": (on_cluster(INBOUND, name="InboundPassthroughCluster"), "undeclared"),
     "inbound cluster by port": (on_cluster(INBOUND, portNumber=80), "http plaintext"),
+    "inbound cluster by target port": (on_cluster(INBOUND, portNumber=9080), "http plaintext"),
+    "new cluster": (envoy_filter(patch("CLUSTER", "ADD", TLS_SOCKET, OUTBOUND)), ""),
+    "bootstrap": (envoy_filter(patch("BOOTSTRAP", "MERGE", TLS_SOCKET, "ANY")), ""),
+    "listener with a chain's conditions": (
+        envoy_filter(patch("LISTENER", "MERGE", {"listener_filters": [LOGIN]}, INBOUND, listener={"filterChain": {"name": "other"}})),
+        ALL_INBOUND,
+    ),
+    "network extension": (
+        guard("extensions.istio.io/v1alpha1", "TrafficExtension", {"wasm": {"url": "oci://a", "type": "NETWORK"}}),
+        " ".join(CALLS),
+    ),
+    "table by its own name": (on_table(OUTBOUND, name="8080"), "shop"),
     "table by port": (on_table("ANY", portNumber=8080), "shop"),
     "inbound table by port": (on_table("ANY", portNumber=9080), "http plaintext"),
     "table by name": (on_table(OUTBOUND, name="80"), ""),
@@ -271,6 +285,7 @@ SIDECARS = {
     "invalid root Sidecar, overridden": (invalid_sidecar("istio-system") + guard(NETWORKING, "Sidecar", ALL_HOSTS), ""),
     "invalid root Sidecar with a selector": (invalid_sidecar("istio-system", **ONLY_REVIEWS), ""),
     "invalid Sidecar with a selector": (invalid_sidecar("default", **ONLY_REVIEWS), "unknown"),
+    "invalid Sidecar below a root Sidecar": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS, namespace="istio-system"), "unknown"),
     "invalid Sidecar, second": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS), "unknown"),
     "invalid Sidecar, overridden": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS | ONLY_REVIEWS), ""),
     "opa": (SIDECAR_CASES["opa"][0], ALL_HTTP),
@@ -290,6 +305,7 @@ SIDECARS = {
     "old optional mutual TLS": (old_policy(peers=MTLS, peerIsOptional=True), ""),
     "old permissive TLS": (old_policy(peers=[{"mtls": {"mode": "PERMISSIVE"}}, {"mtls": {"allowTls": True}}]), ""),
     "old rbac": (old_rbac("ON"), ALL_INBOUND),
+    "old rbac without a mode": (old_rbac(None), ""),
     "old rbac, off": (old_rbac("OFF"), ""),
     "old rbac, permissive": (old_rbac("ON", enforcementMode="PERMISSIVE"), ""),
     "old rbac, included namespace": (old_rbac("ON_WITH_INCLUSION", inclusion={"namespaces": ["default"]}), ALL_INBOUND),
@@ -660,3 +676,16 @@ INGRESSES = {
 def test_ingress(case: str) -> None:
     text, refused = INGRESSES[case]
     assert refused_urls(text, PATHS, sites=OPEN) == set(refused)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "matches"),
+    [({"service": "alias"}, True), ({"service": "shop"}, True), ({"subset": "v1"}, True), ({"subset": "v2"}, False)],
+)
+def test_the_cluster_of_a_subset(conditions, matches) -> None:
+    assert _matches_cluster(Clusters(**conditions), Cluster("outbound|80|v1|alias", service="shop")) == matches
+
+
+@pytest.mark.parametrize(("domain", "matches"), [("shop", True), ("shop:80", True), ("shop:81", False)])
+def test_a_domain_may_have_its_port(domain, matches) -> None:
+    assert matches_host(Routes(domain=domain), VirtualHost("a", ("shop",), ()), {80}, exactly=True) == matches

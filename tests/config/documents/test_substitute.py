@@ -10,7 +10,7 @@ import pytest
 
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.source import SourceSet, read_entries
-from meshd.config.documents.substitute import MATCHES_NOTHING
+from meshd.config.documents.substitute import MATCHES_NOTHING, _with_selector
 from meshd.config.kinds.fields import FALSE, UntypedResource, thaw
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
 from meshd.config.validation.security import MAX_RULES
@@ -312,3 +312,26 @@ def test_invalid_settings(name: str, data: dict[str, Any], closes: bool) -> None
 def test_an_invalid_ingress(names: list[str], closes: bool) -> None:
     annotations = {f"nginx.ingress.kubernetes.io/{each}": True for each in names}
     assert (substitute_for(written("Ingress", metadata={"annotations": annotations}, spec={})) is not None) == closes
+
+
+@pytest.mark.parametrize("selector", ["null", "{}", "[]", "{matchLabels: {}}", "{labels: {}}"])
+def test_an_empty_selector_closes_the_whole_namespace(selector: str) -> None:
+    assert of(f"  selector: {selector}\n  rulez: []\n").resource.selector is None
+
+
+@pytest.mark.parametrize("field", ["matchLabels", "labels"])
+def test_a_label_may_have_the_name_of_a_selector(field: str) -> None:
+    selector = of(f"  selector: {{{field}: {{selector: a}}}}\n  rulez: []\n").resource.selector
+    assert dict(selector.matchLabels) == {"selector": "a"}
+
+
+def test_a_filter_keeps_its_own_form_of_the_selector() -> None:
+    assert _with_selector({"selector": {"app": "a"}}, "EnvoyFilter") == {"workloadSelector": {"labels": {"app": "a"}}}
+
+
+@pytest.mark.parametrize(("api", "kind"), [("networking.k8s.io/v1", "Ingress"), ("config.istio.io/v1alpha2", "rule")])
+def test_a_kind_without_selectors_is_closed_despite_an_unreadable_one(api: str, kind: str) -> None:
+    metadata = {"name": "a", "labels": "invalid", "annotations": {"nginx.ingress.kubernetes.io/auth-url": "http://a/"}}
+    spec = {"selector": "a", "actions": [{"handler": "a.denier"}]}
+    (document,) = merged(json.dumps({"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec})).documents
+    assert document.stands_in

@@ -76,6 +76,7 @@ async def test_the_challenge_must_be_ours_and_the_name_valid(willing: RunningCon
 async def test_a_pod_of_kubernetes_says_its_node(willing: RunningControl) -> None:
     client = Client(willing)
     assert (await client.ask("POST", JOIN, {"service_account_token": "projected"})).json["node"] == "worker-7"
+    assert (await client.ask("POST", JOIN, {"service_account_token": "projected", "node": "worker-7"})).status == 200
     for asked, words in (
         ({"service_account_token": "projected", "node": "worker-8"}, "runs on worker-7, not on 'worker-8'"),
         ({"service_account_token": "x"}, "does not know this token"),

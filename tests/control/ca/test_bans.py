@@ -205,8 +205,9 @@ async def test_proxies_get_the_serial_numbers_of_a_ban(control: RunningControl, 
         type(control.authority.agreement), "wait_log", lambda _: late.rename(control.state / "audit.log")
     )
     for path, serials in (("/v1/bans", {int(issued.serial, 16)}), ("/v1/bans/lift", set())):
-        await Client(control).ask("POST", path, target, authorization=f"Bearer {LOCAL_SECRET}")
+        response = await Client(control).ask("POST", path, target, authorization=f"Bearer {LOCAL_SECRET}")
         assert read_banned(control.authority.bans.text()).serials == serials
+        assert not serials or response.json["bans"][0]["certificates"] == 1
     assert audit_lines(control.state)[-1]["event"] == "unbanned"
 
 

@@ -17,6 +17,7 @@ from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
 from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, is_copy_locked, lock_copy, read_mark
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event
+from meshd.net.clients.service import ServiceError
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
 PROTECTIVE = {"ca/a", "roots/a", "in-use/a", "jwt/a", "bans/a", "tokens/a.used"}
@@ -222,3 +223,9 @@ async def test_only_the_files_of_the_first_complete_state_stay(etcd, monkeypatch
     is_first = await StateStore(FakeClient(etcd), "", NoEncryption()).initialize({"ca/a": b"new"}, "mesh", 1)
     stored = {item.value for key, item in etcd.items.items() if key.startswith("files/")}
     assert (is_first, stored) == ((False, {b"old"}) if result == "conflict" else (True, {b"new"}))
+
+
+async def test_a_copy_that_was_never_filled_waits_for_the_store(start, autojump_clock):
+    prepare = Mock(side_effect=[ServiceError("etcd", "does not respond"), None])
+    copy = await start("new", prepare=prepare)
+    assert (prepare.call_count, copy.mark == INITIAL_MARK) == (2, False)

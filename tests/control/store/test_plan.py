@@ -112,6 +112,7 @@ def test_what_was_changed_since_it_was_read_is_not_overwritten() -> None:
         with pytest.raises(ChangeNotPossible, match=why) as raised:
             plan_apply(wanted(edited), present)
         assert raised.value.code == "conflict"
+        assert why in plan_apply(wanted(edited), present, dry_run=True).steps[0].problem
 
 
 def test_output_that_nobody_has_changed_has_no_effect() -> None:
@@ -230,3 +231,8 @@ def test_the_history_gets_each_new_text_and_each_removal(tmp_path) -> None:
     for name in "ab":
         memory.keep(SourceSet("files", ()), {f"{name}.yaml": (name, b"#")}, Loader())
         assert (dict(memory.content.digests), kept.pop()) == ({f"{name}.yaml": name}, {name: b"#"})
+
+
+def test_an_object_of_the_whole_cluster_gets_no_namespace() -> None:
+    text = '{"apiVersion": "v1",   "kind": "Namespace", "metadata": {"name": "shop"}}  # As written.\n'
+    assert list(plan_apply(wanted(text), store()).texts.values()) == [text.encode()]

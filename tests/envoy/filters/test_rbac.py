@@ -10,6 +10,7 @@ import pytest
 
 from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
+from meshd.envoy.filters import rbac_matchers
 from meshd.envoy.filters.rbac import (
     ConnectionOrigin,
     RuleWriter,
@@ -218,3 +219,8 @@ def test_a_mark_covers_all_spellings():
 def test_an_invalid_port_does_not_reach_envoy(port):
     rule = AuthorizationRule(conditions=(Condition("destination.port", exact(port)),))
     assert port not in repr(RuleWriter(ConnectionOrigin(), denies=False).policy(rule))
+
+
+@pytest.mark.parametrize("name", [":authority", "host"])
+def test_both_names_of_the_host_header_are_compared_as_hosts(name):
+    assert rbac_matchers.header(name) is rbac_matchers.hosts

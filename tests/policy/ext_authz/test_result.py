@@ -34,3 +34,10 @@ def test_the_message_format_stays_unchanged() -> None:
 @pytest.mark.parametrize("field", ["request", "removed", "parameters", "dropped", "response"])
 def test_each_change_of_the_request_can_select_another_route(field: str) -> None:
     assert Verdict(**{field: (b"a",)}).changes_request == (field != "response")
+
+
+@pytest.mark.parametrize("name", [b"host", b":authority"])
+def test_both_names_change_the_host(name: bytes) -> None:
+    head = exchange().request
+    edit_request(head, Verdict(request=(AuthorizerHeaderEdit(name, b"other"),)))
+    assert head.authority == b"other"

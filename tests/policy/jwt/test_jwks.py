@@ -7,7 +7,8 @@ import json
 import pytest
 import trio
 
-from meshd.policy.jwt.jwks import MAX_AGE, KeySource
+from meshd.certs.jwt.keys import Key
+from meshd.policy.jwt.jwks import MAX_AGE, KeySource, matching_keys
 from meshd.policy.outages import OUTAGE_DELAY
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
@@ -155,3 +156,8 @@ async def test_loaded_keys_belong_to_one_issuer_and_place(nursery, autojump_cloc
     proxy.apply(gateway(route(forward("a")), endpoints={"a": [A], "b": [B]}, filters=(rules,), version="2"))
     token = SIGNER.token(iss=settings["issuer"])
     assert (await proxy.get("/", headers=[(b"authorization", f"Bearer {token}".encode())])).body == FAILED
+
+
+def test_a_key_without_an_id_fits_each_token():
+    keys = tuple(Key(name, {"ES256": None}) for name in ("", "a", "b"))
+    assert [each.id for each in matching_keys(keys, "a", "ES256")] == ["", "a"]

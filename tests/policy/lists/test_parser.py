@@ -11,7 +11,15 @@ from hypothesis import strategies as st
 
 from meshd.errors import ConfigError
 from meshd.policy.lists import parser
-from meshd.policy.lists.parser import MAX_LIST_SIZE, EntryType, SearchableList, read_entries, read_list, run_all_steps
+from meshd.policy.lists.parser import (
+    MAX_LIST_SIZE,
+    EntryType,
+    SearchableList,
+    is_heading,
+    read_entries,
+    read_list,
+    run_all_steps,
+)
 
 
 def addresses(text: str | bytes) -> SearchableList:
@@ -201,3 +209,7 @@ def test_no_entry_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     assert read_entries(["a*", "b*"], EntryType.VALUES).find(b"bc") == 2
     with pytest.raises(ConfigError, match="not an IP address"):
         read_entries(["CIDR"], EntryType.ADDRESSES)
+
+
+def test_only_lists_of_addresses_and_principals_have_headings():
+    assert {each for each in EntryType if is_heading("Identity", each)} == {EntryType.ADDRESSES, EntryType.PRINCIPALS}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.net.http.h1.parser import parse_request_with_h11
+from meshd.policy.nginx.request import leaves_root
 from tests.support.mesh.nginx import (
     SETTING,
     config_map,
@@ -116,3 +117,7 @@ async def test_other_upgrades_than_websocket(mesh) -> None:
 def test_no_upgrade_opens_a_tunnel_for_unchecked_requests(protocol: bytes) -> None:
     raw = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: %b\r\n\r\n" % protocol
     assert not parse_request_with_h11(raw, any_upgrade=True)[0].upgrade
+
+
+def test_a_dot_is_no_directory_that_a_path_could_leave():
+    assert [leaves_root(each) for each in (b"/./../a", b"//../a", b"/b/../a")] == [True, True, False]

@@ -16,7 +16,7 @@ from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
-from meshd.proxy.http.headers import ForwardingHeaders, RequestIds, client_cert_entry, has_login
+from meshd.proxy.http.headers import ForwardingHeaders, RequestIds, _scheme, client_cert_entry, has_login
 from meshd.request.exchange import ConnectionInfo, Exchange
 
 PEER = Address("203.0.113.9", 4711)
@@ -303,3 +303,7 @@ def test_inside_the_mesh_the_first_scheme_counts():
     assert introduce(INBOUND).headers.get(b"x-forwarded-proto") == b"http"
     assert introduce(INBOUND, [(b"x-forwarded-proto", b"HTTPS, http, http")]).scheme == b"https"
     assert introduce(INBOUND, [], TLS).scheme == introduce(INBOUND, [], TLS).headers.get(b"x-forwarded-proto")
+
+
+def test_the_first_forwarded_scheme_counts_also_on_a_secure_connection():
+    assert [_scheme(each, b"https") for each in (b"HTTP, https", b"ftp")] == [b"http", b"https"]

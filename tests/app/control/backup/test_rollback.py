@@ -71,6 +71,8 @@ def test_the_backup_of_a_lost_ca_stays_until_its_root_is_named(machine, lost):
     assert machine.file.read_bytes() == saved
     machine.backup(abandon_root=machine.root)
     assert machine.file.read_bytes() != saved
+    # A script may keep the flag.
+    machine.backup(abandon_root=machine.root)
 
 
 def test_a_backup_replaces_that_of_the_same_ca_and_of_its_predecessor(machine):

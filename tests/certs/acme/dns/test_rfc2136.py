@@ -65,12 +65,12 @@ async def test_a_signed_update_of_one_value_goes_to_the_first_usable_address(ser
     assert received == [("a.", "example.com.", f'{RECORD.name}. {each} TXT "one"') for each in ("60 IN", "0 NONE")]
 
 
-@pytest.mark.parametrize("rcode", ["REFUSED", "NOTAUTH"])
+@pytest.mark.parametrize("rcode", ["REFUSED", "NOTAUTH", "NOTZONE"])
 async def test_a_refused_update_is_an_error(servers, rcode):
     servers["192.0.2.1", 53] = name_server(rcode=rcode)
     with pytest.raises(AcmeError, match=rcode) as raised:
         await updates_at("192.0.2.1").add(RECORD)
-    assert ("--acme-dns-zones" in str(raised.value)) == (rcode == "NOTAUTH")
+    assert ("--acme-dns-zones" in str(raised.value)) == (rcode != "REFUSED")
 
 
 @pytest.fixture

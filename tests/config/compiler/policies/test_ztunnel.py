@@ -9,8 +9,9 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
-from meshd.config.compiler.policies.ztunnel import as_in_ztunnel
+from meshd.config.compiler.policies.ztunnel import as_in_ztunnel, denied_connections
 from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.kinds.security import From, Rule, To
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
@@ -176,3 +177,7 @@ def test_allowed_calls(name):
 def test_the_rules_for_an_authorizer_stay():
     (custom,) = Mesh.of(documents(CUSTOM)).authorization_policies
     assert as_in_ztunnel(custom, tcp=True).resource == custom.resource
+
+
+def test_an_empty_alternative_denies_nothing():
+    assert denied_connections(Rule(from_=(From(),))) is denied_connections(Rule(to=(To(),))) is None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.model.gateway_api.backends import Grants
+from meshd.config.kinds.gateway_api.references import ReferenceGrant, ReferenceGrantFrom, ReferenceGrantTo
+from meshd.config.model.gateway_api.backends import Grants, _covers
 from meshd.config.yaml.document import Key
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import document
@@ -33,3 +34,9 @@ def permits(namespace="store", referrer=(), target=()):
 def test_each_part_counts(other):
     assert permits()
     assert not permits(**other)
+
+
+@pytest.mark.parametrize("name", [None, "", "web", "other"])
+def test_a_grant_without_a_name_covers_all_objects(name):
+    grant = ReferenceGrant((ReferenceGrantFrom(GROUP, "HTTPRoute", "a"),), (ReferenceGrantTo("", "Service", name),))
+    assert _covers(grant, Key(GROUP, "HTTPRoute", "a", "route"), Key("", "Service", "b", "web")) == (name != "other")

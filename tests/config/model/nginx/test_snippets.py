@@ -14,6 +14,7 @@ from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.formats import FEATURES
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.testing import respond
+from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.mesh.nginx import SETTING, config_map, ingress, seen, serve
 
@@ -36,6 +37,10 @@ def protects(*texts: str) -> list[bool]:
     ("name", "snippet", "expected"),
     [
         ("configuration", COOKIE_PARTS, []),
+        ("configuration", "if ($arg_a) { default_type text/plain; return 200 a; }", []),
+        ("server", "location /a { limit_except GET { deny all; } return 200; }", []),
+        ("server", "proxy_cookie_path ~a $unknown;", []),
+        ("server", "location /a { proxy_cookie_path ~a $unknown; return 200; }", []),
         ("configuration", "access_by_lua_block { ngx.exit(403) }", [True]),
         ("configuration", "limit_except GET { deny 10.0.0.1; }", [True]),
         ("configuration", "set $proxy_upstream_name other;", [True]),
@@ -182,3 +187,12 @@ async def test_a_new_route_does_not_skip_the_filters_before_the_router(mesh) -> 
     for path in ("/old", "/new"):
         answer = await gateway.call(f"GET http://a.test{path}")
         assert (answer.status, "cannot carry out" in repr(answer)) == (403, False)
+
+
+@pytest.mark.parametrize(("source", "headers"), [("X-Client", ("x-client",)), ("proxy_protocol", ())])
+def test_only_the_named_header_has_the_address_of_the_client(source, headers):
+    snippet = f"set_real_ip_from 10.0.0.0/8; real_ip_header {source};"
+    snapshot = compiled(SETTING + config_map(ALLOWED) + ingress({"server-snippet": snippet}), GATEWAY)
+    routes = [route for table in snapshot.route_tables for host in table.virtual_hosts for route in host.routes]
+    found = [each.forwarding for route in routes for each in route.filters if isinstance(each, NginxLocation)]
+    assert {each.address_headers for each in found if each.trusted} == {headers}

@@ -128,3 +128,8 @@ def test_settings_of_routes(value: Any, *, protects: bool) -> None:
 )
 def test_scripts(side: str, code: str, *, protects: bool) -> None:
     assert script_protects(f"function envoy_on_{side}(h)\n  {code}\nend") == protects
+
+
+@pytest.mark.parametrize("value", [None, False, "NONE", "ALL"])
+def test_a_requirement_protects_only_if_it_is_set(value):
+    assert bool(protection(freeze({"require_tls": value}))) == (value == "ALL")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from types import SimpleNamespace
 
 import pytest
 
-from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes, protected_path
+from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes, protected_path, uses_patterns
 
 NGINX = "nginx.ingress.kubernetes.io"
 
@@ -73,3 +74,18 @@ def test_a_prefix_is_no_pattern(path: str, prefix: str) -> None:
     assert protected_path(path, "Prefix", patterns=False).prefix == prefix
     kinds = ("Prefix", "ImplementationSpecific")
     assert [protected_path("/a", kind, patterns=False).segments for kind in kinds] == [True, False]
+
+
+@pytest.mark.parametrize("name", ["use-regex", "rewrite-target", "path-regex", "other"])
+def test_the_annotations_that_turn_paths_into_patterns(name):
+    assert uses_patterns(SimpleNamespace(annotations={f"nginx.org/{name}": "true"})) == (name != "other")
+
+
+def test_an_exact_path_is_no_pattern():
+    assert protected_path("/a+b", "Exact", patterns=False).exact == "/a+b"
+
+
+def test_a_client_certificate_without_verification_protects_nothing():
+    name = "nginx.ingress.kubernetes.io/auth-tls-verify-client"
+    off, unverified, on = (list(annotation_scopes({name: each})) for each in ("off", "optional_no_ca", "on"))
+    assert off == unverified != on
