@@ -136,3 +136,11 @@ async def test_new_roots_keep_a_certificate_that_arrives_before_them(control, ag
     renewed = []
     await agent._enrolment.refresh_bundle(SimpleNamespace(request=request), "new")
     assert agent.identity.current.serial == renewed[0].serial
+
+
+async def test_a_certificate_from_the_future_is_refused(control, network, clock):
+    start = clock()
+    clock.skew = 2 * 86400
+    early = make_agent(network, lambda: start, trust_bundle=control.authority.bundle.pem).agent
+    with pytest.raises(MeshdError, match="not valid at this time"):
+        await early._enrolment.join(fake_channel(control))

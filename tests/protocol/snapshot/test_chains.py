@@ -6,6 +6,7 @@ import pytest
 
 from meshd.protocol.snapshot.chains import (
     ConnectionProperties,
+    is_any_address,
     needs_inspection,
     other_owner,
     select_chain,
@@ -201,3 +202,7 @@ def test_a_host_of_another_tls_server_has_another_owner() -> None:
     assert needs_inspection(Listener("a", 80, Direction.GATEWAY, (secure,)), 80)
     assert terminates_tls(Listener("a", 80, Direction.GATEWAY, (), default_chain=secure), 80)
     assert other_owner(listener, FilterChain("c", tls=DownstreamTls()), "") is None
+
+
+def test_both_families_have_an_address_for_all():
+    assert [is_any_address(each) for each in ("0.0.0.0", "::", "::1")] == [True, True, False]

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.nginx.snippets import Level, read_snippet
+from meshd.config.model.nginx.support import UNKNOWN
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
@@ -196,3 +199,16 @@ def test_only_the_named_header_has_the_address_of_the_client(source, headers):
     routes = [route for table in snapshot.route_tables for host in table.virtual_hosts for route in host.routes]
     found = [each.forwarding for route in routes for each in route.filters if isinstance(each, NginxLocation)]
     assert {each.address_headers for each in found if each.trusted} == {headers}
+
+
+@pytest.mark.parametrize("level", [Level.HTTP, Level.SERVER, Level.LOCATION])
+def test_an_unreadable_snippet_above_a_location_closes_whole_hosts(level):
+    scopes = []
+    read_snippet(
+        SimpleNamespace(peek=lambda _: "{", report_unsupported=lambda *each: scopes.append(each[-1])), "a", level
+    )
+    assert [each.name for each in scopes] == ["PATHS" if level is Level.LOCATION else "HOSTS"]
+
+
+def test_zero_disables_an_unsupported_setting():
+    assert [UNKNOWN.is_enabled(each) for each in "01"] == [False, True]
