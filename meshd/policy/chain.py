@@ -26,7 +26,7 @@ from meshd.policy.faults import make_abort, make_delay
 from meshd.policy.grpc_web import GrpcWebCalls
 from meshd.policy.headers.edits import HeaderEdits
 from meshd.policy.limits.filter import RateLimiter
-from meshd.policy.scopes import ScopedConnectionFilter, scoped_filter
+from meshd.policy.scopes import ScopedConnectionFilter, merge_checks, scoped_filter
 from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
@@ -255,7 +255,8 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
         ConfigError: a specification is invalid.
     """
     ordered = registrations_in_order(specifications)
-    return tuple(built for registration, each in ordered for built in registration.build(registration, each, context))
+    filters = (built for registration, each in ordered for built in registration.build(registration, each, context))
+    return tuple(merge_checks(filters)) if ordered else ()
 
 
 def build_connection_filters(

@@ -5,7 +5,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
 from typing import Any
+
+import attrs
 
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.authz.attributes import Subject
@@ -19,6 +23,7 @@ from meshd.request.exchange import (
     Exchange,
     Filter,
     HeadFilter,
+    NamedFilter,
     Next,
     Reply,
     Response,
@@ -31,13 +36,13 @@ class _Scope:
     def __init__(self, specification: Scoped, item: Any) -> None:
         self._resources = specification.resources
         self._rule = compile_scope(specification.rule, "", 0)
-        self._selects = self._rule.test
-        self._item = item
+        self.selects = self._rule.test
+        self.item = item
 
     def explain(self, traffic: Exchange | ConnectionInfo, record: Recorder) -> Any:
         subject: Subject = ConnectionSubject(traffic) if isinstance(traffic, ConnectionInfo) else traffic
-        if self._selects(subject):
-            return self._item.explain(traffic, record)
+        if self.selects(subject):
+            return self.item.explain(traffic, record)
         reason = f"not in its scope: {self._rule.explain_mismatch(subject)}"
         for resource in self._resources:
             record(Step("filter", -1, matched=False, because=reason, resource=resource, name=resource))
@@ -49,25 +54,21 @@ class _EnteredScopes(set[_Scope]):
 
 
 class _ScopedHeadFilter(_Scope):
-    @property
-    def decides_only(self) -> bool:
-        return getattr(self._item, "decides_only", False)
-
     def request(self, exchange: Exchange) -> Reply | None:
-        if not self._selects(exchange):
+        if not self.selects(exchange):
             return None
         exchange.set_state(_EnteredScopes((self, *(exchange.get_state(_EnteredScopes) or ()))))
-        reply: Reply | None = self._item.request(exchange)
+        reply: Reply | None = self.item.request(exchange)
         return reply
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         if self in (exchange.get_state(_EnteredScopes) or ()):
-            self._item.response(exchange, response)
+            self.item.response(exchange, response)
 
 
 class _ScopedAsyncFilter(_Scope):
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        response: Response | Reply = await (self._item(exchange, next) if self._selects(exchange) else next(exchange))
+        response: Response | Reply = await (self.item(exchange, next) if self.selects(exchange) else next(exchange))
         return response
 
 
@@ -75,9 +76,37 @@ class ScopedConnectionFilter(_Scope):
     """Limits a ``WaitingConnectionFilter`` to a scope."""
 
     async def __call__(self, connection: ConnectionInfo, send_subrequest: SendSubrequest) -> Denial | None:
-        return await self._item(connection, send_subrequest) if self._selects(ConnectionSubject(connection)) else None
+        return await self.item(connection, send_subrequest) if self.selects(ConnectionSubject(connection)) else None
 
 
 def scoped_filter(specification: Scoped, item: HeadFilter | Filter) -> HeadFilter | Filter:
     """Limit a filter to a scope."""
     return _ScopedAsyncFilter(specification, item) if is_async_filter(item) else _ScopedHeadFilter(specification, item)
+
+
+class _ScopedChecks:
+    """Runs the method ``check`` of several filters in one loop."""
+
+    def __init__(self, scopes: Sequence[Any]) -> None:
+        self._scopes: Sequence[_Scope] = scopes
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        for scope in self._scopes:
+            reply: Reply | None = await scope.item.check(exchange) if scope.selects(exchange) else None
+            if reply is not None:
+                return reply
+        return await next(exchange)
+
+
+def merge_checks(filters: Iterable[NamedFilter]) -> Iterator[NamedFilter]:
+    """Join neighbouring passwords or lists. As nested calls, those of some hundred sites would overflow the stack."""
+    for name, group in groupby(filters, _check_name):
+        first, *others = group
+        if name and others:
+            yield attrs.evolve(first, item=_ScopedChecks([each.item for each in (first, *others)]))
+        else:
+            yield from (first, *others)
+
+
+def _check_name(named: NamedFilter) -> str:
+    return named.name if isinstance(named.item, _Scope) and hasattr(named.item.item, "check") else ""

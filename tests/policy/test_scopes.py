@@ -172,3 +172,13 @@ async def test_an_older_proxy_denies_only_the_scope(nursery, autojump_clock, kin
     assert [await proxy.status(each) for each in ("/", "//API")] == [200, 403]
     assert not await proxy.forwards(b"GET /api HTTP/1.0\r\n\r\n")
     assert await proxy.forwards()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "spec", "status"), [("Password", USERS, 503), ("AccessList", f"{KEYS}, file: a.txt", 403)]
+)
+async def test_the_protections_of_many_sites(nursery, autojump_clock, kind, spec, status):
+    text = "".join(resource(kind, f"{spec}, {to(f'hosts: [h{each}.test]')}", f"a{each}") for each in range(500))
+    proxy = await start_proxy(nursery, text)
+    assert [await proxy.status(host=each) for each in ("a.test", "h99.test")] == [200, status]

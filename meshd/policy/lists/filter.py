@@ -272,6 +272,10 @@ class AccessCheck:
         """Refuse the request with 403."""
         return _reply(self._lists.decide(exchange))
 
+    async def check(self, exchange: Exchange) -> Reply | None:
+        """The same, for ``merge_checks``."""
+        return self.request(exchange)
+
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         pass
 
@@ -293,6 +297,11 @@ class WaitingAccessCheck:
         await self._lists.wait_loaded()
         reply = _reply(self._lists.decide(exchange))
         return reply if reply is not None else await next(exchange)
+
+    async def check(self, exchange: Exchange) -> Reply | None:
+        """Only the decision, for ``merge_checks``."""
+        await self._lists.wait_loaded()
+        return _reply(self._lists.decide(exchange))
 
 
 class ConnectionAccessCheck:

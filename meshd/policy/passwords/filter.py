@@ -52,10 +52,11 @@ class PasswordFilter:
             self._file = keep_list(resource, file, 0.0, ListReader("htpasswd", _read_file), context)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        reply = await self._check(exchange)
+        reply = await self.check(exchange)
         return await next(exchange) if reply is None else reply
 
-    async def _check(self, exchange: Exchange) -> Reply | None:
+    async def check(self, exchange: Exchange) -> Reply | None:
+        """None if the request may pass."""
         verifier = self._verifier
         if self._file is None:
             hashes = verifier.hashes_of_secret()

@@ -229,6 +229,9 @@ CASES = {
         _own("Quota", _AT_GATEWAY + ", amount: ${v}000, per: day, by: ['request.headers[x-key]']", _SYSTEM), _ALL_HOSTS
     ),
     "access-list": Case(_own("AccessList", _AT_GATEWAY + ", action: DENY, entries: [10.$v.$ip]", _SYSTEM), _ALL_HOSTS),
+    "password": Case(
+        _own("Password", _AT_GATEWAY + ", secret: s$n, to: [{operation: {paths: [/p$n/v$v]}}]", _SYSTEM), _ALL_HOSTS
+    ),
     "header-policy": Case(
         _own(
             "HeaderPolicy",
