@@ -157,6 +157,18 @@ def run_wave(name: str, gateway: Gateway, timeout: float) -> tuple[float, float]
     return during, after
 
 
+def count_lost_streams(gateway: Gateway) -> int:
+    """Start the usual long requests of the other host, which need a tenth of the limit. Returns how many fail."""
+    polls, count = select.poll(), min(MAX_CLIENTS // 2, gateway.limit // 10 // 22_000)
+    with ExitStack() as clients:
+        for number in range(count):
+            client = send(gateway.port, WAVES["requests"].replace(b"a.test", b"b.test"), number)
+            polls.register(clients.enter_context(client), select.POLLIN)
+            if number % 20 == 0 and wait_served(gateway, b"b.test", MAX_RECOVERY_TIME) == math.inf:
+                return count - number
+        return len(polls.poll(1000))
+
+
 def make_cgroup(limit: int) -> Path:
     """With cgroup version 1 it is below that of this process. Version 2 allows that only for an empty cgroup."""
     own = re.search(r"^\d+:memory:/(.*)", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
@@ -207,8 +219,12 @@ def main() -> None:
     arguments = parser.parse_args()
     with open_gateway(arguments.mib * MIB) as gateway:
         print(f"at the start: {resident_kib(gateway.pid) / 1024:.0f} MiB")
-        waits = (run_wave(name, gateway, 2 * MAX_RECOVERY_TIME) for name in arguments.waves.split(","))
+        waits = [run_wave(name, gateway, 2 * MAX_RECOVERY_TIME) for name in arguments.waves.split(",")]
         is_good = all(max(each) <= MAX_RECOVERY_TIME for each in waits)
+        time.sleep(MAX_RECOVERY_TIME)
+        lost = count_lost_streams(gateway)
+        is_good &= not lost
+        print(f"afterwards the other host loses {lost} long requests; OOM kills: {gateway.count_oom_kills()}")
         for peak in (*gateway.cgroup.glob("memory.max_usage_in_bytes"), *gateway.cgroup.glob("memory.peak")):
             print(f"peak of the cgroup: {int(peak.read_text()) // MIB} MiB")
         if not is_good:

@@ -7,7 +7,7 @@ import math
 import pytest
 import yaml
 
-from benchmarks.memory import WAVES, make_cgroup, open_gateway, run_wave
+from benchmarks.memory import WAVES, count_lost_streams, make_cgroup, open_gateway, run_wave
 from meshd.units import MIB
 from tests.support.system.paths import ROOT
 from tests.support.system.programs import PATIENCE
@@ -34,4 +34,5 @@ def test_a_gateway_survives_and_recovers(source: str) -> None:
             assert gateway.count_oom_kills() == 0, name
             assert during < math.inf, f"{name}: the other host is not served"
             assert after < math.inf, f"{name}: the overload does not end"
+        assert any(count_lost_streams(gateway) == 0 for _ in range(3)), "the budget does not return"
         assert "not enough memory" in gateway.log.read_text(), "the waves are too small"

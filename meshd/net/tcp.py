@@ -731,9 +731,11 @@ async def relay_until_end(
     while data := await source.receive():
         count_bytes(len(data))
         await sink.send(data)
-        if len(data) >= CHUNK and isinstance(source, SocketConnection) and isinstance(sink, SocketConnection):
+        # An idle connection must not hold its last piece.
+        size, data = len(data), b""
+        if size >= CHUNK and isinstance(source, SocketConnection) and isinstance(sink, SocketConnection):
             await transfer_available_data(source, sink, pipes, count_bytes)
-        if sink.holds(len(data)):
+        if sink.holds(size):
             # After a small piece, more small ones are likely.
             await receive_while(source, forward, wakes_tasks=socket_of(sink) is None)
     if source.truncated:

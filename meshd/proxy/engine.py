@@ -42,7 +42,7 @@ from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.isolation import FailedParts, without_sockets
 from meshd.proxy.limits import ConnectionLimits, Readiness
 from meshd.proxy.metrics import ProxyCounters
-from meshd.proxy.overload import Overload, PausedExchanges
+from meshd.proxy.overload import Overload
 from meshd.proxy.tls.provider import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.clusters import ClusterEndpoints, Upstreams, endpoints_of
@@ -102,21 +102,7 @@ class Engine:
         context = DownstreamContext(deps, counters, self._active, self._admission)
         self._acceptors = Acceptors(context)
         self._upstreams = Upstreams(deps)
-        self._overload = Overload(
-            deps.limits.memory,
-            deps.memory,
-            deps.timers,
-            self._admission,
-            state=self._active.overload,
-            list_work=partial(list_work, context),
-            running=deps.backlog.running,
-            max_sockets=deps.max_sockets,
-            limit_idle=self._upstreams.limit_idle,
-            set_gauge=counters.overload.set,
-            paused=PausedExchanges(
-                lambda: [each for acceptor in self.acceptors for each in acceptor.drain_signal.blocked()]
-            ),
-        )
+        self._overload = Overload(context, partial(list_work, context), self._upstreams.limit_idle)
         self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock)
         """Runs in ``run``. With another data plane, that one must run it."""
         self.checks_certificates = True

@@ -1,15 +1,7 @@
-"""Decides whose requests the proxy refuses or ends when memory or connections run out (``net/shares.py``).
+"""Measures the memory and the connections of a proxy, and carries out the decisions of ``budget.py``.
 
-Resident memory says whether the process is in danger, but not whether it is busy, because CPython keeps most of what it
-frees. So resident memory only sets a budget, and the running work (``downstream/usage.py``) is compared with it. When
-the work has gone, the proxy serves again, whatever its resident memory is.
-
-A timer checks this. A burst can be faster than any timer, so new work also causes a check each time it may have used a
+A timer checks them. A burst can be faster than any timer, so new work also causes a check each time it may have used a
 part of the free memory.
-
-Each exchange whose receiver does not read holds some hundred KiB. So that they cannot cause an overload for all other
-clients, the proxy ends those that have paused for the longest time before it reaches the limit (as Envoy's overload
-action ``reset_high_memory_stream``).
 """
 
 from __future__ import annotations
@@ -17,69 +9,40 @@ from __future__ import annotations
 import logging
 import math
 import sys
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Sized
+from collections.abc import Callable, Iterable
 from itertools import starmap
-from typing import NamedTuple
+from typing import TYPE_CHECKING
 
 import trio
 
 from meshd.errors import OVERLOAD, ConnectionLost
-from meshd.net.abc import Connection
 from meshd.net.http.handler import BlockedExchange
 from meshd.net.owners import Contained, Owner, process_problems
-from meshd.net.shares import OVERLOAD_TTL, count_evictions, largest_users
-from meshd.net.timers import Timer, Timers, next_tick
-from meshd.proxy.limits import ConnectionAcceptor, ConnectionLimits, Memory
+from meshd.net.shares import OVERLOAD_TTL
+from meshd.net.timers import Timer, next_tick
+from meshd.proxy import budget
+from meshd.proxy.budget import Decision, State, Work
+from meshd.proxy.limits import Memory
 from meshd.text import first_names
 from meshd.units import KIB, MIB
 
+if TYPE_CHECKING:
+    from meshd.proxy.downstream.context import DownstreamContext
+
 _log = logging.getLogger(__name__)
 
-
-SLOW_INTERVAL = 1.0
-FAST_INTERVAL = 0.1
-"""Seconds between two readings of the memory use."""
-LOG_INTERVAL = 10.0
-"""Minimum seconds between two log messages."""
-FAST_CHECK_THRESHOLD = 0.5
-"""Share of the limit above which the memory is read often."""
-REFUSE_THRESHOLD = 0.9
-EVICT_THRESHOLD = 0.95
-"""Shares of the limit above which the largest users get no new work, and above which they lose running work."""
-MIN_BUDGET = 0.05
-"""Share of the limit that running work may always use. The cgroup's limit is 11 % higher."""
-GROWTH_STEP = 0.01
-"""Share of the limit by which resident memory must grow to count as growing."""
-MIN_IDLE_SHARE = 0.125
-"""Share of the budget that idle connections to servers keep. Otherwise all destinations would need new handshakes."""
-CONNECTION_SIZE = 10 * KIB
-TLS_CONNECTION_SIZE = 40 * KIB
-REQUEST_SIZE = 12 * KIB
+SLOW_INTERVAL, FAST_INTERVAL, LOG_INTERVAL = 1.0, 0.1, 10.0
+CONNECTION_SIZE, TLS_CONNECTION_SIZE, REQUEST_SIZE = 10 * KIB, 40 * KIB, 12 * KIB
 """Estimates without buffered data. A request includes its connection to the server."""
+EXCHANGE_SIZE = 256 * KIB
+"""The buffered data of an exchange whose receiver does not read (measured: 200 to 550 KiB)."""
 NEW_WORK_SIZE = 32 * KIB
-"""The expected bytes of a new connection or request."""
-LATE_WORK_SIZE = 8 * KIB
-"""The bytes that a request takes only some rounds after its admission, for its connection to the server."""
 MIN_CREDIT, MAX_CREDIT = 256 * KIB, 4 * MIB
 """Bytes of new work between two checks."""
 PAUSE_FACTOR = 10
-"""After a search or a garbage collection, the next one waits this many times as long as it took."""
-RESERVE_DIVISOR = 128
-"""One in so many connections is kept free of the largest users' long requests."""
-NO_DESTINATION = "connections without a request"
-MIN_REFUSAL_TIME = 0.5
-"""Seconds after an eviction. Otherwise the proxy would spend its CPU time on starting and ending the same work."""
-MAX_LINGERING = 8
-MIN_UNASSIGNED = 32
-"""The newest of those are probably just sending their first request."""
-WATCH_PAUSED_THRESHOLD = 0.7
-END_PAUSED_THRESHOLD = 0.8
-"""Shares of the limit above which paused exchanges are searched, and above which they are ended."""
-MIN_PAUSE = 2.0
-"""Seconds without progress after which an exchange may be ended."""
-EXCHANGE_SIZE = 256 * KIB
-"""Bytes that the end of a paused exchange frees (measured: 200 to 550 KiB)."""
+"""After a count or a garbage collection, the next one waits this many times as long as it took."""
+WATCH_PAUSED_THRESHOLD, END_PAUSED_THRESHOLD = 0.7, 0.8
+"""Resident shares of the limit above which paused exchanges are searched, and above which they are ended."""
 
 
 def spare_memory(limit: int, memory: Memory) -> int:
@@ -89,60 +52,20 @@ def spare_memory(limit: int, memory: Memory) -> int:
 
 def is_memory_full(limit: int, memory: Memory) -> bool:
     """Whether running work is in danger."""
-    return limit > 0 and memory.used() > EVICT_THRESHOLD * limit
-
-
-def work_budget(resident: int, limit: int) -> float:
-    """The bytes that running work may use: any amount at ``REFUSE_THRESHOLD``, falling to ``MIN_BUDGET`` at the limit."""
-    excess = min(1.0, resident / limit) - REFUSE_THRESHOLD if limit else 0.0
-    return MIN_BUDGET * limit * (1 - REFUSE_THRESHOLD) / excess if excess > 0 else math.inf
-
-
-def _is_crowded(room: int, capacity: int) -> bool:
-    return max(0, room) < 2 * (capacity // RESERVE_DIVISOR)
-
-
-class Work(NamedTuple):
-    """A request or a connection. ``size`` is an estimate, and the other numbers are the connections that it keeps busy."""
-
-    user: str
-    size: int
-    connections: int
-    server_connections: int
-    started: float
-    end: Callable[[], None]
-    acceptor: ConnectionAcceptor | None = None
-    listener: str = ""
-    """For a captured connection, this is not the listener of its acceptor."""
-
-
-Refused = frozenset[str | tuple[str, str]]
-"""Destinations, and pairs of a destination and the listener at which it is refused."""
-
-
-def _is_lasting(work: list[Work]) -> bool:
-    now = trio.current_time()
-    return 2 * sum(now - each.started >= MIN_PAUSE for each in work) > len(work)
-
-
-def _count_sockets(work: Work) -> int:
-    return 1 if work.user == NO_DESTINATION else work.connections + work.server_connections
+    return limit > 0 and memory.used() > budget.EVICT_THRESHOLD * limit
 
 
 class OverloadState:
     """What new work must know. ``Overload`` sets it."""
 
-    __slots__ = ("active", "check", "credit", "is_memory_low", "lingering", "mirrors", "on_refused", "refused")
+    __slots__ = ("active", "check", "credit", "is_memory_low", "mirrors", "on_refused", "refused")
 
     def __init__(self) -> None:
-        self.active = False
-        self.refused: Refused | None = frozenset()
-        """The destinations that get no new work; None for all."""
-        self.is_memory_low = False
-        """Whether mirrors and the retries of large uploads must leave the memory to requests."""
+        self.active = self.is_memory_low = False
+        self.refused: frozenset[tuple[str, str]] = frozenset()
+        """The destinations that get no new work, each with a listener, or with "" for all."""
         self.mirrors: set[Callable[[], int]] = set()
         """For each mirror with running copies, the function that returns their bytes."""
-        self.lingering: deque[Connection] = deque()
         self.credit = MIN_CREDIT
         self.check: Callable[[], None] = lambda: None
         self.on_refused: Callable[[str], None] = lambda _listener: None
@@ -155,100 +78,36 @@ class OverloadState:
             with Contained(Owner.JOB, "the overload check"):
                 self.check()
 
-    def limit_lingering(self, connection: Connection) -> None:
-        """An HTTP/1 connection has sent its refusal. It keeps the request in memory until its client closes it."""
-        self.lingering.append(connection)
-        if len(self.lingering) > MAX_LINGERING:
-            self.lingering.popleft().close()
-
     def refuses(self, destination: str, listener: str) -> bool:
-        return self.refused is None or destination in self.refused or (destination, listener) in self.refused
-
-
-class PausedExchanges:
-    """Ends paused exchanges when memory is nearly used up. ``list_blocked`` returns those that wait for a receiver."""
-
-    def __init__(self, list_blocked: Callable[[], list[BlockedExchange]]) -> None:
-        self._list_blocked = list_blocked
-        self._since: dict[BlockedExchange, float] = {}
-        self._next_search = -math.inf
-
-    def end_oldest(self, used: int, limit: int) -> int:
-        """End as many as the memory requires, and return their number."""
-        now = trio.current_time()
-        if used < WATCH_PAUSED_THRESHOLD * limit:
-            self._since.clear()
-            return 0
-        if now < self._next_search:
-            return 0
-        self._next_search = now + SLOW_INTERVAL
-        since = self._since = {exchange: self._since.get(exchange, now) for exchange in self._list_blocked()}
-        paused = sorted((exchange for exchange in since if now - since[exchange] >= MIN_PAUSE), key=since.__getitem__)
-        del paused[max(0, math.ceil((used - END_PAUSED_THRESHOLD * limit) / EXCHANGE_SIZE)) :]
-        for exchange in paused:
-            del since[exchange]
-            exchange.abort(ConnectionLost("the receiver does not read, and the proxy has not enough memory"))
-        return len(paused)
+        return (destination, "") in self.refused or (destination, listener) in self.refused
 
 
 class Overload:
-    """Monitors the memory and the connections of an engine, which creates it and calls ``start`` for its first connection.
-
-    Args:
-        limit: Bytes; with 0 the memory is not monitored.
-        memory: The source of the numbers.
-        timers: Runs the checks.
-        connections: Counts the downstream connections.
-        state: Gets the results.
-        paused: Frees memory before requests are refused.
-        list_work: Returns the running work, for each user in the order of eviction.
-        running: The running requests and TCP connections.
-        max_sockets: The file descriptors for connections to clients and servers.
-        limit_idle: Closes idle connections to servers above a number, or above a number of bytes.
-        set_gauge: Gets 1 while work is refused, otherwise 0.
-    """
+    """Monitors an engine. ``limit_idle`` closes idle connections to servers above a number, or a number of bytes."""
 
     def __init__(
         self,
-        limit: int,
-        memory: Memory,
-        timers: Timers,
-        connections: ConnectionLimits,
-        *,
-        state: OverloadState,
-        paused: PausedExchanges,
+        context: DownstreamContext,
         list_work: Callable[[], Iterable[Work]],
-        running: Sized,
-        max_sockets: int,
         limit_idle: Callable[[int, float], None],
-        set_gauge: Callable[[int], None],
     ) -> None:
-        self._limit = limit
-        self._memory = memory
-        self._timers = timers
-        self._connections = connections
-        self._state = state
-        self._paused = paused
-        self._list_work = list_work
-        self._running = running
-        self._max_sockets = max_sockets
-        self._limit_idle = limit_idle
-        self._set_gauge = set_gauge
+        self._deps, self._connections, self._gauge = context.deps, context.admission, context.counters.overload
+        self._list_work, self._limit_idle, self._limit = list_work, limit_idle, context.deps.limits.memory
+        self._state = context.active_config.overload
+        self._state.check = self._check
         self._timer: Timer | None = None
-        self._next_report = self._next_search = self._next_shrink = self._refuse_all_until = -math.inf
-        self._full_at = self._ended_at = self._low_at = -math.inf
-        self._recent_counts = deque((0,), maxlen=4)
-        """The size of ``running`` at the last ticks."""
-        self._level = 0
-        """The resident bytes from which growth is measured."""
+        self._next_count = self._next_shrink = self._next_search = self._next_report = -math.inf
+        self._idle = self._counted_at = sys.maxsize
+        """The fewest resident bytes since the first connection, and since the work was last counted."""
         self._peak_size = 0
         """The most bytes of work since memory was last returned to the system."""
-        self._has_freed = self._has_reported = False
-        state.check = self._check
+        self._has_garbage = self._has_reported = False
+        self._paused: dict[BlockedExchange, float] = {}
 
     def start(self) -> None:
         """Monitor the memory until no connection is open and the memory is low. Idempotent."""
-        if self._limit:
+        if self._limit and self._timer is None:
+            self._read_memory()
             self._schedule(SLOW_INTERVAL)
 
     def stop(self) -> None:
@@ -261,162 +120,106 @@ class Overload:
         deadline = next_tick(interval)
         if self._timer is None or deadline < self._timer.deadline:
             self.stop()
-            self._timer = self._timers.at(deadline, self._tick)
+            self._timer = self._deps.timers.at(deadline, self._tick)
 
     def _tick(self) -> None:
         self._timer = None
-        self._recent_counts.append(len(self._running))
         self._check()
 
     def _check(self) -> None:
-        now, limit, state = trio.current_time(), self._limit, self._state
-        used, growth = self._read_memory(now) if limit else (0, 0)
-        expected = used + max(0, len(self._running) - min(self._recent_counts)) * LATE_WORK_SIZE
-        budget, rooms = work_budget(expected, limit), self._connections.rooms().values()
-        room, max_connections = min(rooms)
-        free_sockets = self._max_sockets - self._connections.open - len(self._running)
+        limit, deps = self._limit, self._deps
+        resident = self._read_memory() if limit else 0
+        self._end_paused(resident)
+        free_sockets = deps.max_sockets - self._connections.open - len(deps.backlog.running)
         # The other half is for new work until the next check.
         self._limit_idle(max(0, free_sockets // 2), math.inf)
-        is_crowded = any(starmap(_is_crowded, rooms)) or _is_crowded(free_sockets, self._max_sockets)
-        spare = (limit - used) // 16 if limit else MAX_CREDIT
-        state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, min(room, free_sockets) // 2 * NEW_WORK_SIZE))
-        if budget == math.inf and not is_crowded:
-            state.is_memory_low = False
-            self._refuse(frozenset())
-            state.lingering.clear()
-        elif growth or now >= self._next_search:
-            began, work = trio.current_time(), list(self._list_work())
-            self._limit_optional(work, budget, growth)
-            largest = self._share_memory(work, budget, used, growth)
-            refused: Refused = largest
-            if (
-                growth
-                and used >= limit
-                and not refused
-                and now > self._full_at + MIN_PAUSE
-                and sum(each.size for each in work) < growth
-            ):
-                # The running work does not explain the growth, so the largest user is unknown.
-                self._refuse_all_until = now + SLOW_INTERVAL
-            if is_crowded and not refused:
-                refused = self._share_connections(work)
-            if now < self._ended_at + MIN_REFUSAL_TIME:
-                refused = refused or state.refused or frozenset()
-            if now < self._refuse_all_until:
-                self._report("memory", largest or ("all destinations",))
-            self._refuse(None if now < self._refuse_all_until else refused)
-            self._next_search = began + min(PAUSE_FACTOR * (trio.current_time() - began), MIN_PAUSE)
-        if is_crowded or used > FAST_CHECK_THRESHOLD * limit:
+        rooms = [*self._connections.rooms().values(), (free_sockets, deps.max_sockets)]
+        is_crowded, (free, capacity) = any(starmap(budget.is_crowded, rooms)), min(rooms)
+        spare = (limit - resident) // 16 if limit else MAX_CREDIT
+        self._state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, free // 2 * NEW_WORK_SIZE))
+        if resident <= budget.REFUSE_THRESHOLD * limit and not is_crowded:
+            self._publish(State.NORMAL, frozenset())
+        elif self._has_grown(resident) or trio.current_time() >= self._next_count:
+            began, work, self._counted_at = trio.current_time(), list(self._list_work()), resident
+            memory = self._share_memory(work, resident) if limit else Decision()
+            refused = self._enforce("memory", memory)
+            self._publish(memory.state, refused | self._share_connections(work) if is_crowded else refused)
+            self._next_count = began + min(PAUSE_FACTOR * (trio.current_time() - began), budget.MIN_AGE)
+        if is_crowded or 2 * resident > limit:
             self._schedule(FAST_INTERVAL)
-        elif self._connections.open and (limit or 2 * room < max_connections or 2 * free_sockets < self._max_sockets):
+        elif self._connections.open and (limit or 2 * free < capacity):
             self._schedule(SLOW_INTERVAL)
 
-    def _read_memory(self, now: float) -> tuple[int, int]:
-        """The resident bytes without garbage, and their growth if it has reached ``GROWTH_STEP``."""
-        used, limit = self._memory.used(), self._limit
-        next_level = self._level + GROWTH_STEP * limit
-        if now >= self._next_shrink and (self._has_freed or used > max(next_level, REFUSE_THRESHOLD * limit)):
-            self._memory.shrink()
-            self._next_shrink = now + (PAUSE_FACTOR if used < limit else PAUSE_FACTOR / 2) * (trio.current_time() - now)
-            used, self._has_freed, self._peak_size = self._memory.used(), False, 0
-        if ended := self._paused.end_oldest(used, limit):
-            self._has_freed = True
-            _log.warning(
-                "not enough memory: the proxy ends requests whose receivers do not read",
-                extra={"requests": ended, "memory": used, "limit": limit},
-            )
-        growth = used - self._level if used > next_level else 0
-        self._level = used if growth else min(self._level, used)
-        return used, growth
+    def _has_grown(self, resident: int) -> bool:
+        return resident > max(self._counted_at + self._limit / 100, budget.REFUSE_THRESHOLD * self._limit)
 
-    def _limit_optional(self, work: list[Work], budget: float, growth: int) -> None:
-        """Idle connections to servers, mirrors and retries get only memory that requests do not need."""
-        now, state = trio.current_time(), self._state
-        mirrored = sum(size_of() for size_of in state.mirrors)
-        self._limit_idle(sys.maxsize, max(MIN_IDLE_SHARE * budget, budget - mirrored - sum(each.size for each in work)))
-        # The present budget may fall to its minimum while they still hold their memory.
-        size = mirrored + sum(each.size for each in work if each.user != NO_DESTINATION)
-        if growth or size > MIN_BUDGET * self._limit / 2:
-            self._low_at = now
-        state.is_memory_low = budget < math.inf and now < self._low_at + SLOW_INTERVAL
+    def _read_memory(self) -> int:
+        """The resident bytes, if possible without garbage."""
+        memory, now = self._deps.memory, trio.current_time()
+        resident = memory.used()
+        self._has_garbage |= self._has_grown(resident)
+        is_urgent = self._has_grown(resident) and resident > (1 + budget.MIN_BUDGET) * self._limit
+        if is_urgent or (self._has_garbage and now >= self._next_shrink):
+            memory.shrink()
+            self._next_shrink = now + PAUSE_FACTOR * (trio.current_time() - now)
+            resident, self._has_garbage, self._peak_size = memory.used(), False, 0
+        self._idle, self._counted_at = min(self._idle, resident), min(self._counted_at, resident)
+        return resident
 
-    def _share_memory(self, work: list[Work], budget: float, used: int, growth: int) -> frozenset[str]:
-        size, limit = sum(each.size for each in work), self._limit
+    def _end_paused(self, resident: int) -> None:
+        """End the exchanges that have paused longest, before others are refused (Envoy: ``reset_high_memory_stream``)."""
+        now, limit = trio.current_time(), self._limit
+        if resident <= WATCH_PAUSED_THRESHOLD * limit:
+            self._paused.clear()
+        elif now >= self._next_search:
+            self._next_search = now + SLOW_INTERVAL
+            blocked = (each for acceptor in self._connections.acceptors for each in acceptor.drain_signal.blocked())
+            since = self._paused = {each: self._paused.get(each, now) for each in blocked}
+            if ended := budget.longest_paused(since, now, (resident - END_PAUSED_THRESHOLD * limit) / EXCHANGE_SIZE):
+                self._has_garbage, extra = True, {"requests": len(ended), "memory": resident, "limit": limit}
+                _log.warning("not enough memory: the proxy ends requests whose receivers do not read", extra=extra)
+            for exchange in ended:
+                del since[exchange]
+                exchange.abort(ConnectionLost("the receiver does not read, and the proxy has not enough memory"))
+
+    def _share_memory(self, work: list[Work], resident: int) -> Decision:
+        max_size = budget.work_budget(self._limit, self._idle, resident)
+        size, mirrored = sum(each.size for each in work), sum(size_of() for size_of in self._state.mirrors)
         self._peak_size = max(self._peak_size, size)
-        self._has_freed |= self._peak_size - size > MIN_BUDGET * limit
-        if growth and used >= (1 + MIN_BUDGET) * limit:
-            # The estimates may be too low.
-            budget = max(budget / 2, min(budget, size - growth))
-        excess = size - budget
-        if excess <= 0:
-            return frozenset()
-        # Nobody can be refused for these connections, so their share has a limit of its own.
-        unassigned = deque(each for each in work if each.user == NO_DESTINATION)
-        surplus = sum(each.size for each in unassigned) - budget / 4
-        while surplus > 0 and len(unassigned) > MIN_UNASSIGNED:
-            oldest = unassigned.popleft()
-            oldest.end()
-            surplus, excess = surplus - oldest.size, excess - oldest.size
-        work = [*(each for each in work if each.user != NO_DESTINATION), *unassigned]
-        if excess <= 0:
-            self._report("memory", (NO_DESTINATION,))
-            return frozenset()
-        if used < limit:
-            # Twice the growth, because only a part of the freed memory suits the next allocations.
-            excess = min(excess, 2 * growth, 2 * (used - EVICT_THRESHOLD * limit))
-        self._has_freed |= excess > 0
-        return self._evict("memory", work, lambda each: each.size, excess, budget)
+        self._has_garbage |= self._peak_size - size > budget.MIN_BUDGET * self._limit / 2
+        # Without some idle connections, all destinations would need new handshakes.
+        self._limit_idle(sys.maxsize, max(max_size / 8, max_size - size - mirrored))
+        return budget.decide_memory(work, max_size, resident / self._limit, mirrored)
 
-    def _share_connections(self, work: list[Work]) -> Refused:
-        """Idle connections and short requests make room by themselves (``downstream/eviction.py``)."""
-        busy = [each for each in work if each.connections or each.server_connections]
-        refused: Refused = frozenset()
+    def _share_connections(self, work: list[Work]) -> frozenset[tuple[str, str]]:
+        now, sockets = trio.current_time(), self._deps.max_sockets
+        decision = budget.decide_connections(work, budget.count_sockets, sockets, sockets, now)
+        refused = self._enforce("file descriptors", decision)
         for acceptor, (free, capacity) in self._connections.rooms().items():
-            if not _is_crowded(free, capacity):
-                continue
-            own = [each for each in busy if acceptor in (None, each.acceptor)]
-            room = free + (acceptor or self._connections).open - sum(each.connections for each in own)
-            if _is_crowded(room, capacity) and _is_lasting(own):
-                users = self._evict(
-                    "connections", own, lambda each: each.connections, capacity // RESERVE_DIVISOR - room
+            if budget.is_crowded(free, capacity):
+                own = [each for each in work if acceptor in (None, each.acceptor)]
+                available = free + (acceptor or self._connections).open
+                decision = budget.decide_connections(own, lambda each: each.connections, available, capacity, now)
+                refused |= self._enforce(
+                    "connections", decision, {each.listener for each in own} - {""} if acceptor else {""}
                 )
-                refused |= {(each.user, each.listener) for each in own if each.user in users} if acceptor else users
-        room = self._max_sockets - self._connections.open - sum(each.server_connections for each in busy)
-        if _is_crowded(room, self._max_sockets) and _is_lasting(busy):
-            excess = self._max_sockets // RESERVE_DIVISOR - room
-            refused |= self._evict("file descriptors", work, _count_sockets, excess)
         return refused
 
-    def _evict(
-        self, pool: str, work: list[Work], size_of: Callable[[Work], int], excess: float, budget: float = 0
-    ) -> frozenset[str]:
-        """End work of the largest users until ``excess`` is free, and return these users."""
-        self._full_at = trio.current_time()
-        by_user = defaultdict[str, list[Work]](list)
-        for each in filter(size_of, work):
-            by_user[each.user].append(each)
-        sizes = {user: list(map(size_of, items)) for user, items in by_user.items()}
-        for user, count in count_evictions(sizes, excess).items():
-            self._ended_at = trio.current_time()
-            for each in by_user[user][:count]:
-                each.end()
-        largest = largest_users({user: sum(items) for user, items in sizes.items()}, budget)
-        self._report(pool, largest)
-        return largest
-
-    def _report(self, pool: str, users: Iterable[str]) -> None:
-        if trio.current_time() >= self._next_report:
+    def _enforce(self, pool: str, decision: Decision, listeners: Iterable[str] = ("",)) -> frozenset[tuple[str, str]]:
+        for work in decision.evicted:
+            work.end()
+        if decision.refused and trio.current_time() >= self._next_report:
             self._next_report, self._has_reported = trio.current_time() + LOG_INTERVAL, True
-            problem = f"not enough {pool}: the proxy refuses requests; most is used for {first_names(sorted(users), 3)}"
-            _log.warning(
-                problem, extra={"memory": self._level, "limit": self._limit, "connections": self._connections.open}
-            )
+            users = first_names(sorted(decision.refused), 3)
+            problem = f"not enough {pool}: the proxy refuses requests; most is used for {users}"
+            extra = {"memory": self._counted_at, "limit": self._limit, "connections": self._connections.open}
+            _log.warning(problem, extra=extra)
             process_problems().set(OVERLOAD, pool, problem, ttl=OVERLOAD_TTL)
+        return frozenset((user, listener) for listener in listeners for user in decision.refused)
 
-    def _refuse(self, users: Refused | None) -> None:
-        state = self._state
-        state.refused, state.active = users, users is None or bool(users)
-        self._set_gauge(int(state.active))
-        if self._has_reported and not state.active:
+    def _publish(self, memory: State, refused: frozenset[tuple[str, str]]) -> None:
+        self._state.refused, self._state.active, self._state.is_memory_low = refused, bool(refused), memory >= State.LOW
+        self._gauge.set(int(bool(refused)))
+        if self._has_reported and not refused:
             self._has_reported = False
             _log.warning("the proxy accepts requests again")

@@ -8,9 +8,10 @@ import trio
 from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
+from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
-from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
+from tests.support.mesh.engine import MIB, FakeMemory, RunningProxy
 
 PAGE = "<h1>100% sorry: ü</h1>"
 BROWSER = [(b"accept", b"text/html,application/xhtml+xml;q=0.9,*/*;q=0.8")]
@@ -118,10 +119,11 @@ async def test_invalid_heads_over_http2(nursery, autojump_clock, target, headers
 
 
 async def test_overload(nursery, autojump_clock) -> None:
-    machine = FakeMemory(used=101 * MIB)
-    snapshot = gateway(route(DirectResponse(200, "hi")), filters=(HeaderPolicies((SORRY,)),))
-    proxy = await RunningProxy.start(nursery, snapshot, limits=MEMORY_LIMITS, memory=machine.memory)
-    await proxy.get()
+    snapshot = gateway(route(forward("a")), endpoints={"a": [A]}, filters=(HeaderPolicies((SORRY,)),))
+    proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(memory=MIB), memory=FakeMemory(MIB).memory)
+    await proxy.upstream(A, behaviour=answer(delay=9))
+    for _ in range(3):
+        await proxy.connect(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
     await trio.sleep(1.01)
     got = await proxy.get(headers=BROWSER)
     assert (got.status, got.body.decode()) == (503, PAGE)

@@ -22,13 +22,19 @@ from tests.support.fakes.http2 import POST, Peer
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
 
+async def start_overloaded(nursery, snapshot):
+    """A proxy whose budget is filled by the connections that it also returns."""
+    memory = FakeMemory(94 * MIB // 100).memory
+    proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(memory=MIB), memory=memory)
+    await proxy.upstream(A, behaviour=hang)
+    held = await hold(proxy, b"/hang", 3)
+    await trio.sleep(1)
+    return proxy, held
+
+
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, http2):
-    machine = FakeMemory()
-    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
-    assert (await proxy.get(http2=http2)).status == 200
-    machine.used = 101 * MIB
-    await trio.sleep(1.01)
+    proxy, held = await start_overloaded(nursery, gateway_to(A))
     for _ in range(2):
         got = await proxy.get(http2=http2)
         assert (got.status, got.body) == (503, b"overloaded")
@@ -36,12 +42,12 @@ async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, htt
         assert got.header("retry-after") == "1"
     assert "meshd_overload_active 1" in proxy.metrics()
     assert 'meshd_overload_requests_refused_total{listener="0.0.0.0_80"} 2' in proxy.metrics()
-    assert [line["response_flags"] for line in await proxy.logs()] == ["-", "OM", "OM"]
-    held = await proxy.connect()
+    assert [line["response_flags"] for line in await proxy.logs()] == ["OM", "OM"]
+    for connection in held:
+        connection.abort(ConnectionLost("the client leaves"))
     await trio.sleep(1.2)
     assert (await proxy.get(http2=http2)).status == 200, "the memory is still resident, but no work uses it"
     assert "meshd_overload_active 0" in proxy.metrics()
-    held.close()
 
 
 def two_teams():
@@ -96,7 +102,7 @@ def kept_memory(get_proxy):
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", ["memory", "connections", "file descriptors"])
 async def test_a_hung_backend_harms_no_other_host(nursery, autojump_clock, monkeypatch, pool, target):
-    monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
+    monkeypatch.setattr("meshd.proxy.budget.RESERVE_DIVISOR", 16)
     settings = {
         "memory": kept_memory(lambda: proxy),
         "connections": {"limits": ProxyLimits(connections=64)},
@@ -138,7 +144,7 @@ async def test_a_host_within_its_share_of_the_memory_is_served(nursery, autojump
     await proxy.upstream(A, behaviour=hang)
     await hold(proxy, b"/a/hang", 16)
     await hold(proxy, b"/b/hang", 9)
-    machine.used = 10 * MIB
+    machine.used = 11 * MIB
     await trio.sleep_until(1.01)
     assert [(await proxy.get(path)).status for path in ("/a", "/b")] == [503, 200]
 
@@ -151,7 +157,7 @@ async def test_memory_and_file_descriptors_run_out_together(nursery, autojump_cl
     for _ in range(126):
         await proxy.connect(b"GET")
     await trio.sleep_until(1.95)
-    machine.used = 10 * MIB
+    machine.used = 11 * MIB
     await trio.sleep(2)
     assert (await proxy.get("/b")).status == 200
 
@@ -267,14 +273,14 @@ async def test_the_server_with_most_idle_connections_gives_up_their_memory(nurse
         await proxy.upstream(address, behaviour=answer(delay=1))
     await proxy.get("/b")
     await proxy.connect(burst(25))
-    for machine.used, kept in ((3 * MIB, [25, 1]), (4 * MIB, [0, 1])):
+    for machine.used, kept in ((3 * MIB, [25, 1]), (5 * MIB, [0, 1])):
         await trio.sleep(2)
         assert [proxy.engine.upstreams[name].usage.connections for name in "ab"] == kept
 
 
 @pytest.mark.slow
 async def test_a_full_listener_concerns_only_its_own_users(nursery, autojump_clock, monkeypatch):
-    monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
+    monkeypatch.setattr("meshd.proxy.budget.RESERVE_DIVISOR", 16)
     snapshot = attrs.evolve(two_teams(), listeners=(*gateway().listeners, *gateway(port=81).listeners))
     proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(connections_per_listener=32))
     await proxy.upstream(A, behaviour=hang)
@@ -291,7 +297,7 @@ async def test_a_full_listener_concerns_only_its_own_users(nursery, autojump_clo
 @pytest.mark.parametrize("data", [b"", b"GET", b"PRI * HT", burst(1)[:-1]], ids=["silent", "h1", "preface", "h2"])
 @pytest.mark.parametrize("limit", ["connections", "connections_per_listener"])
 async def test_unfinished_heads_cannot_keep_all_connections(nursery, autojump_clock, monkeypatch, limit, data):
-    monkeypatch.setattr("meshd.proxy.overload.RESERVE_DIVISOR", 16)
+    monkeypatch.setattr("meshd.proxy.budget.RESERVE_DIVISOR", 16)
     proxy = await RunningProxy.start(nursery, two_teams(), limits=ProxyLimits(**{limit: 32}))
     await proxy.upstream(A, behaviour=hang)
     await hold(proxy, b"/b/hang", 2)
@@ -318,38 +324,37 @@ async def test_the_newest_tcp_connections_are_reset(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(memory=MIB), memory=machine.memory)
     await proxy.upstream(A)
     oldest, *_, newest = await hold(proxy, b"", 5)
-    machine.used = MIB
+    machine.used = 2 * MIB
     with pytest.raises(ConnectionLost):
         await newest.receive()
     assert (oldest.receive_nowait(), trio.current_time()) == (None, 1)
 
 
 async def test_connections_that_were_refused_end(nursery, autojump_clock):
-    machine = FakeMemory()
-    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
-    await proxy.get()
-    machine.used = 200 * MIB
-    await trio.sleep(1.01)
+    proxy, held = await start_overloaded(nursery, gateway_to(A))
     assert (await proxy.get()).status == 503
     await trio.testing.wait_all_tasks_blocked()
-    assert proxy.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == len(held)
 
 
 async def test_opaque_connections_are_not_taken(nursery, autojump_clock):
-    machine = FakeMemory()
-    proxy = await RunningProxy.start(
-        nursery, tcp(("c", 1), endpoints={"c": [A]}), limits=MEMORY_LIMITS, memory=machine.memory
-    )
-    holder = await proxy.upstream(A)
-    first = await proxy.connect()
-    machine.used = 200 * MIB
-    await trio.sleep(1.01)
+    proxy, _ = await start_overloaded(nursery, tcp(("c", 1), endpoints={"c": [A]}))
     connection = await proxy.connect()
     with pytest.raises(MeshdError):
         await connection.receive()
     assert 'reason="overload"} 1' in proxy.metrics()
-    assert holder.requests == []
-    first.close()
+
+
+async def test_the_whole_budget_returns_although_the_memory_stays_resident(nursery, autojump_clock):
+    machine = FakeMemory(used=MIB)
+    proxy = await RunningProxy.start(nursery, two_teams(), limits=ProxyLimits(memory=2 * MIB), memory=machine.memory)
+    await proxy.upstream(A, behaviour=hang)
+    await proxy.get("/a")
+    machine.used = 2 * MIB
+    for _ in range(20):
+        await proxy.connect(b"PUT /b/hang HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n")
+    await trio.sleep(2)
+    assert (proxy.engine.upstreams["b"].usage.active, (await proxy.get("/b")).status) == (20, 200)
 
 
 async def test_garbage_is_given_back_before_anything_is_refused(nursery, autojump_clock):
@@ -362,32 +367,18 @@ async def test_garbage_is_given_back_before_anything_is_refused(nursery, autojum
     assert (await proxy.get()).status == 200
 
 
-async def test_a_limit_below_what_the_proxy_needs_by_itself_does_not_stop_it_for_ever(nursery, autojump_clock, caplog):
-    machine = FakeMemory(used=150 * MIB)
-    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
-    await trio.sleep(5)
-    assert (await proxy.get()).status == 200, "no connection was open: it is not clients that fill it"
-    await trio.sleep(1.01)
-    assert (await proxy.get()).status == 503
-    await trio.sleep(1.2)
-    assert (await proxy.get()).status == 200
-    for _ in range(20):
-        await proxy.get()
-        await trio.sleep(0.2)
-    assert len([record for record in caplog.records if "the proxy refuses requests" in record.getMessage()]) <= 2
+async def test_a_limit_below_the_idle_size_does_not_stop_the_proxy(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=FakeMemory(150 * MIB).memory)
+    for _ in range(10):
+        assert (await proxy.get()).status == 200
+        await trio.sleep(0.3)
 
 
 async def test_a_new_configuration_does_not_end_it(nursery, autojump_clock):
-    machine = FakeMemory()
-    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
-    held = await proxy.connect()
-    machine.used = 200 * MIB
-    await trio.sleep(1.01)
+    proxy, _ = await start_overloaded(nursery, gateway_to(A))
     proxy.apply(gateway_to(A, version="2"))
     assert (await proxy.get()).status == 503
-    assert proxy.engine.config is not None
     assert proxy.engine.config.snapshot.version == "2"
-    held.close()
 
 
 async def test_without_a_limit_nothing_is_looked_at(nursery, autojump_clock):

@@ -121,6 +121,8 @@ async def _pump(
                 await sink.send(data)
                 on_activity()
             receive = next_receiver(body, sink, on_activity, len(data))
+            # An idle tunnel must not hold its last piece.
+            data = b""
         await sink.send(b"", end=True)
         if unframed is not None:
             mark_complete(unframed)

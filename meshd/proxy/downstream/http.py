@@ -233,8 +233,6 @@ class HttpConnection:
                 _apply_header_policies(exchange, response)
                 strip_traceback(error)
             await _send(exchange, response)
-            if exchange.flags and exchange.detail == "overload" and exchange.request.version != "HTTP/2":
-                exchange.config.overload.limit_lingering(self.connection)
         except Exception as error:  # noqa: BLE001 - a bug ends its exchange and nothing else
             if is_expected(error):
                 cause = cast("Exception", first_error(error))
@@ -419,6 +417,8 @@ async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes)
         return
     receive: Callable[[], Awaitable[bytes]] = body.receive
     while not body.ended:
+        # An idle stream must not hold its last piece.
+        data = b""
         try:
             data = await receive()
         except ConnectionLost as error:

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from functools import partial
 
 from meshd.net.abc import Connection
-from meshd.net.tcp import CHUNK
+from meshd.proxy.budget import NO_DESTINATION, Work
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.http.replies import Overloaded
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.overload import CONNECTION_SIZE, EXCHANGE_SIZE, NO_DESTINATION, REQUEST_SIZE, TLS_CONNECTION_SIZE, Work
+from meshd.proxy.overload import CONNECTION_SIZE, EXCHANGE_SIZE, REQUEST_SIZE, TLS_CONNECTION_SIZE
 from meshd.request.exchange import ConnectionInfo
 
 
@@ -82,8 +82,6 @@ def _connection_size(info: ConnectionInfo) -> int:
 def _request_size(exchange: ProxyExchange) -> int:
     head, body = exchange.request, exchange.request_body
     kept = 0 if body.sender is None else len(body.sender.kept)
-    # The connection also keeps its first read, with the head and the beginning of the body.
-    kept += min(exchange.stream.bytes_received, CHUNK)
     return REQUEST_SIZE + 2 * (len(head.target) + sum(map(len, head.headers.lines))) + len(body.unsent) + kept
 
 

@@ -394,6 +394,8 @@ class H1ServerConnection:
                     invalid.begun = data
                     await self._refuse(invalid)
                     return False
+                # A long exchange or an idle connection must not hold this read.
+                data = b""
                 if stream is None:
                     return self._is_h2 and not drain.expired
                 if drain.expired:
@@ -635,7 +637,8 @@ class H1ServerConnection:
         return []
 
     def buffered(self) -> dict[Connection, int]:
-        return {self._transport.connection: len(self._transport.buffer)}
+        last_head = () if self._stream is None else (self._stream.request.target, *self._stream.request.headers.lines)
+        return {self._transport.connection: len(self._transport.buffer) + sum(map(len, last_head))}
 
     def idle_until(self) -> float | None:
         return self._deadlines.read_deadline if self._transport.state is IDLE and not self._is_ending else None
