@@ -158,8 +158,7 @@ class Overload:
         memory, now = self._deps.memory, trio.current_time()
         resident = memory.used()
         self._has_garbage |= self._has_grown(resident)
-        is_urgent = self._has_grown(resident) and resident > (1 + budget.MIN_BUDGET) * self._limit
-        if is_urgent or (self._has_garbage and now >= self._next_shrink):
+        if self._has_garbage and now >= self._next_shrink:
             memory.shrink()
             self._next_shrink = now + PAUSE_FACTOR * (trio.current_time() - now)
             resident, self._has_garbage, self._peak_size = memory.used(), False, 0

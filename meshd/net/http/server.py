@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 import trio
 
-from meshd.errors import MeshdError
+from meshd.errors import MeshdError, strip_traceback
 from meshd.net.abc import Connection
 from meshd.net.http.h1.server import H1ServerConnection
 from meshd.net.http.handler import (
@@ -102,8 +102,8 @@ async def serve_connection(
 
             await serve_h2(connection, service)
         await connection.aclose()
-    except (MeshdError, trio.ClosedResourceError):
+    except (MeshdError, trio.ClosedResourceError) as error:
         # The connection ended. The exchange has already reported this where necessary.
-        pass
+        strip_traceback(error)
     finally:
         connection.close()
