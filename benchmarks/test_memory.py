@@ -21,9 +21,10 @@ def chart_limit() -> int:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("source", ["manual", "chart"])
+@pytest.mark.parametrize("source", ["manual", "sockets", "chart"])
 def test_a_gateway_survives_and_recovers(source: str) -> None:
-    limit = chart_limit() if source == "chart" else 64 * MIB
+    # With 192 MiB, the kernel's memory for sockets is a large part.
+    limit = {"manual": 64 * MIB, "sockets": 192 * MIB, "chart": chart_limit()}[source]
     try:
         make_cgroup(limit).rmdir()
     except OSError as error:

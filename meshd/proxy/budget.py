@@ -25,6 +25,8 @@ RESERVE_DIVISOR = 128
 MIN_AGE = 2.0
 """Seconds after which a request counts as long, and an exchange without progress as paused."""
 NO_DESTINATION = "connections without a request"
+MIN_UNASSIGNED = 32
+"""The newest of those are probably just sending their first request."""
 
 
 class State(IntEnum):
@@ -76,8 +78,17 @@ def decide_memory(work: Sequence[Work], budget: float, resident_share: float, mi
     if size <= REFUSE_THRESHOLD * budget:
         requested = mirrored + sum(each.size for each in work if each.user != NO_DESTINATION)
         return Decision(State.LOW if requested > budget / 2 else State.NORMAL)
+    # Nobody can be refused for connections without a request, so they get only a quarter.
+    unassigned = [each for each in work if each.user == NO_DESTINATION]
+    surplus = sum(each.size for each in unassigned) - budget / 4
+    closed = _share(unassigned[:-MIN_UNASSIGNED], lambda each: each.size, surplus)
+    work = [*(each for each in work if each.user != NO_DESTINATION), *unassigned[len(closed.evicted) :]]
+    size = sum(each.size for each in work)
+    if size <= REFUSE_THRESHOLD * budget:
+        return closed
     excess = size - budget if resident_share > EVICT_THRESHOLD else 0
-    return _share(work, lambda each: each.size, excess, budget)
+    state, refused, evicted = _share(work, lambda each: each.size, excess, budget)
+    return Decision(max(state, closed.state), refused, closed.evicted + evicted)
 
 
 def longest_paused(since: Mapping[T, float], now: float, count: float) -> list[T]:

@@ -36,6 +36,8 @@ CONNECTION_SIZE, TLS_CONNECTION_SIZE, REQUEST_SIZE = 10 * KIB, 40 * KIB, 12 * KI
 """Estimates without buffered data. A request includes its connection to the server."""
 EXCHANGE_SIZE = 256 * KIB
 """The buffered data of an exchange whose receiver does not read (measured: 200 to 550 KiB)."""
+SOCKET_SIZE = 4 * KIB
+"""Memory of the kernel, which a cgroup also counts."""
 NEW_WORK_SIZE = 32 * KIB
 MIN_CREDIT, MAX_CREDIT = 256 * KIB, 4 * MIB
 """Bytes of new work between two checks."""
@@ -130,18 +132,21 @@ class Overload:
         limit, deps = self._limit, self._deps
         resident = self._read_memory() if limit else 0
         self._end_paused(resident)
-        free_sockets = deps.max_sockets - self._connections.open - len(deps.backlog.running)
+        sockets = self._connections.open + len(deps.backlog.running)
+        # The cgroup has a tenth more than the limit, which is enough for some sockets.
+        kernel = max(0, sockets * SOCKET_SIZE - limit // 10) if limit else 0
+        free_sockets = deps.max_sockets - sockets
         # The other half is for new work until the next check.
         self._limit_idle(max(0, free_sockets // 2), math.inf)
         rooms = [*self._connections.rooms().values(), (free_sockets, deps.max_sockets)]
         is_crowded, (free, capacity) = any(starmap(budget.is_crowded, rooms)), min(rooms)
-        spare = (limit - resident) // 16 if limit else MAX_CREDIT
+        spare = (limit - resident - kernel) // 16 if limit else MAX_CREDIT
         self._state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, free // 2 * NEW_WORK_SIZE))
-        if resident <= budget.REFUSE_THRESHOLD * limit and not is_crowded:
+        if resident + kernel <= budget.REFUSE_THRESHOLD * limit and not is_crowded:
             self._publish(State.NORMAL, frozenset())
         elif self._has_grown(resident) or trio.current_time() >= self._next_count:
             began, work, self._counted_at = trio.current_time(), list(self._list_work()), resident
-            memory = self._share_memory(work, resident) if limit else Decision()
+            memory = self._share_memory(work, resident, kernel) if limit else Decision()
             refused = self._enforce("memory", memory)
             self._publish(memory.state, refused | self._share_connections(work) if is_crowded else refused)
             self._next_count = began + min(PAUSE_FACTOR * (trio.current_time() - began), budget.MIN_AGE)
@@ -151,13 +156,13 @@ class Overload:
             self._schedule(SLOW_INTERVAL)
 
     def _has_grown(self, resident: int) -> bool:
-        return resident > max(self._counted_at + self._limit / 100, budget.REFUSE_THRESHOLD * self._limit)
+        return resident > self._counted_at + self._limit / 100
 
     def _read_memory(self) -> int:
         """The resident bytes, if possible without garbage."""
         memory, now = self._deps.memory, trio.current_time()
         resident = memory.used()
-        self._has_garbage |= self._has_grown(resident)
+        self._has_garbage |= self._has_grown(resident) and resident > budget.REFUSE_THRESHOLD * self._limit
         if self._has_garbage and now >= self._next_shrink:
             memory.shrink()
             self._next_shrink = now + PAUSE_FACTOR * (trio.current_time() - now)
@@ -181,14 +186,14 @@ class Overload:
                 del since[exchange]
                 exchange.abort(ConnectionLost("the receiver does not read, and the proxy has not enough memory"))
 
-    def _share_memory(self, work: list[Work], resident: int) -> Decision:
-        max_size = budget.work_budget(self._limit, self._idle, resident)
+    def _share_memory(self, work: list[Work], resident: int, kernel: int) -> Decision:
+        max_size = budget.work_budget(self._limit, self._idle + kernel, resident + kernel)
         size, mirrored = sum(each.size for each in work), sum(size_of() for size_of in self._state.mirrors)
         self._peak_size = max(self._peak_size, size)
         self._has_garbage |= self._peak_size - size > budget.MIN_BUDGET * self._limit / 2
         # Without some idle connections, all destinations would need new handshakes.
         self._limit_idle(sys.maxsize, max(max_size / 8, max_size - size - mirrored))
-        return budget.decide_memory(work, max_size, resident / self._limit, mirrored)
+        return budget.decide_memory(work, max_size, (resident + kernel) / self._limit, mirrored)
 
     def _share_connections(self, work: list[Work]) -> frozenset[tuple[str, str]]:
         now, sockets = trio.current_time(), self._deps.max_sockets

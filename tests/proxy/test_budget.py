@@ -41,6 +41,10 @@ def test_memory(users, resident, expected):
     assert summary(decide_memory(work_of(users), 100, resident)) == expected
 
 
+def test_connections_without_a_request_make_room_before_a_host_is_refused():
+    assert summary(decide_memory(work_of("a" * 120 + "-" * 70), 2000, 0.91)) == (State.EVICTING, "-", "-" * 20)
+
+
 @pytest.mark.parametrize(
     ("count", "age", "expected"),
     [

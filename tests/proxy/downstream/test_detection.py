@@ -125,7 +125,7 @@ async def test_low_memory_does_not_end_a_tunnel_as_an_idle_connection(nursery, a
         await (await sidecars.connect(SERVER)).send(USUAL[:-2])
     machine.used = 21 * MIB
     await trio.sleep(2)
-    assert sidecars.proxies[1].engine.open_connections() < 100
+    assert sidecars.proxies[1].engine.open_connections() < 50
     assert await sidecars.send(b"more", tunnel) == b"more"
 
 
