@@ -47,7 +47,7 @@ from meshd.errors import ConnectionLost, MeshdError, describe_os_error
 from meshd.net.abc import Connection, ReceiveInterrupted, TlsInfo
 from meshd.net.address import Address
 from meshd.net.keepalive import TCP_KEEPIDLE, has_timed_out, shorten_keepalive, time_until_probe
-from meshd.net.linger import call_when_delivered, wait_delivered
+from meshd.net.linger import MIN_POLL_INTERVAL, call_when_delivered, wait_delivered
 from meshd.net.linux import is_unacknowledged, original_destination, unacknowledged_size
 from meshd.net.owners import call_soon
 from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
@@ -740,6 +740,20 @@ async def relay_until_end(
             await receive_while(source, forward, wakes_tasks=socket_of(sink) is None)
     if source.truncated:
         raise ConnectionLost(f"{source.peer} ended the connection without a TLS close_notify, so data may be missing")
+
+
+LAST_DATA_TIMEOUT: Final = 5.0
+"""Seconds for forwarding the last data of a lost peer. Its receiver may not read before its own send has failed."""
+
+
+async def wait_last_data(source: Connection, sink: Connection, is_forwarded: Callable[[], bool]) -> None:
+    """After a failed send to ``sink``, let the other direction forward what it has sent, which often has the reason."""
+    receiver, lost = socket_of(source), socket_of(sink)
+    if lost is None or not lost.peer_closed():
+        return
+    with trio.move_on_after(LAST_DATA_TIMEOUT):
+        while not (lost.is_closed or is_forwarded() or (receiver is not None and receiver.peer_closed())):  # noqa: ASYNC110 - the kernel has no event for this
+            await trio.sleep(MIN_POLL_INTERVAL)
 
 
 async def transfer_available_data(source: Source, sink: Sink, pipes: Pipes, count_bytes: Callable[[int], None]) -> None:

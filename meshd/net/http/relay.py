@@ -33,6 +33,7 @@ from meshd.net.tcp import (
     mark_incomplete,
     socket_of,
     transfer_available_data,
+    wait_last_data,
 )
 
 
@@ -127,6 +128,8 @@ async def _pump(
         if unframed is not None:
             mark_complete(unframed)
     except ConnectionLost as error:
+        if is_sending and unframed is not None and isinstance(source, (H1ServerStream, H1ClientStream)):
+            await wait_last_data(source.connection, unframed, lambda: sink.body.ended)
         if is_sending != is_upload:
             raise
         # Both connections raise the same errors, so only this function knows that the server has failed.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import socket
-from contextlib import closing
+import tracemalloc
+from contextlib import asynccontextmanager, closing
 
 import pytest
 import trio
+import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.linger import wait_delivered
@@ -40,6 +42,21 @@ async def test_the_kernel_resets_the_streams_of_a_killed_proxy(nursery, monkeypa
         return opened[-1]
 
     monkeypatch.setattr(SocketNetwork, "connect", record)
+    async with open_stream(nursery, kind) as (proxy, client, server):
+        if not is_killed:
+            await server.send_eof()
+            assert await client.receive() == b""
+        # The kernel does the same with the descriptors of a process that has ended.
+        for each in (client_side(proxy), *(each for each in opened if each is not client)):
+            each.close()
+        for each in [client] * is_killed + [server] * (kind != "http/1.0"):
+            with pytest.raises(ConnectionLost):
+                await each.receive()
+        assert client.peer_closed() == is_killed
+
+
+@asynccontextmanager
+async def open_stream(nursery, kind):
     mesh, (request, response) = LoopbackMesh(nursery, await open_sockets(nursery)), STREAMS[kind]
     with closing(mesh.network.listen(LOOPBACK)) as listener:
         address = listener.address
@@ -51,16 +68,37 @@ async def test_the_kernel_resets_the_streams_of_a_killed_proxy(nursery, monkeypa
             await server.send(response + b"~")
             while not (await client.receive()).endswith(b"~"):
                 pass
-            if not is_killed:
-                await server.send_eof()
-                assert await client.receive() == b""
-            # The kernel does the same with the descriptors of a process that has ended.
-            for each in (client_side(proxy), *(each for each in opened if each is not client)):
-                each.close()
-            for each in [client] * is_killed + [server] * (kind != "http/1.0"):
-                with pytest.raises(ConnectionLost):
-                    await each.receive()
-            assert client.peer_closed() == is_killed
+            yield proxy, client, server
+
+
+@needs_linux
+@pytest.mark.parametrize("refuses", ["server", "client"])
+@pytest.mark.parametrize("kind", ["websocket"])
+async def test_the_last_data_arrives_after_a_failed_send(nursery, kind, refuses):
+    reason = bytes(30_000)
+    # Both directions become ready at once, and Trio chooses their order.
+    for _ in range(6):
+        async with open_stream(nursery, kind) as (_, client, server):
+            sender, refuser = (client, server) if refuses == "server" else (server, client)
+            sender._sock.send(bytes(30_000))
+            refuser._sock.send(reason)
+            refuser.abort(ConnectionLost("too big"))
+            assert await receive_exactly(sender, len(reason)) == reason
+            with pytest.raises(ConnectionLost):
+                await sender.receive()
+
+
+@pytest.mark.parametrize("kind", STREAMS)
+async def test_an_idle_stream_holds_no_old_message(nursery, kind):
+    async with open_stream(nursery, kind) as (_, client, server):
+        tracemalloc.start()
+        try:
+            await server.send(bytes(30_000))
+            await receive_exactly(client, 30_000)
+            await trio.testing.wait_all_tasks_blocked()
+            assert max(each.size for each in tracemalloc.take_snapshot().traces) < 30_000
+        finally:
+            tracemalloc.stop()
 
 
 async def test_tls_without_close_notify_becomes_a_reset(nursery):
