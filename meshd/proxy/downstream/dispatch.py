@@ -1,4 +1,4 @@
-"""Selects the filter chain of a new connection, serves the connection on it, and drains removed chains.
+"""Selects the filter chain of a new connection.
 
 An outbound connection has an original destination; the listener for this address serves it (``select_listener``,
 which ``meshd explain`` calls too), and all policies and logs use this address. The original destination of an inbound
@@ -8,21 +8,11 @@ that accepted it.
 Steps: read the first bytes if they matter (``inspector.py``) -> filter chain -> TLS with the current certificates ->
 connection filters. Connections that fail one of these steps are refused here. If a client is silent, its server may
 speak first: see ``greetings.py``.
-
-A chain is identified by its name and its kind (its TLS settings, and TCP or HTTP), because several chains of a port
-share a name. For example, when mutual TLS becomes mandatory, the plaintext chain disappears, and its connections must
-end.
-
-When a removed chain drains, an HTTP connection may send one more request, as in Envoy; the response announces the end
-of the connection. So no connection closes while a request is on its way. At the end of the drain time, idle HTTP
-connections are closed and TCP connections are reset. A request whose head is still incomplete is not served.
 """
 
 from __future__ import annotations
 
-import logging
 import math
-from collections.abc import Callable
 from functools import partial
 from typing import Final, cast
 
@@ -32,11 +22,6 @@ import trio
 from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolError, TlsFault
 from meshd.net.abc import Connection, RedirectedConnection
 from meshd.net.address import Address
-from meshd.net.http.handler import IDLE_GRACE, Drain
-from meshd.net.http.headers import RequestHead, ResponseHead
-from meshd.net.http.limits import HttpLimits
-from meshd.net.http.server import serve_connection
-from meshd.net.owners import report_bug
 from meshd.net.sniffing import (
     HTTP11,
     OPAQUE,
@@ -44,25 +29,20 @@ from meshd.net.sniffing import (
     SniffResult,
 )
 from meshd.net.tcp import SocketConnection
-from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
 from meshd.protocol.snapshot.chains import ConnectionProperties, request_filters, select_chain
-from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     HTTP1_OFFER,
-    PASSTHROUGH,
-    PASSTHROUGH_CHAIN,
-    UNREAD_HTTP_OFFER,
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
 )
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
-from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
-from meshd.proxy.downstream.http import HttpConnection
+from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.inspector import (
     ListenerConnection,
     call_path,
@@ -75,10 +55,8 @@ from meshd.proxy.downstream.inspector import (
 )
 from meshd.proxy.downstream.speakers import Speaker
 from meshd.proxy.downstream.tcp import TcpConnection
-from meshd.proxy.http.replies import from_error, render
 from meshd.proxy.tls.provider import has_no_common_alpn
 from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
-from meshd.proxy.upstream.views import forget_client
 from meshd.request.exchange import (
     ConnectionFilter,
     ConnectionInfo,
@@ -87,9 +65,6 @@ from meshd.request.exchange import (
     is_async_filter,
     namespace_of,
 )
-
-_log = logging.getLogger(__name__)
-
 
 _CAPTURING_LISTENERS: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
@@ -145,8 +120,6 @@ def _destination(connection: Connection) -> Address:
         return Address(from_virtual_ipv6(found.host), found.port)
     return found or connection.local
 
-
-# Selects the filter chain for a new connection.
 
 LOOP_REASON: Final = "the proxy captures its own connections: run it as the user in `meshd capture install --proxy-uid`"
 
@@ -266,13 +239,13 @@ async def _enter_chain(
     if found is None:
         if not closed_without_data(connection):
             # Loaded here because most proxies refuse no connection.
-            from meshd.proxy.downstream.reasons import STRICT_REASON, no_chain_reason
+            from meshd.proxy.downstream.reasons import no_chain_reason
 
             properties = _connection_properties(matched, connection.local.host, sniffed)
-            reason = no_chain_reason(matched.listener.listener, properties)
-            if STRICT_REASON in reason:
+            refusal = no_chain_reason(matched.listener.listener, properties)
+            if refusal.is_strict_mtls:
                 context.refused_callers.add(connection.peer.host, matched.port)
-            context.refuse(connection, name, "no_filter_chain", reason)
+            context.refuse(connection, name, "no_filter_chain", refusal.text)
         return None
     chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
@@ -459,12 +432,12 @@ async def _handshake(
         reason, fault = f"the TLS handshake did not finish within {timeout:g} s", None
     finally:
         timer.cancel()
-    from meshd.proxy.downstream.reasons import STRICT_REASON, handshake_reason
+    from meshd.proxy.downstream.reasons import handshake_reason
 
-    reason = handshake_reason(reason, fault, chain.chain, port)
-    if STRICT_REASON in reason:
+    refusal = handshake_reason(reason, fault, chain.chain, port)
+    if refusal.is_strict_mtls:
         context.refused_callers.add(connection.peer.host, port)
-    context.refuse(connection, accepted.listener, "tls_handshake", reason)
+    context.refuse(connection, accepted.listener, "tls_handshake", refusal.text)
     return None
 
 
@@ -494,301 +467,3 @@ def _connection_info(
         chain=chain.chain.kind,
         handshake=tls,
     )
-
-
-class FilterChainConnections:
-    """The state that the connections of one chain share. Created by the acceptor for the first one.
-
-    Args:
-        listener: The name of the listener.
-        chain: The filter chain.
-        captured: The connections were captured, and this listener is not the one of the acceptor.
-    """
-
-    def __init__(self, listener: str, chain: FilterChain, *, captured: bool = False) -> None:
-        self.listener = listener
-        self.chain = chain
-        self.captured = captured
-        self.drain = Drain()
-        """The drain of its HTTP connections."""
-        self.tcp_scopes: set[trio.CancelScope] = set()
-        self.deadline = math.inf
-        """When its TCP connections end."""
-        self.config: CompiledSnapshot | None = None
-        """The last configuration that has this chain, if there was a change since the first connection."""
-        self.on_change: set[Callable[[], None]] = set()
-        """Called with each new configuration."""
-        self._limits: tuple[HttpManager, HttpLimits] | None = None
-
-    def limits(self, settings: HttpManager, limits: HttpLimits) -> HttpLimits:
-        """The limits of the process, combined with the present settings of this chain."""
-        if self._limits is None or self._limits[0] is not settings:
-            self._limits = (settings, _combine_limits(settings, limits))
-        return self._limits[1]
-
-    def last_config(self) -> CompiledSnapshot | None:
-        return self.config
-
-    def is_configured(self, listener: CompiledListener | None) -> bool:
-        """Whether a configuration still has this chain."""
-        if listener is None or listener.listener.name != self.listener:
-            return False
-        present = listener.chains.get(self.chain.kind)
-        return present is not None and present.chain.tls == self.chain.tls
-
-    def outlives_listener(self, config: CompiledSnapshot) -> bool:
-        """Whether this chain of a port has connections to unknown hosts, which a configuration still allows.
-
-        The chain goes with the last service of its port, and these connections have nothing to do with that service.
-        """
-        outbound = config.listeners.get(VIRTUAL_OUTBOUND)
-        fallback = outbound.listener.default_chain if outbound is not None else None
-        if not (self.captured and self.listener.startswith("0.0.0.0_")) or fallback is None or fallback.tcp is None:
-            return False
-        if self.chain.http is not None:
-            return fallback.tcp.clusters == ((PASSTHROUGH, 1),)
-        return self.chain.name == PASSTHROUGH_CHAIN and self.chain.tcp == fallback.tcp
-
-    def end_by(self, timers: Timers, deadline: float) -> None:
-        """End the connections by ``deadline`` (trio's clock). Running HTTP exchanges may finish."""
-        timers.at(deadline - IDLE_GRACE, self.drain.begin)
-        timers.at(deadline + IDLE_GRACE, self.drain.expire)
-        self.deadline = deadline
-        for scope in self.tcp_scopes:
-            scope.deadline = min(scope.deadline, deadline)
-
-
-class ActiveFilterChains:
-    """The chains of one acceptor that have had connections."""
-
-    def __init__(self, drain: Drain) -> None:
-        """``drain``: the drain of the acceptor. When it begins, all chains drain."""
-        self._drain = drain
-        # The chains are also kept by the identity of the snapshot's chain, because the hash of TLS settings is slow. An
-        # entry there contains this chain, so that no other object gets its identity.
-        self._chains: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
-        self._by_identity: dict[tuple[str, int], tuple[FilterChain, FilterChainConnections]] = {}
-        self._outliving: list[FilterChainConnections] = []
-
-    def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
-        """The shared state for a new connection of this chain."""
-        captured_listener = listener if captured else ""
-        entry = self._by_identity.get((captured_listener, id(chain)))
-        if entry is not None:
-            return entry[1]
-        key = (captured_listener, chain.kind, chain.tls)
-        connections = self._chains.get(key)
-        if connections is None:
-            connections = self._chains[key] = FilterChainConnections(listener, chain, captured=captured)
-            connections.drain.follow(self._drain)
-        self._by_identity[captured_listener, id(chain)] = (chain, connections)
-        return connections
-
-    def captured(self) -> list[tuple[str, FilterChain]]:
-        """The chains that have captured connections now, each with the name of its listener."""
-        used = (each for each in self._chains.values() if each.tcp_scopes or each.drain.connections)
-        return [(each.listener, each.chain) for each in used if each.captured]
-
-    def adopt(self, config: CompiledSnapshot, listener_name: str, timers: Timers, deadline: float) -> None:
-        """Apply a new configuration: end the connections of chains that it no longer has.
-
-        Args:
-            config: The new configuration.
-            listener_name: The name of the acceptor's listener.
-            timers: Runs functions later.
-            deadline: The end of the drain on trio's clock.
-        """
-        self._by_identity.clear()
-        removed, self._outliving = self._outliving, []
-        for key, connections in list(self._chains.items()):
-            for callback in connections.on_change:
-                callback()
-            listener = config.listeners.get(connections.listener if connections.captured else listener_name)
-            if connections.is_configured(listener):
-                connections.config = config
-            else:
-                removed.append(self._chains.pop(key))
-        for connections in removed:
-            if (connections.tcp_scopes or connections.drain.connections) and connections.outlives_listener(config):
-                # Further requests would get old routes, so an HTTP connection ends after its running ones.
-                timers.at(deadline - IDLE_GRACE, connections.drain.begin)
-                self._outliving.append(connections)
-            else:
-                self._drain.forget(connections.drain)
-                connections.end_by(timers, deadline)
-
-
-# Serves a connection on its filter chain, as HTTP or TCP, until it ends or must end.
-
-
-async def serve_opaque(connection: TcpConnection, chain_connections: FilterChainConnections) -> None:
-    """Forward bytes until the connection ends, or its filter chain no longer exists."""
-    with trio.CancelScope(deadline=chain_connections.deadline) as scope:
-        chain_connections.tcp_scopes.add(scope)
-        connection.scope = scope
-        try:
-            await connection.run()
-        finally:
-            chain_connections.tcp_scopes.discard(scope)
-
-
-async def _continue_as_tcp(
-    context: DownstreamContext,
-    http: HttpConnection,
-    chain_connections: FilterChainConnections,
-    data: bytes,
-    request: RequestHead | None,
-) -> bool:
-    """See ``Takeover``, and ``detection.py`` for the conditions. The connection ends when they no longer hold."""
-    # Loaded here because most clients send usual requests.
-    from meshd.proxy.downstream.detection import find_tcp_chain
-    from meshd.proxy.downstream.refusals import read_request_line
-
-    active, info = context.active_config, http.info
-    config, authority = active.current, (request or read_request_line(data)).authority
-    chain = find_tcp_chain(config, info, authority)
-    if chain is None or chain_connections.drain.expired or not context.deps.http_limits.underscores:
-        return False
-    info = attrs.evolve(info, chain=chain.chain.kind)
-    # With HTTP, a client that is denied gets a response.
-    if await find_denial(chain, info, config) is not None:
-        return False
-    scope = trio.CancelScope()
-
-    def check() -> None:
-        if find_tcp_chain(active.current, http.info, authority) is None:
-            scope.cancel()
-
-    if active.current is not config:
-        check()
-    tcp = TcpConnection(info, http.connection, config, chain)
-    if active.overload.refuses(tcp.destination(), info.listener):
-        return False
-    http.connection.unread(data)
-    tcp.alpn = UNREAD_HTTP_OFFER
-    chain_connections.on_change.add(check)
-    context.admitted[http.connection] = AdmittedConnection(http.connection, info, chain.chain.filters, tcp)
-    try:
-        with scope:
-            await serve_opaque(tcp, chain_connections)
-    finally:
-        context.admitted.pop(http.connection, None)
-        chain_connections.on_change.discard(check)
-    return True
-
-
-async def serve_http(
-    context: DownstreamContext,
-    http: HttpConnection,
-    settings: HttpManager,
-    listener: str,
-    chain_connections: FilterChainConnections,
-) -> None:
-    """Serve requests. At the end of the chain, or at its maximum age, the connection ends after the current one."""
-    info, counters, deps = http.info, context.counters, context.deps
-    untrusted = info.direction is Direction.GATEWAY
-
-    def protocol_error(connection: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
-        counters.invalid_requests.labels(info.listener).inc()
-        deps.log_limit.log(
-            _log,
-            logging.INFO,
-            "broken request",
-            kind={"listener": info.listener},
-            extra={"peer": str(connection.peer), "reason": str(error)},
-        )
-        reply = from_error(error)
-        head, body = render(reply, grpc=False, untrusted=untrusted)
-        # Loaded here because most clients send valid requests.
-        from meshd.proxy.downstream.refusals import record_request
-
-        pages = http.error_pages
-        if pages is not None:
-            body = pages.for_invalid_head(error.begun, info.server_name, head) or body
-        record_request(info, context.active_config.current, error, reply, head)
-        return head, body
-
-    is_detected = bool(chain_connections.chain.match.application_protocols) and not (
-        untrusted or settings.route_by_port
-    )
-    chain_age = None if settings.limits is None else settings.limits.connection_age
-    age = deps.limits.connection_age if chain_age is None else chain_age
-    maximum_age = _MaximumAge(context, listener, chain_connections.drain, age) if age else None
-    try:
-        await serve_connection(
-            http.connection,
-            http.handle,
-            timers=deps.timers,
-            limits=chain_connections.limits(settings, deps.http_limits),
-            accept_http_10=True,
-            upgrades=bool(settings.upgrades),
-            any_upgrade=True,
-            takeover=partial(_continue_as_tcp, context, http, chain_connections) if is_detected else None,
-            window_budget=deps.window_budget,
-            drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
-            idle_grace=IDLE_GRACE,
-            is_proxy=http.is_proxy,
-            header_watch=http.header_watch,
-            on_protocol_error=protocol_error,
-            on_bug=report_bug,
-        )
-    finally:
-        if maximum_age is not None:
-            maximum_age.cancel()
-        _close_proxy_protocol_connections(context.active_config.current, info)
-        if context.active_config.logins.by_connection:
-            context.active_config.logins.disconnect(info)
-
-
-class _MaximumAge:
-    """The drain of one connection: it begins with the drain of its chain, or at the maximum age."""
-
-    def __init__(self, context: DownstreamContext, listener: str, chain: Drain, age: float) -> None:
-        deps = context.deps
-        self.drain = Drain()
-        self.drain.follow(chain)
-        self._chain = chain
-        self._counter = context.counters.aged.labels(listener)
-        # A random part spreads the reconnects of connections that were opened at the same time.
-        self._timer = deps.timers.after(age * (0.9 + 0.2 * deps.rng.random()), self._reached)
-
-    def _reached(self) -> None:
-        self._counter.inc()
-        self.drain.begin()
-
-    def cancel(self) -> None:
-        """The connection has ended."""
-        self._timer.cancel()
-        self._chain.forget(self.drain)
-
-
-def _close_proxy_protocol_connections(config: CompiledSnapshot, info: ConnectionInfo) -> None:
-    """The client has disconnected: close the upstream connections that were opened in its name."""
-    if config.sends_proxy_protocol:
-        for upstream in config.upstreams.values():
-            if upstream.cluster.proxy_protocol:
-                forget_client(upstream, info)
-
-
-def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:
-    combined = attrs.evolve(
-        limits,
-        idle_timeout=min(http.idle_timeout or math.inf, limits.idle_timeout or math.inf),
-        header_timeout=http.request_headers_timeout or limits.header_timeout,
-        # In Istio, 0 means "off". The limit of the process then still ends inactive streams.
-        stream_idle_timeout=http.stream_idle_timeout or limits.stream_idle_timeout,
-    )
-    configured = {} if http.limits is None else attrs.asdict(http.limits)
-    overrides = {name: value for name, value in configured.items() if value is not None}
-    overrides.pop("connection_age", None)
-    if "max_head" in overrides:
-        # Envoy limits only the whole head.
-        overrides["max_uri"] = overrides["max_head"]
-    for name in ("idle_timeout", "header_timeout"):
-        if overrides.get(name) == 0:
-            overrides[name] = math.inf
-    if http.request_timeout:
-        overrides["header_timeout"] = min(
-            overrides.get("header_timeout", combined.header_timeout), http.request_timeout
-        )
-    return attrs.evolve(combined, **overrides)

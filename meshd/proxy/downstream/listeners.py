@@ -35,16 +35,11 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Binding
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
-from meshd.proxy.downstream.dispatch import (
-    ActiveFilterChains,
-    NewConnection,
-    choose_chain,
-    read_proxy_protocol,
-    serve_http,
-    serve_opaque,
-)
+from meshd.proxy.downstream.dispatch import NewConnection, choose_chain, read_proxy_protocol
+from meshd.proxy.downstream.draining import ActiveFilterChains
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.review import REMOVED_REASON, ConnectionReview, review_connection
+from meshd.proxy.downstream.serving import serve_http, serve_opaque
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import OVERLOAD_REASON
 from meshd.proxy.overload import NEW_WORK_SIZE

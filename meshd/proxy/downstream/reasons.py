@@ -31,11 +31,18 @@ _HINTS: Final = {
     TlsFault.CLOSED: "probably it does not trust the certificate of this proxy",
     TlsFault.ALPN: "use a client that supports one of them",
 }
-STRICT_REASON: Final = "mutual TLS is STRICT"
-"""A part of the reason for each client without a certificate at such a port."""
 
 
-def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> str:
+@attrs.frozen
+class RefusalReason:
+    """Why a connection was refused, and how to change that."""
+
+    text: str
+    is_strict_mtls: bool = False
+    """The client has no certificate, and the port requires mutual TLS of the mesh."""
+
+
+def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> RefusalReason:
     """Why no filter chain accepts a connection, and how to change that."""
     port = properties.destination_port
     chains = [each for each in listener.chains if each.match.destination_port == port] or [
@@ -45,18 +52,22 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> str
     strict = next((each.strict for each in chains if each.strict), "")
     if plaintext and all(each.tls is not None or each.match.transport_protocol == TLS for each in chains):
         if listener.direction is Direction.INBOUND:
-            return f"the client sent plain text, but {_strict_mtls_hint(port, strict)}"
-        return f"the client sent plain text, but port {port} accepts only TLS: use https://"
+            return _strict_mtls_reason("plain text", port, strict)
+        return RefusalReason(f"the client sent plain text, but port {port} accepts only TLS: use https://")
     if listener.direction is Direction.INBOUND:
-        return (
+        return RefusalReason(
             f"the client sent TLS that is not that of the mesh, but port {port} accepts only plain text and mutual TLS of"
             " the mesh: send plain text, or call the service through a sidecar"
         )
     if plaintext:
-        return f"port {port} has no server for plain text: use https://, or add a server with the protocol HTTP"
+        return RefusalReason(
+            f"port {port} has no server for plain text: use https://, or add a server with the protocol HTTP"
+        )
     if not any(_accepts_tls(each) for each in chains):
-        return f"the client sent TLS, but port {port} accepts only plain text: use http://, or add `tls` to the server"
-    return _wrong_name_reason(listener, chains, properties)
+        return RefusalReason(
+            f"the client sent TLS, but port {port} accepts only plain text: use http://, or add `tls` to the server"
+        )
+    return RefusalReason(_wrong_name_reason(listener, chains, properties))
 
 
 def _accepts_tls(chain: FilterChain) -> bool:
@@ -82,13 +93,14 @@ def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties
     )
 
 
-def _strict_mtls_hint(port: int, strict: str) -> str:
-    """The end of a sentence about a port whose mutual TLS is mandatory."""
-    reason = f", set by {strict}" if strict else ""
-    return f"{STRICT_REASON} for port {port}{reason}: call the service through a sidecar, or set the mode PERMISSIVE"
+def _strict_mtls_reason(sent: str, port: int, policy: str) -> RefusalReason:
+    origin = f", set by {policy}" if policy else ""
+    hint = "call the service through a sidecar, or set the mode PERMISSIVE"
+    text = f"the client sent {sent}, but mutual TLS is STRICT for port {port}{origin}: {hint}"
+    return RefusalReason(text, is_strict_mtls=True)
 
 
-def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, port: int) -> str:
+def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, port: int) -> RefusalReason:
     """Why a TLS handshake with a client failed, and how to change that.
 
     Args:
@@ -101,19 +113,19 @@ def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, por
     assert tls is not None
     if fault is TlsFault.PLAIN_TEXT:
         if tls.of_the_mesh:
-            return f"the client sent plain text, but {_strict_mtls_hint(port, chain.strict)}"
-        return f"the client sent plain text, but port {port} accepts only TLS: use https://"
+            return _strict_mtls_reason("plain text", port, chain.strict)
+        return RefusalReason(f"the client sent plain text, but port {port} accepts only TLS: use https://")
     if fault is TlsFault.NO_CERTIFICATE:
         if tls.of_the_mesh:
-            return f"the client sent TLS without a certificate, but {_strict_mtls_hint(port, chain.strict)}"
-        return (
+            return _strict_mtls_reason("TLS without a certificate", port, chain.strict)
+        return RefusalReason(
             f"the client sent no certificate, but port {port} requires one (tls.mode MUTUAL of the Gateway): configure a"
             " client certificate"
         )
     message = error.replace("the peer's", "the client's").replace("the peer", "the client")
     if fault is None:
-        return message
-    return f"{message}: {_issuer_hint(tls) if fault is TlsFault.UNKNOWN_ISSUER else _HINTS[fault]}"
+        return RefusalReason(message)
+    return RefusalReason(f"{message}: {_issuer_hint(tls) if fault is TlsFault.UNKNOWN_ISSUER else _HINTS[fault]}")
 
 
 def _issuer_hint(tls: DownstreamTls) -> str:

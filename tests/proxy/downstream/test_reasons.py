@@ -80,8 +80,9 @@ def test_no_filter_chain(text: str, properties: ConnectionProperties, parts: tup
     found = listener(text, "gateway", f"0.0.0.0_{properties.destination_port}") if text is GATEWAY else listener(text)
     assert select_chain(found, properties) is None, "the test is about refused connections"
     reason = no_chain_reason(found, properties)
-    assert [part for part in parts if part not in reason] == [], reason
-    assert len(reason) < 300
+    assert [part for part in parts if part not in reason.text] == [], reason
+    assert reason.is_strict_mtls == any("STRICT" in part for part in parts)
+    assert len(reason.text) < 300
 
 
 MESH = FilterChain("c", tls=DownstreamTls(), strict="PeerAuthentication default/web")
@@ -127,4 +128,5 @@ NO_CERTIFICATE = openssl_error("PEER_DID_NOT_RETURN_A_CERTIFICATE")
 )
 def test_failed_handshakes(error, chain, parts):
     reason = handshake_reason(str(error), error.tls_fault, chain, 8080)
-    assert [part for part in parts if part not in reason] == [], reason
+    assert [part for part in parts if part not in reason.text] == [], reason
+    assert reason.is_strict_mtls == any("STRICT" in part for part in parts)

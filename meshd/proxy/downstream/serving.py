@@ -1,0 +1,183 @@
+"""Serves a connection on its filter chain, as HTTP or TCP, until it ends or must end."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+import attrs
+import trio
+
+from meshd.errors import ProtocolError
+from meshd.net.abc import Connection
+from meshd.net.http.handler import IDLE_GRACE, Drain
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.net.http.server import serve_connection
+from meshd.net.owners import report_bug
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import (
+    UNREAD_HTTP_OFFER,
+)
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
+from meshd.proxy.downstream.dispatch import find_denial
+from meshd.proxy.downstream.draining import FilterChainConnections
+from meshd.proxy.downstream.http import HttpConnection
+from meshd.proxy.downstream.tcp import TcpConnection
+from meshd.proxy.http.replies import from_error, render
+from meshd.proxy.upstream.views import forget_client
+from meshd.request.exchange import (
+    ConnectionInfo,
+)
+
+_log = logging.getLogger(__name__)
+
+
+async def serve_opaque(connection: TcpConnection, chain_connections: FilterChainConnections) -> None:
+    """Forward bytes until the connection ends, or its filter chain no longer exists."""
+    with trio.CancelScope(deadline=chain_connections.deadline) as scope:
+        chain_connections.tcp_scopes.add(scope)
+        connection.scope = scope
+        try:
+            await connection.run()
+        finally:
+            chain_connections.tcp_scopes.discard(scope)
+
+
+async def _continue_as_tcp(
+    context: DownstreamContext,
+    http: HttpConnection,
+    chain_connections: FilterChainConnections,
+    data: bytes,
+    request: RequestHead | None,
+) -> bool:
+    """See ``Takeover``, and ``detection.py`` for the conditions. The connection ends when they no longer hold."""
+    # Loaded here because most clients send usual requests.
+    from meshd.proxy.downstream.detection import find_tcp_chain
+    from meshd.proxy.downstream.refusals import read_request_line
+
+    active, info = context.active_config, http.info
+    config, authority = active.current, (request or read_request_line(data)).authority
+    chain = find_tcp_chain(config, info, authority)
+    if chain is None or chain_connections.drain.expired or not context.deps.http_limits.underscores:
+        return False
+    info = attrs.evolve(info, chain=chain.chain.kind)
+    # With HTTP, a client that is denied gets a response.
+    if await find_denial(chain, info, config) is not None:
+        return False
+    scope = trio.CancelScope()
+
+    def check() -> None:
+        if find_tcp_chain(active.current, http.info, authority) is None:
+            scope.cancel()
+
+    if active.current is not config:
+        check()
+    tcp = TcpConnection(info, http.connection, config, chain)
+    if active.overload.refuses(tcp.destination(), info.listener):
+        return False
+    http.connection.unread(data)
+    tcp.alpn = UNREAD_HTTP_OFFER
+    chain_connections.on_change.add(check)
+    context.admitted[http.connection] = AdmittedConnection(http.connection, info, chain.chain.filters, tcp)
+    try:
+        with scope:
+            await serve_opaque(tcp, chain_connections)
+    finally:
+        context.admitted.pop(http.connection, None)
+        chain_connections.on_change.discard(check)
+    return True
+
+
+async def serve_http(
+    context: DownstreamContext,
+    http: HttpConnection,
+    settings: HttpManager,
+    listener: str,
+    chain_connections: FilterChainConnections,
+) -> None:
+    """Serve requests. At the end of the chain, or at its maximum age, the connection ends after the current one."""
+    info, counters, deps = http.info, context.counters, context.deps
+    untrusted = info.direction is Direction.GATEWAY
+
+    def protocol_error(connection: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
+        counters.invalid_requests.labels(info.listener).inc()
+        deps.log_limit.log(
+            _log,
+            logging.INFO,
+            "broken request",
+            kind={"listener": info.listener},
+            extra={"peer": str(connection.peer), "reason": str(error)},
+        )
+        reply = from_error(error)
+        head, body = render(reply, grpc=False, untrusted=untrusted)
+        # Loaded here because most clients send valid requests.
+        from meshd.proxy.downstream.refusals import record_request
+
+        pages = http.error_pages
+        if pages is not None:
+            body = pages.for_invalid_head(error.begun, info.server_name, head) or body
+        record_request(info, context.active_config.current, error, reply, head)
+        return head, body
+
+    is_detected = bool(chain_connections.chain.match.application_protocols) and not (
+        untrusted or settings.route_by_port
+    )
+    chain_age = None if settings.limits is None else settings.limits.connection_age
+    age = deps.limits.connection_age if chain_age is None else chain_age
+    maximum_age = _MaximumAge(context, listener, chain_connections.drain, age) if age else None
+    try:
+        await serve_connection(
+            http.connection,
+            http.handle,
+            timers=deps.timers,
+            limits=chain_connections.limits(settings, deps.http_limits),
+            accept_http_10=True,
+            upgrades=bool(settings.upgrades),
+            any_upgrade=True,
+            takeover=partial(_continue_as_tcp, context, http, chain_connections) if is_detected else None,
+            window_budget=deps.window_budget,
+            drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
+            idle_grace=IDLE_GRACE,
+            is_proxy=http.is_proxy,
+            header_watch=http.header_watch,
+            on_protocol_error=protocol_error,
+            on_bug=report_bug,
+        )
+    finally:
+        if maximum_age is not None:
+            maximum_age.cancel()
+        _close_proxy_protocol_connections(context.active_config.current, info)
+        if context.active_config.logins.by_connection:
+            context.active_config.logins.disconnect(info)
+
+
+class _MaximumAge:
+    """The drain of one connection: it begins with the drain of its chain, or at the maximum age."""
+
+    def __init__(self, context: DownstreamContext, listener: str, chain: Drain, age: float) -> None:
+        deps = context.deps
+        self.drain = Drain()
+        self.drain.follow(chain)
+        self._chain = chain
+        self._counter = context.counters.aged.labels(listener)
+        # A random part spreads the reconnects of connections that were opened at the same time.
+        self._timer = deps.timers.after(age * (0.9 + 0.2 * deps.rng.random()), self._reached)
+
+    def _reached(self) -> None:
+        self._counter.inc()
+        self.drain.begin()
+
+    def cancel(self) -> None:
+        """The connection has ended."""
+        self._timer.cancel()
+        self._chain.forget(self.drain)
+
+
+def _close_proxy_protocol_connections(config: CompiledSnapshot, info: ConnectionInfo) -> None:
+    """The client has disconnected: close the upstream connections that were opened in its name."""
+    if config.sends_proxy_protocol:
+        for upstream in config.upstreams.values():
+            if upstream.cluster.proxy_protocol:
+                forget_client(upstream, info)
