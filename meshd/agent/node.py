@@ -11,7 +11,7 @@ needs no new proof. The workloads' keys are only in memory, unless the operator 
     ├ poll       waits for changes of the identities on this machine
     └ keys       certificates for all of them, renewed after half of their lifetimes
 
-The loops share a nursery: an unexpected exception in one is a bug and ends all.
+After a bug, a loop restarts with backoff, and the others continue (``net/owners.py``).
 
 The control plane exchanges the machine's proof for a join token (``control/ca/attestation.py``), with
 which the agent gets its certificate.

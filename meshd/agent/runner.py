@@ -12,7 +12,7 @@ traffic: each loop catches the expected errors, logs them, waits and tries again
     ├ poll       waits for a new configuration, then applies it
     └ address    waits for a new IP address of the machine, then starts ``register`` and ``poll`` again
 
-The loops share a nursery: an unexpected exception in one is a bug and ends all.
+After a bug, a loop restarts with backoff, and the others continue (``net/owners.py``).
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A new mesh is published with one assignment. All waiting polls then compare the new version for their own scope, and
 continue to wait if it is equal. Equal configurations have equal versions, even if other resources have changed. Each
 scope is compiled at most once for each mesh, at the first request. ``run`` does this in a thread, so that the control
-plane responds meanwhile.
+plane responds meanwhile. Only frozen values cross between that thread and the event loop.
 
 If a mesh cannot be compiled for a scope, or the proxy's release could not run it safely, the scope keeps its previous
 configuration. Its ``Deviation`` contains the reason.
@@ -118,6 +118,19 @@ class _Entry:
     """Set if a bug has ended the last compilation."""
 
 
+@attrs.frozen
+class _Job:
+    """What the compiler's thread knows of an entry."""
+
+    generation: int
+    """That of the last result; 0 if it must be compiled again."""
+    previous: PublishedConfig | None
+
+    @classmethod
+    def of(cls, entry: _Entry) -> _Job:
+        return cls(entry.generation if entry.retry_at is None else 0, next(reversed(entry.versions), None))
+
+
 _NO_ENTRY: Final = _Entry()
 _Result = tuple[int, PublishedConfig | Exception]
 """A generation, and the result of its compilation."""
@@ -172,8 +185,8 @@ class Publisher(Generic[M, S]):
                     self._has_work = trio.Event()
                     await self._has_work.wait()
                 scopes = [*islice(self._wanted, MAX_BATCH_SCOPES)]
-                entries = {each: self._entries[each] for each in scopes if each in self._entries}
-                results = await work(partial(self._compile_batch, entries))
+                jobs = tuple((each, _Job.of(self._entries[each])) for each in scopes if each in self._entries)
+                results = await work(partial(self._compile_batch, jobs))
                 for scope in scopes:
                     self._wanted.pop(scope).set()
                     if scope in results and scope in self._entries:
@@ -242,7 +255,7 @@ class Publisher(Generic[M, S]):
             return None
         if (at_once or not self._is_running) and self._compiler_lock.acquire(blocking=not self._is_running):
             try:
-                self._store(entry, *self._compile_scope(scope, entry))
+                self._store(entry, *self._compile_scope(scope, _Job.of(entry)))
             finally:
                 self._compiler_lock.release()
             return None
@@ -375,12 +388,11 @@ class Publisher(Generic[M, S]):
             self._deviation_changed.set()
             self._deviation_changed = trio.Event()
 
-    def _compile_batch(self, entries: Mapping[S, _Entry]) -> dict[S, _Result]:
+    def _compile_batch(self, jobs: tuple[tuple[S, _Job], ...]) -> dict[S, _Result]:
         with self._compiler_lock:
-            due = (each for each in entries.items() if each[1].generation != self.generation or each[1].retry_at)
-            return {scope: self._compile_scope(scope, entry) for scope, entry in due}
+            return {scope: self._compile_scope(scope, job) for scope, job in jobs if job.generation != self.generation}
 
-    def _compile_scope(self, scope: S, entry: _Entry) -> _Result:
+    def _compile_scope(self, scope: S, job: _Job) -> _Result:
         """This changes no state of the publisher, so it can run in a thread."""
         # ``publish`` sets them in the opposite order, so the mesh is never older than the generation.
         generation, mesh = self.generation, self.mesh
@@ -388,7 +400,7 @@ class Publisher(Generic[M, S]):
         try:
             proxy_half, shared = self._compile(mesh, scope)
             joined = self._write(proxy_half, shared, scope)
-            previous = next(reversed(entry.versions), None)
+            previous = job.previous
             if previous is not None and previous.version == joined.version:
                 return generation, attrs.evolve(previous, joined=joined)
             return generation, PublishedConfig.of(proxy_half, shared, joined)
@@ -396,7 +408,8 @@ class Publisher(Generic[M, S]):
             return generation, error
 
     def _store(self, entry: _Entry, generation: int, result: PublishedConfig | Exception) -> None:
-        if generation < entry.generation:
+        # The event loop may have compiled the scope while the thread waited for the compiler.
+        if generation < entry.generation or (generation == entry.generation and entry.retry_at is None):
             return
         self._compiled += 1
         entry.generation, entry.retry_at = generation, None

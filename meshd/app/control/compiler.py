@@ -56,8 +56,8 @@ class ContainedCompiler:
         self.documents: Documents = ()
         """Those of the published mesh."""
         self._quarantine = Quarantine(report_resource_bug, self._reset)
-        self._affected: set[tuple[str, str]] = set()
-        """The namespaces and kinds of the proxies for which the whole mesh has failed."""
+        self._affected: frozenset[tuple[str, str]] = frozenset()
+        """The namespaces and kinds of the proxies for which the whole mesh has failed. The event loop reads them."""
         self._last: _Compiled | None = None
         self._reset()
 
@@ -75,7 +75,7 @@ class ContainedCompiler:
         quarantine.follow(self.documents)
         before = quarantine.findings
         if self._affected and not before:
-            self._affected, self._partial = set(), _PartialCompiler()
+            self._affected, self._partial = frozenset(), _PartialCompiler()
         attempt = partial(self._attempt, mesh, scope)
         self._last = quarantine.run(attempt, lambda some: _PartialCompiler().compile(mesh, scope, some), scope)
         for finding in quarantine.findings[len(before) :]:
@@ -89,7 +89,7 @@ class ContainedCompiler:
                 return _compile(self._whole, mesh, scope)
             except Exception as error:
                 if is_failure(error):
-                    self._affected.add(group)
+                    self._affected |= {group}
                 if not (is_failure(error) and quarantine.findings):
                     raise
         return self._partial.compile(mesh, scope, quarantine.documents)

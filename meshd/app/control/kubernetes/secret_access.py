@@ -9,7 +9,7 @@ Source: ``Authorize`` in Istio's ``pilot/pkg/credentials/kube``.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -62,6 +62,8 @@ class SecretAccess:
     readers: frozenset[str]
     compile_halves: Callable[[Mesh, ProxyAttributes], Halves]
     _reviews: dict[Account, _Review] = attrs.field(factory=dict, init=False)
+    _allowed: Mapping[Account, bool] = attrs.field(factory=dict, init=False)
+    """The results of the reviews. The compiler's thread reads only this, so it is replaced and never changed."""
     _new: list[Account] = attrs.field(factory=list, init=False)
     _added: trio.Event = attrs.field(factory=trio.Event, init=False)
     _token: trio.lowlevel.TrioToken | None = attrs.field(default=None, init=False)
@@ -69,8 +71,7 @@ class SecretAccess:
     def of(self, mesh: Mesh, scope: ProxyAttributes) -> KeyAccess:
         """The present access of the identity in a proxy's certificate."""
         account = scope.namespace, scope.service_account
-        review = self._reviews.get(account)
-        if "/".join(account) in self.readers or (review is not None and review.allowed):
+        if "/".join(account) in self.readers or self._allowed.get(account):
             return KeyAccess.ALL
         return KeyAccess.GATEWAY_API if account in mesh.gateway_accounts else KeyAccess.NONE
 
@@ -81,11 +82,14 @@ class SecretAccess:
 
     def _restrict(self, half: SnapshotHalf, mesh: Mesh, scope: ProxyAttributes) -> SnapshotHalf:
         names = {name for name, version in half.secrets.items() if version and self._needs_role(mesh, scope, name)}
-        if not names or (review := self._review_of(scope)).allowed is None:
+        if not names:
             return half
-        if not review.is_logged:
-            review.is_logged = True
-            logger.warning("%s", _missing_role(scope.namespace, scope.service_account), extra={"needs": min(names)})
+        if self._token is None:
+            self._note_need(scope, min(names))
+        else:
+            self._token.run_sync_soon(self._note_need, scope, min(names))
+        if self._allowed.get((scope.namespace, scope.service_account)) is not False:
+            return half
         refs = (attrs.evolve(ref, version="") if ref.name in names else ref for ref in half.snapshot.secrets)
         return half.evolve(secrets=tuple(refs))
 
@@ -97,16 +101,17 @@ class SecretAccess:
 
     def _review_of(self, scope: ProxyAttributes) -> _Review:
         account = scope.namespace, scope.service_account
-        # The thread of the compiler calls this, too.
-        review = self._reviews.setdefault(account, new := _Review())
-        if review is new:
+        if account not in self._reviews:
+            self._reviews[account] = _Review()
             self._new.append(account)
-            if self._token is not None:
-                self._token.run_sync_soon(self._wake)
-        return review
+            self._added.set()
+        return self._reviews[account]
 
-    def _wake(self) -> None:
-        self._added.set()
+    def _note_need(self, scope: ProxyAttributes, name: str) -> None:
+        review = self._review_of(scope)
+        if review.allowed is False and not review.is_logged:
+            review.is_logged = True
+            logger.warning("%s", _missing_role(scope.namespace, scope.service_account), extra={"needs": name})
 
     async def require(
         self, publisher: Publisher[Any, ProxyAttributes], scope: ProxyAttributes, names: Sequence[str]
@@ -142,6 +147,7 @@ class SecretAccess:
             was_denied = review.allowed is False
             try:
                 review.allowed, review.problem = await self.review(*account), ""
+                self._allowed = {**self._allowed, account: review.allowed}
             except Refusal as error:
                 if not review.problem:
                     logger.warning("the access of %s to Secrets cannot be reviewed: %s", "/".join(account), error)
@@ -154,5 +160,6 @@ class SecretAccess:
             if all((node.scope.namespace, node.scope.service_account) != account for node in nodes.local_and_remote):
                 break
         del self._reviews[account]
+        self._allowed = {each: allowed for each, allowed in self._allowed.items() if each != account}
         # A cached configuration would start no new review when its proxy returns.
         publisher.publish(publisher.mesh)

@@ -1,6 +1,6 @@
 """The services that a proxy's own workload belongs to, and the ports at which it serves them. Pure.
 
-The search uses an index and caches its results, because each change repeats it for every proxy.
+The search uses an index, because each change repeats it for every proxy. Several threads read it, so it has no cache.
 
 Source: Istio's ``pilot/pkg/model/context.go`` (``SetServiceTargets``) and the registries' ``GetProxyServiceTargets``:
 by the selector of a service of the proxy's own namespace, or by an endpoint with the proxy's address.
@@ -9,20 +9,16 @@ by the selector of a service of the proxy's own namespace, or by an endpoint wit
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
 
 import attrs
 
-from meshd.caches import put_or_reset
 from meshd.config.model.discovery.localities import split_locality
 from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import Backends, app_port, selects
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
 
-MAX_CACHED_PROXIES: Final = 20_000
-"""The maximum number of proxies in the cache."""
-
+_Registry = tuple[tuple[Service, ...], Mapping[tuple[str, str], Backends]]
 _ServiceGroups = SortedMap[tuple[str, ...], tuple[Service, ...]]
 
 
@@ -45,36 +41,41 @@ class _Index:
     by_label: _ServiceGroups = attrs.field(factory=SortedMap)
     by_address: _ServiceGroups = attrs.field(factory=SortedMap)
 
+    def updated(self, before: _Registry, after: _Registry) -> _Index:
+        """The index of ``after``, if this is the one of ``before``."""
+        (old_services, old_backends), (services, backends) = before, after
+        gone, appeared = ([each for each in side if not each.alias] for side in difference(old_services, services))
+        keys = {*changed_keys(old_backends, backends), *((each.host, each.namespace) for each in (*gone, *appeared))}
+        by_key = update_groups(self.by_key, _index_by_key(gone), _index_by_key(appeared))
+        by_label = update_groups(self.by_label, _index_by_label(gone), _index_by_label(appeared))
+        removed, added = _index_by_address(self.by_key, old_backends, keys), _index_by_address(by_key, backends, keys)
+        return _Index(by_key, by_label, update_groups(self.by_address, removed, added))
 
-@attrs.define
+
+@attrs.frozen
 class ProxyServiceIndex:
-    """The search for services. It is created with a mesh, and builds its index at the first use."""
+    """The search for services. It is created with a mesh."""
 
     _services: tuple[Service, ...]
     _backends: Mapping[tuple[str, str], Backends]
-    _cached_index: _Index | None = attrs.field(default=None, init=False, eq=False, repr=False)
-    _targets: dict[ProxyAttributes, tuple[frozenset[tuple[str, str]], tuple[Target, ...]]] = attrs.field(
-        factory=dict, init=False, eq=False, repr=False
-    )
-    """The results by proxy, each with the services that were checked."""
+    _index: _Index = attrs.field(eq=False, repr=False)
+
+    @_index.default
+    def _build_index(self) -> _Index:
+        # A mesh that has only its rules so far needs none.
+        return _Index().updated(((), {}), (self._services, self._backends)) if self._backends else _Index()
 
     def targets(self, scope: ProxyAttributes) -> tuple[Target, ...]:
         """The services of a proxy's workload, the oldest first, then by host.
 
         Services of other namespaces do not count. Otherwise every namespace could take over the ports of a workload.
         """
-        cached = self._targets.get(scope)
-        if cached is None:
-            candidates = self.candidates(scope.namespace, scope.labels, scope.address)
-            targets = tuple(
-                Target(service, port, number, is_assumed)
-                for service in candidates
-                for port in service.ports
-                for number, is_assumed in sorted(self._workload_ports(scope, service, port).items())
-            )
-            checked = frozenset((each.host, each.namespace) for each in candidates)
-            cached = put_or_reset(self._targets, scope, (checked, targets), MAX_CACHED_PROXIES)
-        return cached[1]
+        return tuple(
+            Target(service, port, number, is_assumed)
+            for service in self.candidates(scope.namespace, scope.labels, scope.address)
+            for port in service.ports
+            for number, is_assumed in sorted(self._workload_ports(scope, service, port).items())
+        )
 
     def _workload_ports(self, scope: ProxyAttributes, service: Service, port: Port) -> dict[int, bool]:
         """The workload's ports for a service's port, by its selector and endpoints, each with ``is_assumed``."""
@@ -85,8 +86,7 @@ class ProxyServiceIndex:
                 ports[served] = isinstance(port.target, str) and not scope.app_ports
         if scope.address:
             for backend in dict(self._backends[service.host, service.namespace]).get(port.number, ()):
-                is_served = not scope.app_ports or backend.app_port in scope.app_ports
-                if backend.host == scope.address and is_served:
+                if backend.host == scope.address and (not scope.app_ports or backend.app_port in scope.app_ports):
                     ports[backend.app_port] = False
         return ports
 
@@ -95,7 +95,7 @@ class ProxyServiceIndex:
 
         Each appears once, the oldest first, then by host. Some may need other labels that the workload does not have.
         """
-        index = self._index()
+        index = self._index
         services = {service for pair in labels for service in index.by_label.get((namespace, *pair), ())}
         services.update(index.by_address.get((namespace, address), ()) if address else ())
         return sorted(services, key=lambda each: (each.age_key[0], each.host, each.age_key, each.export_to))
@@ -114,36 +114,8 @@ class ProxyServiceIndex:
         self, backends: Mapping[tuple[str, str], Backends], services: tuple[Service, ...] | None = None
     ) -> ProxyServiceIndex:
         """The same with other endpoints, and with other services if they are given."""
-        after = ProxyServiceIndex(self._services if services is None else services, backends)
-        if self._cached_index is None:
-            return after
-        gone, appeared = (
-            [service for service in side if not service.alias] for side in difference(self._services, after._services)
-        )
-        keys = {*changed_keys(self._backends, backends), *((each.host, each.namespace) for each in (*gone, *appeared))}
-        by_key = update_groups(self._cached_index.by_key, _index_by_key(gone), _index_by_key(appeared))
-        by_label = update_groups(
-            self._cached_index.by_label, _index_by_label(gone), labelled := _index_by_label(appeared)
-        )
-        removed = _index_by_address(self._cached_index.by_key, self._backends, keys)
-        added = _index_by_address(by_key, backends, keys)
-        after._cached_index = _Index(by_key, by_label, update_groups(self._cached_index.by_address, removed, added))
-        addresses, labels = {key for key, _ in added}, {key for key, _ in labelled}
-        after._targets = {
-            scope: cached
-            for scope, cached in self._targets.items()
-            if cached[0].isdisjoint(keys)
-            and (scope.namespace, scope.address) not in addresses
-            and not (labels and any((scope.namespace, *pair) in labels for pair in scope.labels))
-        }
-        return after
-
-    def _index(self) -> _Index:
-        if self._cached_index is None:
-            empty = ProxyServiceIndex((), {})
-            empty._cached_index = _Index()
-            self._cached_index = empty.moved(self._backends, self._services)._index()
-        return self._cached_index
+        after = self._services if services is None else services, backends
+        return ProxyServiceIndex(*after, self._index.updated((self._services, self._backends), after))
 
 
 def _index_by_key(services: Iterable[Service]) -> list[tuple[tuple[str, ...], Service]]:
