@@ -98,7 +98,7 @@ Readiness checks and metrics still work.
 
 | pool | counted by | rule |
 |---|---|---|
-| memory, including requests that wait for an authorizer | destination | From 90 % of `memory`, running work has a budget, which falls to 5 % at the limit. Above the budget, the largest users are refused, and from 95 % they lose their newest requests, and an HTTP/2 connection starts at most 32 at once. Connections without a request get a quarter of it. Idle connections to servers get what is left, at least an eighth. Service is back when the work has gone, even if resident memory stays high. |
+| memory, including requests that wait for an authorizer | destination | Running work has one budget: 95 % of `memory` minus the size of the idle proxy, and at least 5 %. From 90 % of `memory` in use, the largest users are refused when the budget is nine tenths full. From 95 %, they lose their newest requests above the budget, and an HTTP/2 connection starts at most 32 at once. Between 100 % and 105 %, the budget falls to its minimum. The kernel's 4 KiB for each socket count as far as they exceed a tenth of `memory`. Connections without a request get a quarter of a full budget. Idle connections to servers get what is left, at least an eighth. Service is back when the work has gone, even if resident memory stays high. |
 | client connections (also of each listener), file descriptors | destination; unfinished heads and handshakes are one user | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. Idle connections to servers get half of the free descriptors. |
 | CPU for new TLS clients (Linux; also the control plane) | server name | If a tenth of the clients give up in the accept queue, others are reset before the handshake: those of the most requested names after 0.1 s in the queue, the rest after 0.5 s. Until then, all wait. |
 | CPU for a burst of requests | HTTP/2 connection, cluster | Other work runs after about 512 new streams, and after 32 new connections of a cluster. |
@@ -114,7 +114,7 @@ Readiness checks and metrics still work.
 | the node agent's threads for attestation; its connections | Unix user | 4 of 16; 1,000 of 4,000 |
 | `dns-connections` | domain; idle connections are one user | The largest user loses its newest query or oldest idle connection. |
 | ACME orders | DNS zone | 3 of 4, and domains take turns |
-| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, while it grows or requests and mirrors use 2.5 % of it, no request is mirrored, and large uploads are not kept for a retry. |
+| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, while requests and mirrors use half of the budget, no request is mirrored, and large uploads are not kept for a retry. |
 | caches, compressors, `relay-pipes`, `h2-window-budget`, temporary files | not counted | Requests continue without them. |
 | log lines, `recorded`, the control plane's recorded calls | not counted | New lines and old records are dropped. |
 | checks of open connections after a policy change | filter chain and port | 64 at a time, and one more for each further user |
