@@ -91,8 +91,8 @@ def _copy_header(name: str, source: str) -> Json:
     return {"append": header_option(name, f"%REQ({source})%")}
 
 
-WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*"
-"""Many servers treat ``x_forwarded_for`` as ``x-forwarded-for`` (``net/http/validation.py``)."""
+WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*|script_name"
+"""Many servers treat ``x_forwarded_for`` as ``x-forwarded-for``: see ``keeps_underscored``."""
 MESH_HEADERS: Final = f"x-meshd-.*|{CALLER_SPELLINGS}|{WITH_UNDERSCORES}"
 """Headers between meshd's own proxies."""
 RESERVED_HEADERS: Final = f"x-(envoy|meshd)-.*|{WITH_UNDERSCORES}"

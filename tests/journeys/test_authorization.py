@@ -50,7 +50,6 @@ def test_the_page_works(page: str, files: list[str], environ: dict[str, str], tm
         ("everything except GET for one caller", "DENY", "client POST /", "backup POST /"),
         ("everything except GET for a path", "DENY", "client GET /admin", "client POST /admin"),
         ("requests without a header", "DENY", "client GET / x-tenant", "client GET /"),
-        ("URLs that end with a parameter", "DENY", "client GET /?debug=0", "client GET /?debug=1"),
     ],
 )
 async def test_a_rule_of_a_table(mesh: Mesh, row: str, action: str, allowed: str | None, denied: str | None) -> None:

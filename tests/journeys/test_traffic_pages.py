@@ -190,7 +190,7 @@ def test_compression_and_error_pages(environ: dict[str, str], tmp_path: Path) ->
         + command(f"{GATEWAY} http://127.0.0.1:8080/", "<h1>We are back at 10:00.</h1>")
         + rules(example(name, "robots.txt"))
         + command(f"{GATEWAY} http://127.0.0.1:8080/robots.txt", "User-agent: *", "Disallow: /")
-        + command(f"{GATEWAY} {STATUS} http://127.0.0.1:8080/internal/a", "404")
+        + command(f"{GATEWAY} {STATUS} http://127.0.0.1:8080/old/a", "404")
     )
     play_in_example_mesh(text, environ, tmp_path)
 

@@ -104,14 +104,14 @@ async def test_a_gateway_replaces_the_headers_that_name_the_client(nursery: trio
     assert [proxy.received(each) for each in names] == [None, None, None, CLIENT, f"192.0.2.1,{CLIENT}"]
 
 
-@pytest.mark.parametrize("protocol", ["HTTP", ""])
+@pytest.mark.parametrize("sidecar", [SIDECAR, UNDECLARED, attrs.evolve(UNDECLARED, protocols=((9080, "http"),))])
 @pytest.mark.parametrize("name", ["x-meshd-caller", "x_meshd-caller", "x.meshd.caller"])
-async def test_only_a_declared_port_names_the_caller(nursery: trio.Nursery, autojump_clock, protocol, name) -> None:
-    proxy = await start_proxy(nursery, "", SIDECAR if protocol else UNDECLARED)
+async def test_only_a_declared_port_names_the_caller(nursery: trio.Nursery, autojump_clock, sidecar, name) -> None:
+    proxy = await start_proxy(nursery, "", sidecar)
     assert await proxy.status("/", {name: "forged"}) == 200
     assert proxy.received(name) is None
     assert await proxy.status("/", {name: "forged"}, context=PEER_CONTEXTS["friend"]) == 200
-    assert proxy.received("x-meshd-caller") == (RATINGS if protocol else None)
+    assert proxy.received("x-meshd-caller") == (None if sidecar is UNDECLARED else RATINGS)
 
 
 async def test_only_the_connection_names_the_client_certificate(nursery: trio.Nursery, autojump_clock) -> None:

@@ -123,7 +123,10 @@ def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Inboun
                 any_version=port.any_version,
             )
     for number in scope.app_ports:
-        ports.setdefault(number, InboundPort(number, Protocol.AUTO, scope.app_host, number, pool=pool))
+        # The first configuration can precede the workload's own service. Detection would let forged headers pass as TCP.
+        declared = protocol_of(0, dict(scope.protocols).get(number, ""))
+        protocol = declared if declared.http else Protocol.AUTO
+        ports.setdefault(number, InboundPort(number, protocol, scope.app_host, number, pool=pool))
     return ports
 
 

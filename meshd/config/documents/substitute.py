@@ -42,7 +42,7 @@ from meshd.config.kinds.registry import (
     UNSUPPORTED_PROTECTIONS,
     is_attached_kind,
 )
-from meshd.config.kinds.security import DRY_RUN
+from meshd.config.kinds.security import ALL_SPELLINGS, DRY_RUN
 from meshd.config.model.mixer.rules import CHECKING_KINDS, PERMISSION_DENIED
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.model.unsupported.nginx_controller import belongs_to_controller, protecting_keys
@@ -215,7 +215,9 @@ def _load_substitute(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Do
     key, value = loaded.key, loaded.value
     assert key is not None
     assert value is not None
-    metadata = {"name": key.name, "namespace": key.namespace}
+    metadata: dict[str, Any] = {"name": key.name, "namespace": key.namespace}
+    if _annotations(value).get(ALL_SPELLINGS, "false") not in FALSE:
+        metadata["annotations"] = {ALL_SPELLINGS: "true"}
     reloaded = loader.load_again(
         loaded, {"apiVersion": value["apiVersion"], "kind": key.kind, "metadata": metadata, "spec": spec}
     )

@@ -98,6 +98,8 @@ class RequestAuthentication:
 
 DRY_RUN = "istio.io/dry-run"
 """The annotation of an AuthorizationPolicy that is only evaluated and logged."""
+ALL_SPELLINGS = "meshd.dev/all-spellings"
+"""The annotation of an AuthorizationPolicy whose paths cannot be bypassed with another spelling."""
 WWW_AUTHENTICATE = "meshd.dev/www-authenticate"
 """The annotation of a DENY policy whose denials are 401 with this header, instead of 403."""
 

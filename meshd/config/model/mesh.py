@@ -24,6 +24,7 @@ from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
 from meshd.config.kinds.security import (
+    ALL_SPELLINGS,
     DRY_RUN,
     WWW_AUTHENTICATE,
     AuthorizationPolicy,
@@ -446,7 +447,9 @@ def named_resource(document: Document, export_to: tuple[str, ...]) -> NamedResou
         accepts_unsupported=accepts_unenforced(document),
         dry_run=document.annotations.get(DRY_RUN, "") in TRUE,
         annotations=document.annotations
-        if document.kind == "Gateway" or WWW_AUTHENTICATE in document.annotations
+        if document.kind == "Gateway"
+        or WWW_AUTHENTICATE in document.annotations
+        or ALL_SPELLINGS in document.annotations
         else Map(),
         export_to=getattr(document.resource, "exportTo", ()) or export_to,
     )

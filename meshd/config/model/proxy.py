@@ -65,6 +65,8 @@ class ProxyAttributes:
     ambient: bool = False
     """Whether its workload runs in ambient mode. The compiler sets this."""
     topology: GatewayTopology | None = None
+    protocols: tuple[tuple[int, str], ...] = ()
+    """The protocols that it has declared for ``app_ports``."""
 
     @property
     def identity(self) -> str:

@@ -14,6 +14,7 @@ import attrs
 from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.kinds.security import (
+    ALL_SPELLINGS,
     DRY_RUN,
     WWW_AUTHENTICATE,
     Action,
@@ -207,6 +208,7 @@ def validate(document: Document) -> Iterator[Problem]:
     yield from _check_action(document, policy, path)
     yield from _check_dry_run(document, policy)
     yield from _check_challenge(document, policy)
+    yield from _check_boolean(document, ALL_SPELLINGS)
     yield from fields.check_count(policy.rules, MAX_RULES, (*path, "rules"), "rules")
     for rule_path, rule in with_paths(policy.rules, *path, "rules"):
         yield from check_rule_conditions(document, rule, rule_path)
@@ -238,9 +240,13 @@ _DRY_RUN_PATH: Final = ("metadata", "annotations", DRY_RUN)
 
 def check_dry_run_value(document: Document) -> Iterator[Problem]:
     """The annotation for a dry run, which other kinds have too."""
-    value = document.annotations.get(DRY_RUN, "true")
+    return _check_boolean(document, DRY_RUN)
+
+
+def _check_boolean(document: Document, annotation: str) -> Iterator[Problem]:
+    value = document.annotations.get(annotation, "true")
     if value not in TRUE | FALSE:
-        yield error(_DRY_RUN_PATH, f'"{value}" is neither "true" nor "false"')
+        yield error(("metadata", "annotations", annotation), f'"{value}" is neither "true" nor "false"')
 
 
 def _check_dry_run(document: Document, policy: AuthorizationPolicy) -> Iterator[Problem]:

@@ -166,6 +166,10 @@ class Node:
 def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:
     """Return the scope for which the configuration of a workload is compiled."""
     registration = workload.registration
+    ports = (
+        (registration.app_port, registration.protocol),
+        *((each.number, each.protocol) for each in registration.ports),
+    )
     return ProxyAttributes(
         kind="gateway" if registration.kind == "gateway" else "sidecar",
         namespace=workload.namespace,
@@ -182,6 +186,7 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         envoy=registration.envoy,
         dns=registration.dns,
         topology=registration.topology,
+        protocols=tuple((number, protocol) for number, protocol in ports if protocol),
     )
 
 

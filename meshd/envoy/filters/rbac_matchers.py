@@ -131,8 +131,9 @@ def condition(key: str, match: StringMatch) -> Json:
     return claim_principal(path, match) if path else request_principal(match)
 
 
-_MEMBERS_BEFORE: Final = r"(?:.*,[ \t]*)?"
-_MEMBERS_AFTER: Final = r"(?:[ \t]*,.*)?"
+# In HTTP/2, Envoy keeps the spaces around a value, which the server then removes.
+_MEMBERS_BEFORE: Final = r"(?:.*,)?[ \t]*"
+_MEMBERS_AFTER: Final = r"[ \t]*(?:,.*)?"
 _PORT: Final = "(?::[0-9]*)?"
 
 

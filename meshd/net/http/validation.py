@@ -257,7 +257,7 @@ def keeps_underscored(name: bytes, *, allowed: bool) -> bool:
     """Whether a request keeps a header with ``_`` in its name. Many servers read ``_`` as ``-``.
 
     Therefore ``content_length`` could change the framing and is refused. ``x_forwarded_client_cert`` could fake an
-    identity and is removed.
+    identity and is removed. So is ``script_name``, which Gunicorn cuts from the path after the policies have checked it.
 
     Args:
         name: In lower case.
@@ -272,7 +272,7 @@ def keeps_underscored(name: bytes, *, allowed: bool) -> bool:
             f"the request has the header {name.decode()}, which some servers read as {dashed.decode()}",
             detail="unexpected_underscore",
         )
-    return not dashed.startswith(_MESH_PREFIXES)
+    return name != b"script_name" and not dashed.startswith(_MESH_PREFIXES)
 
 
 def refuse_trailers(block: bytes) -> None:

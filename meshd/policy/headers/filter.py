@@ -34,7 +34,6 @@ from meshd.policy.headers.edits import (
     ResponseEdits,
     SelectedPages,
     check_host,
-    compile_request,
     compile_request_policy,
     compile_response,
 )
@@ -183,7 +182,7 @@ class Batch:
         ]
         request = reduce(merge_header_operations, (rule.request for rule in rules), HeaderOperations())
         response = reduce(merge_header_operations, (rule.response for rule in rules), HeaderOperations())
-        edits = compile_request(request), compile_response(response)
+        edits = compile_request_policy(request), compile_response(response)
         return put_or_reset(self._cache, matching, edits, MAX_CACHED_EDITS)
 
 

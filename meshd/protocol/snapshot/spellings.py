@@ -114,12 +114,26 @@ _PARAMETER: Final = "(?:(?:;|%3b)[^/]*)?"
 _SEPARATOR: Final = f"{_PARAMETER}{_SLASH}(?:{_DOT}?{_PARAMETER}{_SLASH})*"
 _CHARACTER: Final = r"(?:[^/\\;%.]|%(?:[0146-9a-f][0-9a-f]|2[0-9a-d]|3[0-9ac-f]|5[0-9abd-f]))"
 _ANY_PATH: Final = StringMatch(MatchKind.REGEX, f"(?i).*{_SLASH}{_DOT}{_DOT}(?:(?:{_SLASH}|;|%3b).*)?")
+_SEVERAL_READINGS: Final = StringMatch(MatchKind.REGEX, r"(?i).*(?:[;\\]|%(?:2e|2f|3b|5c)|//|/\.\.?(?:/|$)).*")
 _ONE_READING: Final = StringMatch(MatchKind.REGEX, rf"(?i)(?:/\.*{_CHARACTER}(?:{_CHARACTER}|\.)*)*/?")
 
 
 def with_all_spellings(rule: AuthorizationRule) -> AuthorizationRule:
     """A scope as the rule of a DENY policy."""
     return attrs.evolve(rule, operations=tuple(_operations(rule.operations)))
+
+
+def without_other_spellings(rule: AuthorizationRule) -> AuthorizationRule:
+    """The rule of an ALLOW policy, without the requests that a server can read as a path outside of it."""
+    return attrs.evolve(rule, operations=tuple(map(_allowed_operation, rule.operations)))
+
+
+def _allowed_operation(operation: Operation) -> Operation:
+    (denied,) = _operations(
+        [attrs.evolve(operation, hosts=operation.not_hosts, paths=operation.not_paths, not_paths=())]
+    )
+    not_paths = (_SEVERAL_READINGS, *denied.paths) if operation.paths else denied.paths
+    return attrs.evolve(operation, not_hosts=denied.hosts, not_paths=not_paths)
 
 
 def _operations(operations: Iterable[Operation]) -> Iterator[Operation]:

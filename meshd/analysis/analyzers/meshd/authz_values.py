@@ -15,9 +15,10 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
+from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.mesh.config import NormalizationType
 from meshd.config.kinds.problems import Level, Problem, with_paths
-from meshd.config.kinds.security import Action, AuthorizationPolicy, Operation, Rule, Source
+from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Operation, Rule, Source
 from meshd.config.model.codes import Code
 from meshd.config.model.routing.request_values import encode_for_path
 from meshd.config.yaml.document import Document, Path
@@ -35,8 +36,8 @@ PATH_BYPASSED: Final = Code(
     "PathSlipsThrough",
     Level.WARNING,
     "Requests can reach a denied path by writing it differently.",
-    "List the allowed paths instead, or set a stronger pathNormalization in MeshConfig. Also add the path with a "
-    "slash at its end.",
+    f'Add the annotation {ALL_SPELLINGS}: "true". With Istio, set a stronger pathNormalization in MeshConfig, and add '
+    "the path with a slash at its end.",
 )
 HOST_WITHOUT_PORT: Final = Code(
     "MD0056",
@@ -129,7 +130,9 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
     for path, source in policy_sources(policy):
         yield from _check_source(source, path)
     for path, operation in policy_operations(policy):
-        yield from _check_operation(operation, policy.action, mode, path)
+        yield from _check_operation(operation, mode, path)
+        if document.annotations.get(ALL_SPELLINGS) not in TRUE:
+            yield from _check_bypasses(operation, policy.action, mode, path)
     for path, rule in with_paths(policy.rules, "spec", "rules"):
         yield from _check_conditions(rule, path)
 
@@ -158,7 +161,7 @@ def _check_exclusions(value: Source | Operation, names: Iterable[str], path: Pat
             )
 
 
-def _check_operation(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
+def _check_operation(operation: Operation, mode: NormalizationType, path: Path) -> Iterator[Problem]:
     yield from _check_exclusions(operation, ("hosts", "ports", "methods", "paths"), path)
     for value_path, value in field_values(operation, path, "methods", "notMethods"):
         if value != value.upper():
@@ -170,6 +173,9 @@ def _check_operation(operation: Operation, action: Action, mode: NormalizationTy
         if "/" in value:
             message = f'"{value}" matches no host: write it without a scheme and a path'
             yield NEVER_MATCHES.problem(value_path, message, at_value=True)
+
+
+def _check_bypasses(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
     denied = "paths" if action is Action.DENY else "notPaths"
     if action in {Action.ALLOW, Action.DENY}:
         yield from _bypassed_paths(getattr(operation, denied), mode, (*path, denied))
@@ -228,7 +234,7 @@ def _hint(value: str, mode: NormalizationType, *, exact: bool) -> str:
     parts = [] if not exact else [f'add "{value}/*" (and "{value}/")']
     if mode is not DECODE:
         parts.append("set pathNormalization DECODE_AND_MERGE_SLASHES in MeshConfig")
-    parts.append("or better list the allowed paths")
+    parts.append(f"or better add the annotation {ALL_SPELLINGS}")
     return ", ".join(parts)
 
 

@@ -21,6 +21,7 @@ import attrs
 
 from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.kinds import security as api
+from meshd.config.kinds.fields import TRUE
 from meshd.config.model.replacement import (
     REPLACED_ACCOUNTS,
 )
@@ -37,6 +38,7 @@ from meshd.protocol.snapshot.filters import (
     WatchedPolicy,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.spellings import with_all_spellings, without_other_spellings
 
 MESH_DOMAIN_ALIAS: Final = "cluster.local"
 """This trust domain in a policy always means that of the mesh, whatever its name is (Istio)."""
@@ -158,7 +160,7 @@ def compile_authorization(
             continue
         allows = action is api.Action.ALLOW
         compiler = _RuleCompiler(policy.namespace, trust_domains, allow=allows, tcp=tcp, tokens=tokens)
-        rules = tuple(compiler.rule(rule) for rule in policy.resource.rules)
+        rules = compiler.rules(policy)
         challenge = "" if tcp or allows else policy.annotations.get(api.WWW_AUTHENTICATE, "")
         compiled = AuthorizationPolicy(
             names.policy(policy.namespace, policy.name), rules, policy.stands_in, challenge=challenge
@@ -181,7 +183,7 @@ def compile_custom_policy(
 ) -> AuthorizationPolicy:
     """A policy that selects the requests for an external authorizer (CUSTOM). Unsupported conditions count as true."""
     compiler = _RuleCompiler(policy.namespace, trust_domains, allow=False, tcp=tcp, tokens=False)
-    rules = tuple(compiler.rule(rule) for rule in policy.resource.rules)
+    rules = compiler.rules(policy)
     return AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules)
 
 
@@ -282,6 +284,12 @@ class _RuleCompiler:
     allow: bool
     tcp: bool
     tokens: bool
+
+    def rules(self, policy: NamedResource[api.AuthorizationPolicy]) -> tuple[AuthorizationRule, ...]:
+        rules = tuple(map(self.rule, policy.resource.rules))
+        if policy.annotations.get(api.ALL_SPELLINGS) not in TRUE:
+            return rules
+        return tuple(map(without_other_spellings if self.allow else with_all_spellings, rules))
 
     def rule(self, rule: api.Rule) -> AuthorizationRule:
         try:

@@ -102,7 +102,7 @@ _KINDS: Final = {
 }
 # Names with "_" that servers could read as a protected name with "-". ``validation.py`` refuses or removes them.
 _UNDERSCORED: Final = re.compile(
-    rb"(?=.*_)(?:content[-_]length|transfer[-_]encoding|x[-_](?:forwarded|envoy|meshd)[-_].*)"
+    rb"(?=.*_)(?:content[-_]length|transfer[-_]encoding|script_name|x[-_](?:forwarded|envoy|meshd)[-_].*)"
 )
 
 

@@ -1,0 +1,1 @@
+"""The protections of the manual, with a table of request spellings, in front of real servers."""
