@@ -192,9 +192,11 @@ async def test_a_new_route_does_not_skip_the_filters_before_the_router(mesh) -> 
         assert (answer.status, "cannot carry out" in repr(answer)) == (403, False)
 
 
-@pytest.mark.parametrize(("source", "headers"), [("X-Client", ("x-client",)), ("proxy_protocol", ())])
+@pytest.mark.parametrize(
+    ("source", "headers"), [("X-Client", ("x-client",)), ("proxy_protocol", ()), ("", ("x-real-ip",))]
+)
 def test_only_the_named_header_has_the_address_of_the_client(source, headers):
-    snippet = f"set_real_ip_from 10.0.0.0/8; real_ip_header {source};"
+    snippet = "set_real_ip_from 10.0.0.0/8;" + (source and f"real_ip_header {source};")
     snapshot = compiled(SETTING + config_map(ALLOWED) + ingress({"server-snippet": snippet}), GATEWAY)
     routes = [route for table in snapshot.route_tables for host in table.virtual_hosts for route in host.routes]
     found = [each.forwarding for route in routes for each in route.filters if isinstance(each, NginxLocation)]
