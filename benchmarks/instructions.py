@@ -178,7 +178,7 @@ def gateway(
             command = [*_PROFILER, f"--callgrind-out-file={folder}/counts", *command]
         else:
             command = ["taskset", "-c", "0", *command]
-        process = _start(command, ports["HTTP"], Path(folder) / "gateway.log")
+        process = start_gateway(command, ports["HTTP"], Path(folder) / "gateway.log")
         try:
             if kind == "grpc":
                 pair: Pair | GrpcPair = GrpcPair(backend, ports["HTTP"], connections)
@@ -193,7 +193,7 @@ def gateway(
             process.wait(10)
 
 
-def _start(command: list[str], port: int, log: Path) -> subprocess.Popen[bytes]:
+def start_gateway(command: list[str], port: int, log: Path) -> subprocess.Popen[bytes]:
     """As ``Lab.start``, with more patience: under valgrind all takes fifty times as long."""
     with log.open("ab") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output)

@@ -1,4 +1,4 @@
-"""What limits and an adapter cost a request: by themselves, and in a gateway beside an Envoy with the same limit.
+"""What limits cost a request: by themselves, and in a gateway beside an Envoy with the same limit.
 
 By themselves they are timed as policies are (``policies.py``): processor time of the filter alone, the quickest of many
 turns of equal requests. In a gateway the cost is what a second of processor time does with the limit, over what it does
@@ -11,7 +11,6 @@ import mmap
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from pathlib import Path
 from random import Random
 
 import attrs
@@ -22,15 +21,10 @@ from benchmarks.load import Door, wrk
 from benchmarks.policies import HERE
 from benchmarks.targets import backend, program, variant
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
-from meshd.certs.tls.clients import client_tls
-from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers, RequestHead
-from meshd.net.memory import MemoryNetwork
-from meshd.net.timers import Timers
-from meshd.policy.adapters.filter import PlainAdapterFilter, make_adapter
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
-from meshd.protocol.snapshot.filters import Adapter, AuthorizationRule, Condition, RateLimit, RateLimits
+from meshd.protocol.snapshot.filters import AuthorizationRule, Condition, RateLimit, RateLimits
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply
 
@@ -42,7 +36,6 @@ LINES = (
     b"user-agent: curl/8.5.0\r\naccept: */*\r\nx-api-key: customer-1\r\nx-plan: plan-9\r\n"
     b"x-forwarded-proto: http\r\nx-request-id: 1e8f94c1-3b0c-4b0a-9d0e-3f0f6e2c7a11\r\n"
 )
-ADAPTER = "def adapter(request):\n    return None\n"
 
 LIMIT = """
 ---
@@ -72,7 +65,6 @@ def cost(lab: Lab) -> list[Figure]:
             ("a limit for each value of a header", _limiter(_by_key(0)), 3),
             ("ten limits by a header", _limiter(*map(_by_key, range(10))), 5),
             ("ten limits, each for another value of a header", _limiter(*map(_for_plan, range(10))), 5),
-            ("an adapter that does nothing", _adapter(lab.folder), 3),
         )
     ]
     return [*own, *_in_gateways(lab)]
@@ -103,18 +95,6 @@ def _for_plan(number: int) -> RateLimit:
     return attrs.evolve(
         PLENTY, rule=number, only=AuthorizationRule(conditions=(Condition("request.headers[x-plan]", (plan,)),))
     )
-
-
-def _adapter(folder: Path) -> Callable[[Exchange], Reply | None]:
-    (folder / "nothing.py").write_text(ADAPTER)
-    network = MemoryNetwork()
-    world = ClientContext(network, network, Timers(), Random(1), lambda: 0.0, client_tls)
-    made = make_adapter(
-        Adapter("Adapter shop/nothing", "nothing.py", "adapter"),
-        FilterContext(Random(1), adapters=str(folder), surroundings=world),
-    )
-    assert isinstance(made, PlainAdapterFilter)
-    return made.request
 
 
 def quickest(lab: Lab, ask: Callable[[Exchange], Reply | None]) -> float:

@@ -214,6 +214,8 @@ def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> 
         if part_of(name_of(path)) in SIDECAR_PARTS
         for line, target in imports(tree)
         if target.split(".")[0] in TOO_HEAVY
+        # Only proxies with a threaded Adapter load these modules.
+        and not (target == "asyncio" and path.match("policy/adapters/thread*.py"))
     ]
     assert heavy == []
 

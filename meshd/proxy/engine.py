@@ -212,6 +212,7 @@ class Engine:
             before.routes.end(prepared.services)
             old_claims.append(before.kept)
         for claim in old_claims:
+            claim.release(draining=True)
             if not claim.empty:
                 # Running requests of the old configuration may still use the state of its filters.
                 self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, claim))

@@ -111,6 +111,8 @@ class Reply:
     """The HTTP/2 error code with which the stream is reset instead of a response."""
     has_hint: bool = False
     """For a missing route: whether ``reason`` already says how to correct the request."""
+    edit: Callable[[Any], Awaitable[Any]] | None = None
+    """For a filter that waits: gets the ``Response`` that is made of this reply, and returns None or another reply."""
 
 
 TOO_LARGE: Final = Reply(

@@ -23,6 +23,7 @@ class _Entry:
     value: Any
     on_release: Callable[[Any], None] | None
     stays: bool
+    drains: bool
     claims: int = 0
 
     def end(self) -> None:
@@ -76,6 +77,7 @@ class FilterStateClaim:
         on_release: Callable[[State], None] | None = None,
         *,
         stays: bool = False,
+        drains: bool = True,
     ) -> State:
         """The state for a key. If there is none, ``make`` creates it.
 
@@ -85,11 +87,12 @@ class FilterStateClaim:
             make: May raise ``ConfigError``, which rejects the snapshot.
             on_release: Called when no snapshot uses the state any more. It must be quick and never raise.
             stays: Whether the state is kept when the proxy ends. Then it is released only while the proxy continues.
+            drains: Whether a replaced snapshot keeps the state for its running requests.
         """
         entries = self._store._entries
         entry = entries.get(key)
         if entry is None:
-            entry = entries[key] = _Entry(make(), on_release, stays)
+            entry = entries[key] = _Entry(make(), on_release, stays, drains)
         entry.claims += 1
         self._keys.append(key)
         state: State = entry.value
@@ -109,14 +112,17 @@ class FilterStateClaim:
             self._store._entries[key].claims += 1
             self._keys.append(key)
 
-    def release(self) -> None:
-        """The snapshot is no longer used, or will never be. Idempotent."""
+    def release(self, *, draining: bool = False) -> None:
+        """The snapshot is no longer used, or will never be. Idempotent. ``draining`` keeps the state that drains."""
         keys, self._keys = self._keys, []
         entries = self._store._entries
         for key in keys:
             entry = entries.get(key)
             if entry is None:
                 continue  # The store has already ended.
+            if draining and entry.drains:
+                self._keys.append(key)
+                continue
             entry.claims -= 1
             if not entry.claims:
                 del entries[key]

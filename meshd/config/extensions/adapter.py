@@ -37,6 +37,9 @@ class Adapter:
     this file, and it gets ``settings``. It must decide within ``timeout``. If it fails, the proxy answers the request
     with 500, or forwards it if ``failOpen`` is set.
 
+    Set ``threaded`` if the code blocks or needs asyncio. Plain functions then run in a pool of ``maxThreads`` threads
+    (default 8), and ``async`` functions in an asyncio event loop with its own thread.
+
     ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The code gets only requests that match
     them, in any spelling of their host and path.
 
@@ -49,6 +52,8 @@ class Adapter:
     settings: Map[str, IntOrString] = Map()
     timeout: Duration = Duration(0.1)
     failOpen: bool = False
+    threaded: bool = False
+    maxThreads: int | None = None
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()
@@ -62,6 +67,9 @@ ADAPTER_FILE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*\.py")
 """The file must be in the directory itself, so that the configuration cannot run other files of the machine."""
 MAX_TIMEOUT = 60.0
 """Seconds. Clients usually have a shorter timeout."""
+DEFAULT_THREADS = 8
+MAX_THREADS = 256
+"""For one Adapter in one process. All threads share one CPU core."""
 
 
 def _validate(document: Document) -> Iterator[Problem]:
@@ -81,6 +89,10 @@ def _validate(document: Document) -> Iterator[Problem]:
     yield from fields.check_duration(policy.timeout, (*path, "timeout"))
     if policy.timeout > MAX_TIMEOUT:
         yield error((*path, "timeout"), f"more than {MAX_TIMEOUT:g} s")
+    if policy.maxThreads is not None and not policy.threaded:
+        yield error((*path, "maxThreads"), "has no effect without threaded: true")
+    elif policy.maxThreads is not None and not 1 <= policy.maxThreads <= MAX_THREADS:
+        yield error((*path, "maxThreads"), f"must be from 1 to {MAX_THREADS}")
 
 
 # Compilation.
@@ -90,8 +102,11 @@ def _compile(policies: Sequence[NamedResource[Adapter]], compiler: Compiler) -> 
     compiled: list[filters.FilterSpec] = []
     for policy in policies:
         adapter, rule = _compile_adapter(policy), scope_of(policy.resource)
+        # A proxy that is too old for threads denies the traffic of a scope.
         compiled.append(
-            adapter if rule == Rule() else filters.Scoped((str(policy),), compiler.scope(policy, rule), adapter)
+            adapter
+            if rule == Rule() and not adapter.threads
+            else filters.Scoped((str(policy),), compiler.scope(policy, rule), adapter)
         )
     return CompiledFilters(http=tuple(compiled))
 
@@ -99,7 +114,8 @@ def _compile(policies: Sequence[NamedResource[Adapter]], compiler: Compiler) -> 
 def _compile_adapter(policy: NamedResource[Adapter]) -> filters.Adapter:
     spec = policy.resource
     settings = json.dumps(dict(sorted(spec.settings.items())))
-    return filters.Adapter(str(policy), spec.file, spec.name, settings, spec.timeout, spec.failOpen)
+    threads = (spec.maxThreads or DEFAULT_THREADS) if spec.threaded else 0
+    return filters.Adapter(str(policy), spec.file, spec.name, settings, spec.timeout, spec.failOpen, threads)
 
 
 EXTENSION: Final = Extension(Adapter, _validate, _compile, protects=True)

@@ -4,26 +4,29 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 from collections.abc import Callable, Mapping
 from functools import partial
 from time import perf_counter
 from typing import Any
 
 import attrs
+import outcome
 import trio
 
 from meshd.caches import put_newest
 from meshd.certs.tls.clients import client_context
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError, origin_of
-from meshd.net.http.headers import ResponseHead
 from meshd.net.log_limit import LogLimit
 from meshd.policy import adapter
-from meshd.policy.adapter import Answer, Fetched, Request
-from meshd.policy.adapters.loader import Code, Source, describe_adapter_error
+from meshd.policy.adapter import Fetched, Request
+from meshd.policy.adapters.loader import AdapterFile, Code, Source
 from meshd.policy.adapters.memory import MAX_MEMORY_GROWTH, MemoryUsage
+from meshd.policy.adapters.results import Results
+from meshd.policy.adapters.stalls import MIN_STALL, Stalls
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.policy.context import FilterContext, NotRunInExplanations, ServiceClientContext
 from meshd.protocol.snapshot.filters import Adapter
@@ -91,161 +94,100 @@ class AdapterServices:
         return ServiceClient(Service(f"the server at {url}", url, external=True), client_context(deps))
 
 
-# The filters that call adapters: one for plain functions, and one for ``async`` functions, which may wait.
-
 log = logging.getLogger(__name__)
 
 MEMORY_EXCEEDED = f"it used more than {MAX_MEMORY_GROWTH // MIB} MiB of this proxy's memory"
-MAX_TEXT_SIZE = 64 * 1024
-"""The maximum size of a response's text in bytes."""
+
+
+@attrs.frozen(eq=False)
+class InlineFilter:
+    """Calls an adapter in the proxy's event loop. Its file may change between plain and ``async`` at any time."""
+
+    source: Source
+    results: Results
+    services: AdapterServices
+    watchdog: Watchdog
+    memory: MemoryUsage
+    stalls: Stalls
+
+    def may_wait(self, exchange: Exchange) -> bool:
+        """Whether this request needs a cancel scope, which costs more than a plain function."""
+        code = self.source.current_code(exchange.started)
+        return code is not None and (code.request_waits or code.response_waits)
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        code = self.source.current_code(exchange.started)
+        if code is None:
+            return self.results.fail(self.source.file.problem) or await next(exchange)
+        request = Request(exchange, self.services)
+        if code.request_waits:
+            reply = self.results.of_request(await self._call_async(code, code.request, request))
+        else:
+            reply = self.results.of_request(self._call(code, code.request, request))
+        if reply is not None:
+            if code.edits_answers and self.results.is_answer(reply):
+                reply.edit = partial(self._edit, code, request)
+            return reply
+        response = await next(exchange)
+        return response if code.response is None else await self._edit(code, request, response) or response
+
+    async def _edit(self, code: Code, request: Request, response: Response) -> Reply | None:
+        assert code.response is not None
+        argument = adapter.Response(response.head.status, response.head.headers, request, response)
+        if code.response_waits:
+            return self.results.of_response(await self._call_async(code, code.response, argument))
+        return self.results.of_response(self._call(code, code.response, argument))
+
+    def _call(self, code: Code, function: Callable[[Any], object], argument: object) -> object:
+        self.memory.begin(code)
+        started, timeout = perf_counter(), self.results.timeout
+        result = self.watchdog.call(function, argument, timeout, started)
+        seconds = perf_counter() - started
+        self.memory.end()
+        self.results.seconds.inc(seconds)
+        self.stalls.calls += 1
+        if seconds > MIN_STALL:
+            self.stalls.add(seconds, timed_out=seconds >= timeout)
+        return result
+
+    async def _call_async(self, code: Code, function: Callable[[Any], Any], argument: object) -> object:
+        started, timeout, steps = perf_counter(), self.results.timeout, _Steps(self, code)
+        self.stalls.calls += 1
+        with trio.move_on_after(timeout) as scope:
+            result = await outcome.acapture(lambda: WatchedCoroutine(function(argument), steps, timeout))
+        self.results.seconds.inc(perf_counter() - started)
+        if scope.cancel_called or steps.timed_out:
+            result = outcome.Error(AdapterTimeout())
+        if isinstance(result, outcome.Value):
+            return result.value
+        # The interruption may have hit the end of the last step.
+        self.watchdog.end()
+        # If the request itself is cancelled, the adapter has not failed.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return result
 
 
 @attrs.define(eq=False)
-class AdapterCall:
-    """The code, limits and counters of an adapter, for the plain filter and the async filter."""
+class _Steps:
+    """Measures and limits the steps of one ``async`` call (``StepWatcher``)."""
 
-    name: str
-    """The name of the adapter, such as ``shop/hours``."""
-    timeout: float
-    fail_open: bool
-    source: Source
-    watchdog: Watchdog
-    memory: MemoryUsage
-    services: AdapterServices
-    log_failure: Callable[[str], None]
-    allowed: Counter
-    answered: Counter
-    failures: Counter
-    seconds: Counter
+    filter: InlineFilter
+    code: Code
+    started: float = 0.0
+    interruptions: int = 0
+    timed_out: bool = False
 
-    def handle_failure(self, reason: str) -> Reply | None:
-        """The result for a request if the adapter failed."""
-        self.failures.inc()
-        self.log_failure(reason)
-        if self.fail_open:
-            return None
-        return Reply(
-            500, b"policy error", detail=f"adapter_failed[{self.name}]", reason=f"adapter {self.name}: {reason}"
-        )
+    def begin(self, seconds: float, now: float) -> None:
+        self.started, self.interruptions = now, self.filter.watchdog.interruptions
+        self.filter.memory.begin(self.code)
+        self.filter.watchdog.begin(seconds, now)
 
-    def to_reply(self, answer: object) -> Reply | None:
-        """Convert the return value of the adapter."""
-        if answer is None:
-            self.allowed.inc()
-            return None
-        if not isinstance(answer, Answer) or not 200 <= answer.status <= 599:
-            return self.handle_failure(
-                f"it returned {answer!r:.80}; expected None or an Answer with a status from 200 to 599"
-            )
-        try:
-            headers = tuple((name.lower().encode("ascii"), value.encode()) for name, value in answer.headers.items())
-            text = answer.text.encode("utf-8", "replace")[:MAX_TEXT_SIZE]
-        except (AttributeError, UnicodeError):
-            return self.handle_failure("the text and the headers of its response must be strings")
-        if any(b"\n" in value or b"\r" in value or not name for name, value in headers):
-            return self.handle_failure("a header of its response has a line break")
-        self.answered.inc()
-        reason = f"adapter {self.name} responded with {answer.status}"
-        return Reply(answer.status, text, headers, detail=f"adapter_answered[{self.name}]", reason=reason)
-
-    def edit_response(self, exchange: Exchange, response: ResponseHead) -> None:
-        """Let the adapter change a response."""
-        code = self.source.code
-        if code is None or code.response is None:
-            return
-        self.watchdog.begin(self.timeout, perf_counter())
-        try:
-            code.response(adapter.Response(response.status, response.headers, Request(exchange, self.services)))
-        except (AdapterTimeout, Exception) as error:  # noqa: BLE001 - whatever a user's code raises
-            self.log_failure(self.describe(error))
-        finally:
-            self.watchdog.end()
-
-    def describe(self, error: BaseException) -> str:
-        """The reason for an exception of the adapter, or for its timeout."""
-        if isinstance(error, AdapterTimeout):
-            return f"it did not return within {self.timeout:g} s"
-        return f"it raised {describe_adapter_error(error, self.source.origin)}"
-
-
-class PlainAdapterFilter:
-    """The head filter for a plain function."""
-
-    __slots__ = ("_call",)
-
-    def __init__(self, call: AdapterCall) -> None:
-        self._call = call
-
-    def request(self, exchange: Exchange) -> Reply | None:
-        call = self._call
-        started = perf_counter()
-        code = call.source.current_code(started)
-        if code is None:
-            return call.handle_failure(call.source.problem)
-        call.memory.begin(code)
-        call.watchdog.begin(call.timeout, started)
-        try:
-            answer = code.request(Request(exchange, call.services))
-        except (AdapterTimeout, Exception) as error:  # noqa: BLE001 - whatever a user's code raises
-            return call.handle_failure(call.describe(error))
-        finally:
-            call.watchdog.end()
-            call.memory.end()
-            call.seconds.inc(perf_counter() - started)
-        if answer is None:
-            call.allowed.inc()
-            return None
-        return call.to_reply(answer)
-
-    def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        self._call.edit_response(exchange, response)
-
-
-class AsyncAdapterFilter:
-    """The filter for an ``async`` function."""
-
-    __slots__ = ("_call",)
-
-    def __init__(self, call: AdapterCall) -> None:
-        self._call = call
-
-    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        call = self._call
-        request = Request(exchange, call.services)
-        reply = await self._run(lambda code: code.request(request), call.to_reply)
-        if reply is not None:
-            return reply
-        response = await next(exchange)
-        code = call.source.code
-        if code is None or code.response is None or not code.response_waits:
-            call.edit_response(exchange, response.head)
-            return response
-        method, head = code.response, response.head
-        adapter_response = adapter.Response(head.status, head.headers, request, response)
-        # The method may have to remove secrets from the body, so its failure is that of the request.
-        return await self._run(lambda _: method(adapter_response), lambda _: None) or response
-
-    async def _run(self, start: Callable[[Code], Any], finish: Callable[[object], Reply | None]) -> Reply | None:
-        call = self._call
-        started = perf_counter()
-        code = call.source.current_code(started)
-        if code is None:
-            return call.handle_failure(call.source.problem)
-        answer: Any = None
-        try:
-            with trio.fail_after(call.timeout):
-                answer = await WatchedCoroutine(
-                    start(code), call.watchdog, call.timeout, partial(call.memory.begin, code), call.memory.end
-                )
-        except (trio.TooSlowError, AdapterTimeout):
-            return call.handle_failure(call.describe(AdapterTimeout()))
-        except MeshdError as error:
-            return call.handle_failure(str(error))
-        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
-            return call.handle_failure(call.describe(error))
-        finally:
-            call.seconds.inc(perf_counter() - started)
-        return finish(answer)
+    def end(self) -> None:
+        self.filter.watchdog.end()
+        self.filter.memory.end()
+        self.timed_out |= self.filter.watchdog.interruptions != self.interruptions
+        if (seconds := perf_counter() - self.started) > MIN_STALL:
+            self.filter.stalls.add(seconds, timed_out=self.timed_out)
 
 
 def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter | Filter:
@@ -260,18 +202,9 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         "meshd_adapter_requests_total", "Requests by the decision of the adapter.", ("adapter", "outcome")
     )
     seconds = registry.counter("meshd_adapter_seconds_total", "Seconds that adapters needed.", ("adapter",))
-    watchdog = context.kept.find("adapter watchdog", Watchdog)
     key = (Adapter, specification)
     services = context.kept.find((*key, "services"), lambda: AdapterServices(name, context), AdapterServices.close)
-    source: Source = context.kept.find(
-        (*key, "source"),
-        lambda: Source(
-            context.adapters, specification.file, specification.name, json.loads(specification.settings), watchdog
-        ),
-    )
-    memory = context.kept.find(
-        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
-    )
+    file = AdapterFile(context.adapters, specification.file, specification.name, json.loads(specification.settings))
     timers = context.surroundings.timers
     log_limit = context.kept.find("adapter log", lambda: LogLimit(timers))
 
@@ -279,8 +212,21 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         log_limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": reason})
 
     counters = (*(outcomes.labels(name, each) for each in ("allowed", "answered", "failed")), seconds.labels(name))
-    call = AdapterCall(
-        name, specification.timeout, specification.fail_open, source, watchdog, memory, services, log_failure, *counters
+    results = Results(name, file.origin, specification.timeout, specification.fail_open, log_failure, *counters)
+    if specification.threads:
+        # Only these adapters need asyncio.
+        from meshd.policy.adapters.threaded import ThreadedFilter, ThreadedSource
+
+        make_source = partial(ThreadedSource, file, specification.threads, context.surroundings.tasks)
+        threaded_source = context.kept.find((*key, "source"), make_source, ThreadedSource.close, drains=False)
+        return ThreadedFilter(threaded_source, results, services)
+    watchdog = context.kept.find("adapter watchdog", Watchdog)
+    source = context.kept.find((*key, "source"), lambda: Source(file, watchdog))
+    memory = context.kept.find(
+        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
     )
-    code = source.current_code(perf_counter())
-    return AsyncAdapterFilter(call) if code is not None and code.waits else PlainAdapterFilter(call)
+    stalls = context.kept.find(
+        (*key, "stalls"), lambda: Stalls(specification.resource, specification.file), Stalls.clear, drains=False
+    )
+    source.current_code(-math.inf)
+    return InlineFilter(source, results, services, watchdog, memory, stalls)

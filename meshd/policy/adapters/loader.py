@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import inspect
 import logging
+import math
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import count
 from pathlib import Path
 from time import perf_counter
@@ -14,8 +16,9 @@ from types import ModuleType
 from typing import Any
 
 import attrs
+import outcome
 
-from meshd.errors import ConfigError, describe_os_error
+from meshd.errors import ConfigError, describe_os_error, first_error
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog
 from meshd.text import NotText, read_text
 from meshd.units import SECONDS
@@ -27,6 +30,8 @@ LOAD_TIMEOUT = 10 * SECONDS
 """The time limit for loading a file. It is long, because libraries may need time."""
 MAX_FILE_SIZE = 1024 * 1024
 """The maximum size of a file in bytes."""
+RETRY_FACTOR = 20
+"""A failed inline load blocks the proxy, so the next attempt waits this many times as long as it took."""
 _numbers = count(1)
 
 
@@ -36,142 +41,167 @@ class Code:
 
     request: Callable[..., Any]
     response: Callable[..., Any] | None
-    waits: bool
-    response_waits: bool = False
+    request_waits: bool
+    response_waits: bool
+    setup: Callable[[], Any] | None
+    teardown: Callable[[], Any] | None
+
+    @property
+    def edits_answers(self) -> bool:
+        """Whether ``response`` also gets the answers of ``request``."""
+        return self.response is not None and not (self.request_waits or self.response_waits)
+
+
+class AdapterFile:
+    """The file of one adapter: when to load it, how, and why that failed."""
+
+    def __init__(self, folder: str, file: str, name: str, settings: Mapping[str, str | int]) -> None:
+        self.origin = str(Path(folder) / file) if folder else ""
+        """The file name in tracebacks."""
+        self.name = name
+        self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
+        self.has_code = False
+        self._settings = settings
+        self._stamp: tuple[int, int] | None = None
+        self._has_failed = False
+
+    def needs_load(self, *, may_retry: bool) -> bool:
+        """Whether the file has changed, or has failed to load: its database may have been down."""
+        if not self.origin:
+            return False
+        try:
+            status = Path(self.origin).stat()
+        except OSError as error:
+            self.note_failure(f"{self.origin}: {describe_os_error(error)}")
+            return False
+        before, self._stamp = self._stamp, (status.st_mtime_ns, status.st_size)
+        return self._stamp != before or (self._has_failed and may_retry)
+
+    def note_success(self) -> None:
+        log.info("adapter loaded", extra={"file": self.origin, "function": self.name})
+        self.problem, self.has_code, self._has_failed = "", True, False
+
+    def note_failure(self, problem: str) -> None:
+        if problem != self.problem:
+            suffix = "; the previous code remains active" if self.has_code else ""
+            log.error("cannot load an adapter%s", suffix, extra={"error": problem})
+        self.problem, self._has_failed = problem, True
+
+    def execute(self, module: ModuleType) -> None:
+        """Run the file. ``describe_load_error`` explains whatever this and ``find_code`` raise."""
+        path = Path(self.origin)
+        if str(path.parent) not in sys.path:
+            sys.path.append(str(path.parent))
+        try:
+            with path.open("rb") as file:
+                source = file.read(MAX_FILE_SIZE + 1)
+        except OSError as error:
+            raise ConfigError(describe_os_error(error), origin=self.origin) from error
+        if len(source) > MAX_FILE_SIZE:
+            raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=self.origin)
+        exec(compile(read_text(source), self.origin, "exec"), module.__dict__)  # noqa: S102 - that is what an adapter is
+
+    def find_code(self, module: ModuleType) -> Code:
+        """The functions of a module. This creates the instance of a class."""
+        adapter, settings = getattr(module, self.name, None), dict(self._settings)
+        if adapter is None:
+            raise ConfigError(f"has no function or class {self.name!r}", origin=self.origin)
+        if not callable(adapter):
+            raise ConfigError(f"{self.name} is neither a function nor a class", origin=self.origin)
+        instance = _with_settings(adapter, settings)() if inspect.isclass(adapter) else None
+        setup, teardown = (
+            getattr(instance, each, getattr(module, each, None)) for each in ("setup_filter", "teardown_filter")
+        )
+        hooks = (setup and _with_settings(setup, settings), teardown)
+        if instance is None:
+            function = (lambda request: adapter(request, settings)) if _accepts_arguments(adapter, 2) else adapter
+            return Code(function, None, is_async(adapter), False, *hooks)  # noqa: FBT003 - it has no response method
+        request, response = getattr(instance, "request", None), getattr(instance, "response", None)
+        if not callable(request):
+            raise ConfigError(f"the class {self.name} has no method request(self, request)", origin=self.origin)
+        return Code(request, response if callable(response) else None, is_async(request), is_async(response), *hooks)
+
+    def describe_load_error(self, error: BaseException) -> str:
+        if isinstance(error, ConfigError):
+            return str(error)
+        if isinstance(error, NotText):
+            return f"{self.origin}: {error}"
+        if isinstance(error, AdapterTimeout):
+            return f"{self.origin}: did not load within {LOAD_TIMEOUT:g} s"
+        if isinstance(error, SyntaxError):
+            return f"{error.filename or self.origin}:{error.lineno}: {error.msg}"
+        return f"{self.origin}: raised {describe_adapter_error(error, self.origin)}"
 
 
 class Source:
-    """The file of one adapter.
+    """The code of an inline adapter.
 
     It continues to exist when the configuration changes, and checks for changes once a second.
     """
 
-    def __init__(
-        self, folder: str, file: str, name: str, settings: Mapping[str, str | int], watchdog: Watchdog
-    ) -> None:
-        self._path = Path(folder) / file if folder else None
-        self._name = name
-        self._settings = settings
+    def __init__(self, file: AdapterFile, watchdog: Watchdog) -> None:
+        self.file = file
         self._watchdog = watchdog
-        self.code: Code | None = None
+        self._code: Code | None = None
         self._module = ""
-        self._waits: bool | None = None
-        self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
-        self._file_stamp: tuple[int, int] | None = None
-        self._next_check = 0.0
-
-    @property
-    def origin(self) -> str:
-        """The file name in tracebacks."""
-        return str(self._path or "")
+        self._next_check = self._next_retry = -math.inf
 
     def current_code(self, now: float) -> Code | None:
-        """The code; None if there is none, and then ``problem`` has the reason. ``now``: the seconds of any clock."""
-        if now >= self._next_check and self._path is not None:
+        """The code; None if there is none, and then the file has the problem. ``now``: the seconds of any clock."""
+        if now >= self._next_check:
             self._next_check = now + CHECK_INTERVAL
-            self._reload(self._path)
-        return self.code
+            if self.file.needs_load(may_retry=perf_counter() >= self._next_retry):
+                self._reload()
+        return self._code
 
     def disable(self, reason: str) -> None:
         """Stop using the code until its file changes."""
-        log.error(
-            "the proxy does not call an adapter until its file changes", extra={"file": self.origin, "error": reason}
-        )
-        self.code, self.problem = None, reason
+        fields = {"file": self.file.origin, "error": reason}
+        log.error("the proxy does not call an adapter until its file changes", extra=fields)
+        self._code, self.file.has_code, self.file.problem = None, False, reason
         # The data of the code is deleted with its module.
         sys.modules.pop(self._module, None)
 
-    def _reload(self, path: Path) -> None:
-        try:
-            status = path.stat()
-            stamp = (status.st_mtime_ns, status.st_size)
-            if stamp == self._file_stamp:
-                return
-            self._file_stamp = stamp
-            code = self._load(path)
-        except (OSError, ConfigError) as error:
-            reason = f"{path}: {describe_os_error(error)}" if isinstance(error, OSError) else str(error)
-            self._fail(reason)
-            return
-        if self._waits not in {None, code.waits}:
-            self._fail(f"{path}: the function changed between async and not async; restart the proxy to load it")
-            return
-        log.info("adapter loaded", extra={"file": str(path), "function": self._name})
-        self._waits = code.waits
-        self.code, self.problem = code, ""
+    def _reload(self) -> None:
+        module, started = new_module(self.file.origin), perf_counter()
+        result = outcome.capture(self._load, module)
+        if isinstance(result, outcome.Error):
+            sys.modules.pop(module.__name__, None)
+            self._next_retry = started + (perf_counter() - started) * RETRY_FACTOR
+            self.file.note_failure(self.file.describe_load_error(result.error))
+        else:
+            sys.modules.pop(self._module, None)
+            self._code, self._module = result.unwrap(), module.__name__
+            self.file.note_success()
 
-    def _fail(self, problem: str) -> None:
-        if problem != self.problem:
-            suffix = "; the previous code remains active" if self.code is not None else ""
-            log.error("cannot load an adapter%s", suffix, extra={"error": problem})
-        self.problem = problem
-
-    def _load(self, path: Path) -> Code:
-        """Run the file.
-
-        Raises:
-            ConfigError: the file fails, or has no function or class with this name.
-        """
-        origin = str(path)
-        module = ModuleType(f"meshd_adapter_{next(_numbers)}")
-        module.__file__ = origin
-        # Classes find their module by its name. Afterwards either the failed module or the previous one is removed.
-        unneeded = module.__name__
-        sys.modules[unneeded] = module
-        if str(path.parent) not in sys.path:
-            sys.path.append(str(path.parent))
+    def _load(self, module: ModuleType) -> Code:
         self._watchdog.begin(LOAD_TIMEOUT, perf_counter())
         try:
-            with path.open("rb") as file:
-                source = file.read(MAX_FILE_SIZE + 1)
-            if len(source) > MAX_FILE_SIZE:
-                raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=origin)  # noqa: TRY301 - as ``_find``
-            exec(compile(read_text(source), origin, "exec"), module.__dict__)  # noqa: S102 - that is what an adapter is
-            code = self._find(module, origin)
-        except (ConfigError, OSError, KeyboardInterrupt):
-            raise
-        except NotText as error:
-            raise ConfigError(str(error), origin=origin) from error
-        except AdapterTimeout:
-            raise ConfigError(f"did not load within {LOAD_TIMEOUT:g} s", origin=origin) from None
-        except SyntaxError as error:
-            raise ConfigError(f"{error.msg}", origin=f"{origin}:{error.lineno}") from error
-        except (Exception, SystemExit) as error:
-            raise ConfigError(f"raised {describe_adapter_error(error, origin)}", origin=origin) from error
-        else:
-            unneeded, self._module = self._module, module.__name__
-            return code
+            self.file.execute(module)
+            code = self.file.find_code(module)
         finally:
             self._watchdog.end()
-            sys.modules.pop(unneeded, None)
-
-    def _find(self, module: ModuleType, origin: str) -> Code:
-        adapter = getattr(module, self._name, None)
-        if adapter is None:
-            raise ConfigError(f"has no function or class {self._name!r}", origin=origin)
-        if inspect.isclass(adapter):
-            arguments = (dict(self._settings),) if _accepts_arguments(adapter, 1) else ()
-            instance: object = adapter(*arguments)
-            request, response = getattr(instance, "request", None), getattr(instance, "response", None)
-            if not callable(request):
-                raise ConfigError(f"the class {self._name} has no method request(self, request)", origin=origin)
-            if not inspect.iscoroutinefunction(response):
-                return Code(request, response, inspect.iscoroutinefunction(request))
-            return Code(_as_async(request), response, waits=True, response_waits=True)
-        if not callable(adapter):
-            raise ConfigError(f"{self._name} is neither a function nor a class", origin=origin)
-        waits = inspect.iscoroutinefunction(adapter)
-        if not _accepts_arguments(adapter, 2):
-            return Code(adapter, None, waits)
-        settings = dict(self._settings)
-        return Code(lambda request: adapter(request, settings), None, waits)
+        if code.setup or code.teardown:
+            problem = "setup_filter and teardown_filter need threaded: true in the Adapter"
+            raise ConfigError(problem, origin=self.file.origin)
+        return code
 
 
-def _as_async(function: Callable[..., Any]) -> Callable[..., Any]:
-    async def call(request: object) -> Any:
-        return function(request)
+def new_module(origin: str) -> ModuleType:
+    """An empty module. Classes find theirs in ``sys.modules``, from which the caller must remove it."""
+    module = ModuleType(f"meshd_adapter_{next(_numbers)}")
+    module.__file__ = origin
+    sys.modules[module.__name__] = module
+    return module
 
-    return function if inspect.iscoroutinefunction(function) else call
+
+def is_async(function: object) -> bool:
+    """Whether this is an ``async`` function, or an object with such a ``__call__``."""
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def _with_settings(function: Callable[..., Any], settings: Mapping[str, str | int]) -> Callable[[], Any]:
+    return partial(function, settings) if _accepts_arguments(function, 1) else function
 
 
 def _accepts_arguments(function: Callable[..., Any], arguments: int) -> bool:
@@ -184,6 +214,18 @@ def _accepts_arguments(function: Callable[..., Any], arguments: int) -> bool:
 
 def describe_adapter_error(error: BaseException, origin: str) -> str:
     """An exception of an adapter, with the line in its file."""
+    error = first_error(error)
     lines = [line for frame, line in walk_tb(error.__traceback__) if frame.f_code.co_filename == origin]
     where = f" (line {lines[-1]})" if lines else ""
-    return f"{type(error).__name__}: {error}{where}"[:300]
+    text = text_of(error)
+    # asyncio and Trio have no exception types for this.
+    needs_asyncio = "no running event loop" in text or "unrecognized yield message" in text
+    hint = "; asyncio needs async def, and threaded: true in the Adapter" if needs_asyncio else ""
+    return f"{type(error).__name__}: {text:.250}{where}{hint}"
+
+
+def text_of(value: object, convert: Callable[[object], str] = str) -> str:
+    """One line about an object of an adapter, even if its own conversion fails."""
+    result = outcome.capture(convert, value)
+    text = type(value).__name__ if isinstance(result, outcome.Error) else result.unwrap()
+    return " ".join(text.encode("utf-8", "replace").decode().split())

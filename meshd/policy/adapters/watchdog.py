@@ -13,7 +13,9 @@ import threading
 from collections.abc import Callable, Coroutine, Generator
 from time import perf_counter
 from types import FrameType
-from typing import Any
+from typing import Any, Protocol
+
+import outcome
 
 REPEAT_INTERVAL = 0.05
 """Seconds until the next interruption, if the function catches the first one."""
@@ -30,12 +32,13 @@ class Watchdog:
     still has time, it is set again for that call.
     """
 
-    __slots__ = ("_deadline", "_expiry", "is_enabled")
+    __slots__ = ("_deadline", "_expiry", "interruptions", "is_enabled")
 
     def __init__(self) -> None:
         # An infinite time means never.
         self._deadline = math.inf
         self._expiry = math.inf
+        self.interruptions = 0
         self.is_enabled = self._install_handler()
 
     def _install_handler(self) -> bool:
@@ -56,6 +59,7 @@ class Watchdog:
         self._expiry = math.inf
         if self._deadline <= now:
             self._set_timer(now + REPEAT_INTERVAL, now)
+            self.interruptions += 1
             raise AdapterTimeout
         if self._deadline < math.inf:
             self._set_timer(self._deadline, now)
@@ -74,33 +78,41 @@ class Watchdog:
         """The function has ended."""
         self._deadline = math.inf
 
+    def call(self, function: Callable[[Any], object], argument: object, seconds: float, now: float) -> object:
+        """The result of a plain function, or an ``outcome.Error``."""
+        interruptions = self.interruptions
+        try:
+            self.begin(seconds, now)
+            result = function(argument)
+            self._deadline = math.inf
+        except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
+            self._deadline = math.inf
+            result = outcome.Error(error)
+        # The function may have caught the interruption.
+        return result if self.interruptions == interruptions else outcome.Error(AdapterTimeout())
+
+
+class StepWatcher(Protocol):
+    """Is called around each step of a ``WatchedCoroutine``, as a ``Watchdog`` is."""
+
+    def begin(self, seconds: float, now: float) -> None: ...
+
+    def end(self) -> None: ...
+
 
 class WatchedCoroutine:
-    """An awaitable that limits the time of each step between two waits of a coroutine. It can be awaited once.
+    """An awaitable that limits the time of each step between two waits of a coroutine. It can be awaited once."""
 
-    It calls ``begin`` and ``end`` around each step.
-    """
-
-    def __init__(
-        self,
-        coroutine: Coroutine[Any, Any, Any],
-        watchdog: Watchdog,
-        seconds: float,
-        begin: Callable[[], None] = lambda: None,
-        end: Callable[[], None] = lambda: None,
-    ) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], watchdog: StepWatcher, seconds: float) -> None:
         self._coroutine = coroutine
         self._watchdog = watchdog
         self._seconds = seconds
-        self._begin = begin
-        self._end = end
 
     def __await__(self) -> Generator[Any, Any, Any]:
         steps = self._coroutine.__await__()
         resume: Callable[[Any], Any] = steps.send
         value: Any = None
         while True:
-            self._begin()
             self._watchdog.begin(self._seconds, perf_counter())
             try:
                 waits_for = resume(value)
@@ -108,7 +120,6 @@ class WatchedCoroutine:
                 return end.value
             finally:
                 self._watchdog.end()
-                self._end()
             try:
                 value, resume = (yield waits_for), steps.send
             except BaseException as error:  # noqa: BLE001 - the coroutine handles it

@@ -12,7 +12,14 @@ from typing import Final
 import attrs
 
 from meshd.errors import BUG, FAILING_JOB, LOST_OUTPUT, OVERLOAD
-from meshd.protocol.messages.problems import NEEDED_SERVICE, OPTIONAL_SERVICE, OWN_LISTENER, OWN_PROCESS, REFUSED_CALLER
+from meshd.protocol.messages.problems import (
+    NEEDED_SERVICE,
+    OPTIONAL_SERVICE,
+    OWN_LISTENER,
+    OWN_PROCESS,
+    REFUSED_CALLER,
+    STALLING_ADAPTER,
+)
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
 
@@ -69,6 +76,12 @@ OUTAGES: Final = {
         WARNING,
         "were overloaded in the last minute",
         "repair the named destination, or add memory, CPU or instances",
+    ),
+    STALLING_ADAPTER: (
+        Check.PROCESSES,
+        WARNING,
+        "were stalled by a Python filter in the last 10 minutes",
+        "set `threaded: true` in the Adapter, so that other requests do not wait for its code",
     ),
     REFUSED_CALLER: (
         Check.REQUESTS,

@@ -404,6 +404,8 @@ class Adapter:
     settings: str = "{}"
     timeout: float = 0.1
     fail_open: bool = False
+    threads: int = 0
+    """The size of its thread pool; 0 runs it in the proxy's event loop."""
 
 
 @attrs.frozen
@@ -813,8 +815,14 @@ SNAPSHOT_FEATURES = (
     Feature("filters between the rules of a CUSTOM policy and its authorizer", 5, "CustomMatch", protects=False),
     Feature("the filter ExternalAuth (its routes respond with 500)", 7, "RouteAuthorization", protects=True),
     Feature("401 instead of 403 (meshd.dev/www-authenticate)", 7, "AuthorizationPolicy.challenge", protects=False),
-    Feature("passwords, scopes and lists in Secrets (their traffic is denied)", 9, "Scoped", protects=True),
+    Feature(
+        "passwords, scopes, threaded adapters and lists in Secrets (their traffic is denied)",
+        9,
+        "Scoped",
+        protects=True,
+    ),
     # These occur only inside of ``Scoped``.
+    Feature("threaded adapters", 9, "Adapter.threads", protects=True),
     Feature("passwords and lists in Secrets", 9, "Password", "AccessList.secret", protects=True),
     *FEATURES,
 )

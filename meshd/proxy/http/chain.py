@@ -5,7 +5,7 @@ to last, and responses from last to first. A response that a filter makes itself
 it. First it passes ``NamedFilter.for_replies`` of the later filters, because Envoy's local replies pass all filters.
 
 A chain with filters that wait runs in a cancel scope, because such a wait may have to be ended. Other chains need
-none.
+none. A filter with a method ``may_wait(exchange)`` gets a scope only for the requests that need one.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ def compile_chain(filters: Sequence[NamedFilter], last: Next, following: Sequenc
         else:
             heads.insert(0, each)
     chain = _with_head_filters(heads, chain)
-    return _with_cancel_scope(chain) if any(is_async_filter(each.item) for each in filters) else chain
+    waits = any(is_async_filter(each.item) and not hasattr(each.item, "may_wait") for each in filters)
+    return _with_cancel_scope(chain) if waits else chain
 
 
 def _reversed_filters(filters: Sequence[NamedFilter], following: Sequence[NamedFilter]) -> list[NamedFilter]:
@@ -128,9 +129,17 @@ def _with_waiting_filter(named: NamedFilter, after: Next) -> Next:
 
     async def wait(exchange: Exchange) -> Response:
         response = await item(exchange, after)
-        return await _refuse(exchange, named, response) if isinstance(response, Reply) else response
+        if not isinstance(response, Reply):
+            return response
+        refusal = await _refuse(exchange, named, response)
+        replacement = None if response.edit is None else await response.edit(refusal)
+        return refusal if replacement is None else await _refuse(exchange, named, replacement)
 
-    return wait
+    may_wait = getattr(item, "may_wait", None)
+    if may_wait is None:
+        return wait
+    scoped = _with_cancel_scope(wait)
+    return lambda exchange: scoped(exchange) if may_wait(exchange) else wait(exchange)
 
 
 def _with_cancel_scope(chain: Next) -> Next:

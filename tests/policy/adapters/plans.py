@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import trio
-
 from meshd.policy import Answer, Request, Response
 
 
@@ -28,7 +26,7 @@ class Counted:
     def response(self, response: Response) -> None:
         response.headers["x-status"] = str(response.status)
         response.headers["x-customer"] = response.request.headers.get("customer", "")
-        del response.headers["x-hidden"]
+        response.headers.pop("x-hidden", None)
 
 
 async def sized(request: Request, settings: Mapping[str, str | int]) -> Answer | None:
@@ -36,21 +34,8 @@ async def sized(request: Request, settings: Mapping[str, str | int]) -> Answer |
     return Answer(413, "too much") if body is None else Answer(200, body[::-1].decode())
 
 
-async def asks(request: Request) -> Answer | None:
-    found = await request.fetch("GET", "http://judge.example:9000/may?who=" + request.headers["who"])
-    return Answer(found.status, found.body.decode()) if found.status != 200 else None
-
-
 def raises(request: Request) -> None:
     raise LookupError("oops")
-
-
-def returns(request: Request) -> bool:
-    return True
-
-
-async def hangs(request: Request) -> None:
-    await trio.sleep_forever()
 
 
 class Redacted:

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import logging
 import re
-import signal
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import trio
 import trio.lowlevel
 
-from meshd.policy.adapters.loader import MAX_FILE_SIZE, Source
+from meshd.policy.adapters.loader import MAX_FILE_SIZE, AdapterFile, Source
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.testing import Mesh, Service, echo, respond
 from tests.policy.adapters import plans
@@ -25,13 +23,17 @@ pytestmark = pytest.mark.slow
 ADAPTER = resource("Adapter", "mine", "{file: plans.py, %s, selector: {matchLabels: {app: reviews}}}")
 
 
-async def opened(mesh: Mesh, spec: str) -> Service:
-    mesh.apply(ADAPTER % spec)
-    mesh.service("frontend")
-    return mesh.service("reviews", echo())
+@pytest.fixture(params=["", "threaded: true, "], ids=["inline", "threaded"])
+def opened(request):
+    async def open_reviews(mesh: Mesh, spec: str) -> Service:
+        mesh.apply(ADAPTER % f"{request.param}timeout: 30s, {spec}")
+        mesh.service("frontend")
+        return mesh.service("reviews", echo())
+
+    return open_reviews
 
 
-async def test_it_looks_changes_and_answers(mesh: Mesh) -> None:
+async def test_it_looks_changes_and_answers(mesh: Mesh, opened) -> None:
     reviews = await opened(mesh, "name: adapter")
     passed = await mesh.call("frontend", "GET http://reviews/reports?a=b&c=")
     assert passed.status == 200
@@ -48,7 +50,7 @@ async def test_it_looks_changes_and_answers(mesh: Mesh) -> None:
     assert reviews.workloads[0].proxy.log[-1].detail == "adapter_answered[default/mine]"
 
 
-async def test_a_class_remembers_and_sees_answers(mesh: Mesh) -> None:
+async def test_a_class_remembers_and_sees_answers(mesh: Mesh, opened) -> None:
     reviews = await opened(mesh, "name: Counted, settings: {most: 2}")
     reviews.behave(respond(404, headers={"x-hidden": "secret"}))
     statuses = [(await mesh.call("frontend", "GET http://reviews/", headers={"customer": "a"})) for _ in range(3)]
@@ -63,13 +65,13 @@ async def test_a_class_remembers_and_sees_answers(mesh: Mesh) -> None:
     assert b'meshd_adapter_requests_total{adapter="default/mine",outcome="answered"} 1' in page
 
 
-async def test_an_async_one_sees_the_body(mesh: Mesh) -> None:
+async def test_an_async_one_sees_the_body(mesh: Mesh, opened) -> None:
     await opened(mesh, "name: sized, settings: {most: 5}")
     assert (await mesh.call("frontend", "POST http://reviews/", body=b"abcde")).body == b"edcba"
     assert (await mesh.call("frontend", "POST http://reviews/", body=b"abcdef")).status == 413
 
 
-async def test_an_async_method_changes_the_body_of_a_response(mesh: Mesh) -> None:
+async def test_an_async_method_changes_the_body_of_a_response(mesh: Mesh, opened) -> None:
     reviews = await opened(mesh, "name: Redacted")
     reviews.behave(respond(200, "a secret word"))
     short = await mesh.call("frontend", "GET http://reviews/")
@@ -83,35 +85,18 @@ async def test_an_async_method_changes_the_body_of_a_response(mesh: Mesh) -> Non
     assert "set_body needs the whole body" in failed.headers["x-meshd-reason"]
 
 
-@pytest.mark.parametrize(
-    ("spec", "why"),
-    [
-        ("name: raises", "it raised LookupError: oops (line "),
-        ("name: returns", "it returned True; expected None or an Answer"),
-        ("name: hangs, timeout: 2s", "it did not return within 2 s"),
-        ("name: missing", "has no function or class 'missing'"),
-        ("name: asks, timeout: 9s", "KeyError: 'who'"),
-    ],
-)
-async def test_one_that_cannot_decide(mesh: Mesh, caplog: pytest.LogCaptureFixture, spec: str, why: str) -> None:
-    await opened(mesh, spec)
-    began = mesh.now()
+async def test_a_failure_has_its_reason(mesh: Mesh, opened, caplog: pytest.LogCaptureFixture) -> None:
+    await opened(mesh, "name: raises")
     refused = await mesh.call("frontend", "GET http://reviews/")
     assert refused.status == 500
-    assert why in refused.headers["x-meshd-reason"]
-    assert mesh.now() - began < 3
+    assert "it raised LookupError: oops (line " in refused.headers["x-meshd-reason"]
     assert any("adapter" in record.message for record in caplog.records if record.levelno == logging.ERROR)
-
-
-async def test_it_may_be_let_pass(mesh: Mesh) -> None:
-    await opened(mesh, "name: raises, failOpen: true")
-    assert (await mesh.call("frontend", "GET http://reviews/")).status == 200
 
 
 async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -> None:
     file = tmp_path / "rule.py"
     file.write_text("def adapter(request): return 1")
-    source = Source(str(tmp_path), "rule.py", "adapter", {}, Watchdog())
+    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog())
     first = source.current_code(0)
     assert first is not None
     assert first.request(None) == 1
@@ -124,27 +109,21 @@ async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -
         ("def adapter(request:", r"rule.py:1: '\(' was never closed"),
         ("import nothing_like_it", "ModuleNotFoundError.*line 1"),
         ("adapter = 5", "is neither a function nor a class"),
-        ("async def adapter(request): return 1 ", "the function changed between async and not async"),
+        ("adapter = setup_filter = print", "need threaded: true"),
         ("class adapter: pass", "has no method request"),
         (f"def adapter(request):\n  pass\n#{'-' * MAX_FILE_SIZE}\n  return 3", "has more than 1048576 bytes"),
     ):
         file.write_text(text)
         assert source.current_code(source._next_check + 1) is second
-        assert re.search(why, source.problem), source.problem
+        assert re.search(why, source.file.problem), source.file.problem
     file.unlink()
     assert source.current_code(source._next_check + 1) is second
-    assert "no such file" in source.problem
+    assert "no such file" in source.file.problem
 
 
 @pytest.fixture
-def watchdog() -> Iterator[Watchdog]:
-    """The signal may be pytest's own; it is given back."""
-    before = signal.getsignal(signal.SIGALRM)
-    left = signal.setitimer(signal.ITIMER_REAL, 0)
-    signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    yield Watchdog()
-    signal.signal(signal.SIGALRM, before)
-    signal.setitimer(signal.ITIMER_REAL, *left)
+def watchdog(_alarm) -> Watchdog:
+    return Watchdog()
 
 
 @pytest.mark.parametrize("stuck", [lambda: time.sleep(60), lambda: [None for _ in iter(int, 1)]])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.policy.adapters.loader import CHECK_INTERVAL, Source
+from meshd.policy.adapters.loader import CHECK_INTERVAL, AdapterFile, Source
 from meshd.policy.adapters.memory import CALLS_PER_SAMPLE, MAX_MEMORY_GROWTH, MemoryUsage
 from meshd.policy.adapters.watchdog import Watchdog
 from meshd.units import MIB
@@ -66,14 +66,14 @@ def test_nothing_is_known_of_memory_elsewhere() -> None:
 def test_it_is_asked_again_when_its_file_changes(tmp_path: Path) -> None:
     file = tmp_path / "rule.py"
     file.write_text(SIMPLE)
-    source = Source(str(tmp_path), "rule.py", "adapter", {}, Watchdog())
+    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog())
     assert source.current_code(0.0) is not None
     source.disable("it eats")
     assert source.current_code(10 * CHECK_INTERVAL) is None
-    assert source.problem == "it eats"
+    assert source.file.problem == "it eats"
     file.write_text(SIMPLE + "# mended\n")
     assert source.current_code(20 * CHECK_INTERVAL) is not None
-    assert source.problem == ""
+    assert source.file.problem == ""
 
 
 def test_of_several_versions_one_is_kept(tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ def test_of_several_versions_one_is_kept(tmp_path: Path) -> None:
 
     before = len(kept())
     file = tmp_path / "rule.py"
-    source = Source(str(tmp_path), "rule.py", "adapter", {}, Watchdog())
+    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog())
     for version, text in enumerate((SIMPLE, "broken(", SIMPLE, SIMPLE)):
         file.write_text(text)
         os.utime(file, (version, version))
