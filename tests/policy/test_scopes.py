@@ -71,6 +71,11 @@ def test_the_expressions_select_at_least_the_same_paths(pieces):
     assert [True, False] not in [decide("/" + "".join(pieces)) for decide in PATH_SELECTORS]
 
 
+def test_a_long_path_is_not_decoded():
+    decide = selectors("paths", "/a")
+    assert [decide(each)[0] for each in ("/%20" * 1024, "/%20" * 1025, "/b" * 3000)] == [False, True, False]
+
+
 def test_the_path_for_filters():
     assert {canonical_path(each) for each in (b"//A;x/b/", b"/x/..%2Fa%5C./b", b"/../a/b")} == {b"/a/b"}
 

@@ -19,6 +19,9 @@ import attrs
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
 
+MAX_DECODED_PATH_SIZE: Final = 4096
+"""The readings of such a path can take 5 ms. gunicorn accepts no longer request line."""
+
 _UNUSUAL: Final = re.compile(rb"[%;\\]|/[/.]")
 _ESCAPES: Final = re.compile(rb"(?:%[0-9a-fA-F]{2})+")
 _ENCODED_SLASH: Final = re.compile(rb"(?i)%2f|%5c")
@@ -51,7 +54,9 @@ def path_readings(path: bytes) -> tuple[bytes, ...] | None:
     """The decoded paths that common servers make of this one. None if it can be any path."""
     if _UNUSUAL.search(path) is None:
         return (path,)
-    readings = set()
+    if len(path) > MAX_DECODED_PATH_SIZE:
+        return None
+    readings: set[bytes] = set()
     # A server that parses the path as a URL takes the beginning of //x/a for a host.
     for each in {path, _AUTHORITY.sub(b"/", path)}:
         decoded = _decode(each)
