@@ -234,5 +234,5 @@ def test_the_history_gets_each_new_text_and_each_removal(tmp_path) -> None:
 
 
 def test_an_object_of_the_whole_cluster_gets_no_namespace() -> None:
-    text = '{"apiVersion": "v1",   "kind": "Namespace", "metadata": {"name": "shop"}}  # As written.\n'
+    text = '{"apiVersion": "v1",   "kind": "Namespace", "metadata": {"name": "shop", "namespace": ""}}  # As written.\n'
     assert list(plan_apply(wanted(text), store()).texts.values()) == [text.encode()]
