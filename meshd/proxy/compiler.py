@@ -35,6 +35,7 @@ from meshd.proxy.downstream.http import enter_route
 from meshd.proxy.http.chain import compile_chain
 from meshd.proxy.http.forwarder import forward
 from meshd.proxy.http.headers import RequestIds
+from meshd.proxy.http.reading import hold_body
 from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import RetryPlan
@@ -48,7 +49,6 @@ from meshd.proxy.http.router import (
     is_shared,
     reject_misdirected_requests,
 )
-from meshd.proxy.http.upload import hold_body
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.metrics import ProxyCounters
 from meshd.request.exchange import (

@@ -16,7 +16,7 @@ INTERNALS = ROOT / "meshd" / "internals"
 # The methods of named tuples, and os._exit.
 DOCUMENTED = {"_asdict", "_field_defaults", "_fields", "_make", "_replace", "_exit"}
 # Attributes of meshd that have the same name as one of a library.
-OWN = {"meshd/proxy/http/upload.py: _deadline"}
+OWN = {"meshd/proxy/http/slow_clients.py: _deadline"}
 LOOKUPS = {"getattr", "hasattr", "setattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
 
 

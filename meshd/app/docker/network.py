@@ -37,7 +37,6 @@ from meshd.protocol.snapshot.names import MESH_ALPN, outbound_cluster
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dns.records import Names
 from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination, OutsideDestination
-from meshd.proxy.upstream.waiting import can_be_replaced
 from meshd.units import SECONDS
 
 PEER_TIMEOUT: Final = 15 * SECONDS
@@ -229,7 +228,7 @@ class ContainerNetwork:
         """Let ``connect`` decide about the next requests to these services."""
         if services and (config := self.current_config()) is not None:
             for upstream in config.upstreams.values():
-                if upstream.cluster.service in services and can_be_replaced(upstream):
+                if upstream.cluster.service in services and upstream.can_be_replaced():
                     upstream.reconnect()
 
     def _awaits_successor(self, virtual_address: str) -> bool:

@@ -59,6 +59,8 @@ from meshd.protocol.snapshot.matching import strip_trailing_dot
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.downstream.context import ActiveConfiguration
 from meshd.proxy.http.headers import ForwardingHeaders
+from meshd.proxy.http.reachability import check_application
+from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.http.replies import (
     ClientGone,
     Overloaded,
@@ -70,7 +72,7 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import RouteEntry, not_found
-from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, finish_upload, is_upload_wanted
+from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with
 from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
@@ -214,24 +216,21 @@ class HttpConnection:
     async def _exchange(self, exchange: ProxyExchange, failure: MeshdError | None = None) -> None:
         """``failure``: why the request is invalid."""
         stream, running = exchange.stream, exchange.config.observers.running
-        running[exchange] = None
+        running[exchange], is_counted = None, True
         try:
             try:
                 response = self._prepare_request(exchange)
                 if failure is not None:
                     raise failure
                 _admit(exchange)
+                if self._peer_trusted and self._forwarding.wait and response is None:
+                    response = await check_application(exchange, self._forwarding.wait)
+                    is_counted = response is None
                 response = response or await exchange.manager.run(exchange)
             except MeshdError as error:
                 if isinstance(error, (ClientGone, StreamReset)) or isinstance(exchange.failure, ClientGone):
                     raise
-                reply = from_error(error, attempts=exchange.attempts)
-                add_hint(reply, error)
-                response = local_response(exchange, reply)
-                if exchange.entry is not None:
-                    exchange.entry.edit_refusal(exchange, response.head, exchange.config.rng)
-                _apply_header_policies(exchange, response)
-                strip_traceback(error)
+                response = _error_response(exchange, error)
             await _send(exchange, response)
         except Exception as error:  # noqa: BLE001 - a bug ends its exchange and nothing else
             if is_expected(error):
@@ -254,8 +253,8 @@ class HttpConnection:
             exchange.bytes_received = stream.bytes_received
             exchange.bytes_sent = stream.bytes_sent
             exchange.request_body.close()
-            config = exchange.config
-            config.observers.request(exchange, config.now())
+            if is_counted:
+                exchange.config.observers.request(exchange, exchange.config.now())
 
     def _prepare_request(self, exchange: ProxyExchange) -> Response | None:
         """Process a request head before the filter chain.
@@ -345,6 +344,17 @@ def _admit(exchange: ProxyExchange) -> None:
         raise Overloaded
 
 
+def _error_response(exchange: ProxyExchange, error: MeshdError) -> Response:
+    reply = from_error(error, attempts=exchange.attempts)
+    add_hint(reply, error)
+    response = local_response(exchange, reply)
+    if exchange.entry is not None:
+        exchange.entry.edit_refusal(exchange, response.head, exchange.config.rng)
+    _apply_header_policies(exchange, response)
+    strip_traceback(error)
+    return response
+
+
 def _is_unread(manager: CompiledConnectionManager, connection: Connection) -> bool:
     """Whether the sidecar of the caller forwards bytes (``UNREAD_HTTP_OFFER``), so that its application sets all headers."""
     tls, settings = connection.tls, manager.chain.tls
@@ -388,8 +398,9 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     body = response.body
     data = b"" if body.ended else body.receive_nowait()
     if exchange.request_body.sender is not None or not body.ended:
-        sending = _send_pieces(exchange, response, data)
-        return finish_upload(exchange, sending) if is_upload_wanted(exchange) else sending
+        if is_upload_wanted(exchange):
+            return finish_upload(exchange, partial(_send_pieces, exchange, response, data))
+        return _send_pieces(exchange, response, data)
     # The response is complete, so other requests can use the upstream connection while this one is written.
     trailers = body.trailers
     if exchange.grpc:

@@ -190,7 +190,7 @@ class TcpConnection:
                 await wait.pause()
                 if isinstance(self._connection, AcknowledgedConnection) and self._connection.peer_closed():
                     raise ConnectionLost("the client left while the service had no instance")
-                upstream = upstream.current()
+                upstream, self._exchange.attempts = upstream.current(), 0
         finally:
             wait.leave()
 

@@ -1,7 +1,4 @@
-"""The retries and timeouts of a request: decides after each attempt whether the route allows another one.
-
-``retries.py`` decides about the result of an attempt. This module waits for deadlines and back-off times, sends
-the body again, and finds the cause of a failure.
+"""The attempts of a request: their hosts and deadlines, and the steps between them, which ``steps.py`` decides.
 
 The application of a sidecar may override the timeouts and retries of a route with headers of its request. Gateways
 remove these headers from the requests of clients. The headers apply to the first proxy and are not forwarded.
@@ -31,17 +28,18 @@ from meshd.errors import (
 from meshd.net.http.abc import ClientStream
 from meshd.net.http.h1.client import termination_error
 from meshd.net.http.headers import Headers, ResponseHead, read_grpc_timeout, write_grpc_timeout
-from meshd.net.timers import Timer, Timers
+from meshd.net.timers import Timer
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, Forward, RetryPolicy
-from meshd.proxy.http.execution import UNREACHABLE_STATUS, AttemptFacts, is_unexecuted
-from meshd.proxy.http.headers import ATTEMPT_COUNT, has_login
+from meshd.proxy.http.execution import AttemptFacts, is_unexecuted
+from meshd.proxy.http.headers import ATTEMPT_COUNT, WAIT_HEADER, has_login
 from meshd.proxy.http.logins import LoginAttempts
 from meshd.proxy.http.replies import CallTimeout, ClientGone, RouteTimeout, StreamIdle, TryTimeout, add_reason_flags
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.retries import IDEMPOTENT, MAX_REPEATS, RetryPlan, failed_on_closing_connection
-from meshd.proxy.http.router import RoutePlan, is_final
+from meshd.proxy.http.retries import IDEMPOTENT, RetryPlan
+from meshd.proxy.http.router import RoutePlan
+from meshd.proxy.http.steps import CLOSE_RACE_WINDOW, MAX_REPEATS, Decision, Facts, Step, next_step
 from meshd.proxy.passthrough import application_host, cancelled_with, passthrough_host, wait_for_dns_resolution
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
@@ -60,33 +58,6 @@ _CALLER_RETRIES: Final = CALLER_RETRIES_HEADER.encode()
 
 class UpstreamAttempts:
     """The attempts of one exchange."""
-
-    __slots__ = (
-        "_caller_retries",
-        "_is_simple",
-        "_is_waiting",
-        "_needs_http2",
-        "_wait",
-        "attempt_started",
-        "avoid",
-        "earlier_hosts",
-        "exchange",
-        "flags",
-        "grpc_deadline",
-        "host",
-        "is_forwarded_response",
-        "is_pinned",
-        "is_repeatable",
-        "login",
-        "plan",
-        "repeated",
-        "retry",
-        "retrying",
-        "started",
-        "timeout",
-        "try_timer",
-        "upstream",
-    )
 
     def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan) -> None:
         self.exchange = exchange
@@ -116,12 +87,12 @@ class UpstreamAttempts:
         """Whether the previous proxy repeats the request if the server may have seen it."""
         if self._caller_retries:
             headers.remove(_CALLER_RETRIES)
-        is_exclusive = plan.retry is not None and plan.retry.is_exclusive and exchange.request.method in IDEMPOTENT
+        is_exclusive = (
+            plan.retry is not None and plan.retry.policy.is_exclusive and exchange.request.method in IDEMPOTENT
+        )
         if is_exclusive and exchange.connection.direction is not Direction.INBOUND:
             headers.put(_CALLER_RETRIES, _CALLER_RETRIES + b": 1")
         self._wait: EndpointWait | None = None
-        self._is_waiting = False
-        """Whether the next attempt follows a wait for an endpoint."""
         self.is_pinned = False
         """Whether only one instance may serve the request."""
         self.is_repeatable = False
@@ -138,7 +109,7 @@ class UpstreamAttempts:
         self.attempt_started = exchange.started
         """When the current attempt began."""
         self.repeated = 0
-        """The number of attempts that failed because their connections were closing, and do not count as retries."""
+        """The number of attempts that do not count as retries."""
         self.retrying = False
         """Whether the exchange is counted among the cluster's concurrent retries."""
         self.flags: tuple[ResponseFlag, ...] = ()
@@ -156,26 +127,22 @@ class UpstreamAttempts:
         if self.retrying:
             self._end_retry()
 
-    def _end_retry(self) -> None:
-        if self.retrying:
-            self.retrying = False
-            self.upstream.usage.retries -= 1
-
-    def begin(self) -> None:
-        """An attempt begins: start the deadlines if the request is complete, and send the remaining time to the server."""
+    def begin(self, *, is_new: bool) -> None:
+        """An attempt begins, or continues after a wait: start the deadlines, and send the remaining time to the server."""
         exchange, retry = self.exchange, self.retry
-        exchange.attempts += 1
         self.attempt_started = now = exchange.config.now()
-        if self.upstream.usage.recent is not None:
-            self.upstream.usage.recent.add(now)
+        if is_new:
+            exchange.attempts += 1
+            if self.upstream.usage.recent is not None:
+                self.upstream.usage.recent.add(now)
         is_uploaded = exchange.request_body.source.ended
         if not is_uploaded:
             exchange.uploaded = None
         else:
             self._start_timeout(now)
-            if retry is not None and retry.read_timeout and exchange.has_whole_body():
+            if retry is not None and retry.policy.read_timeout and exchange.has_whole_body():
                 self._start_read_timeout(retry, now)
-        per_try = 0.0 if retry is None else retry.per_try_timeout
+        per_try = 0.0 if retry is None else retry.policy.per_try_timeout
         if not (self.timeout or per_try or self.grpc_deadline < math.inf):
             return
         headers, expected = exchange.request.headers, self._expected_ms(now, per_try)
@@ -187,68 +154,16 @@ class UpstreamAttempts:
             deadline = now + per_try if is_uploaded else math.inf
             self.try_timer = exchange.config.timers.at(deadline, self._try_timed_out, self.exchange)
 
-    def end(self) -> None:
-        """The attempt has its response head, or has failed."""
-        if self.try_timer is not None:
-            self.try_timer.cancel()
-            self.try_timer = None
-
-    def accept(self, head: ResponseHead) -> bool:
-        """Whether the client gets this response."""
-        if not is_final(self.plan, self.exchange, head) and self._should_retry_response(head):
-            return False
-        # A sidecar reports that its application does not listen with a 503, or for gRPC with a status in the head.
-        may_be_report = head.status == UNREACHABLE_STATUS or (self.exchange.grpc and head.headers.has(b"grpc-status"))
-        if not (may_be_report and self._is_unexecuted(head)):
-            self.upstream.unavailable_since = math.inf
-        elif self._may_wait():
-            return False
+    def accept(self, head: ResponseHead) -> None:
+        """The client gets this response."""
         if self.flags:
             self.exchange.flags.extend(self.flags)
-            if self.retry is not None and self.retry.is_exclusive:
+            if self.retry is not None and self.retry.policy.is_exclusive:
                 add_reason_flags(head, self.flags)
         if not self._is_simple:
             self._set_cookies(head)
             if self.login is not None:
                 self.login.responded(head)
-        return True
-
-    async def prepare_next(self, outcome: ResponseHead | Exception) -> None:
-        """Wait until the next attempt may begin, after a failure or a response that ``accept`` refused.
-
-        Raises:
-            MeshdError, OSError: the last failure, if no attempt follows.
-        """
-        exchange = self.exchange
-        if isinstance(outcome, Exception):
-            alert = _tls_alert(outcome, exchange.lease)
-            unexecuted = self._is_unexecuted(alert or outcome)
-            failure = classify_attempt_error(outcome, exchange, alert if unexecuted else None)
-            if self._may_repeat(failure, unexecuted=unexecuted):
-                failed = self._release_attempt()
-                if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(failure, "flag", None):
-                    self._avoid(failed)
-                return
-            failure = add_protocol_hint(failure, exchange, self.upstream.cluster)
-            self._record_failure(failure)
-            if not self._should_retry_failure(failure, unexecuted=unexecuted):
-                if unexecuted and self._may_use_other_sidecar(failure):
-                    self._release_attempt()
-                    return
-                if not (unexecuted and is_unreachable(failure, self.upstream) and self._may_wait()):
-                    raise failure from (None if failure is outcome else outcome)
-        if self._is_waiting:
-            await self._wait_for_endpoint()
-            return
-        ended = trio.current_time()
-        exchange.note_try(outcome, ended - self.attempt_started)
-        self.settle()
-        await self._before_retry()
-        self._use_current_upstream()
-        if exchange.trace is not None:
-            exchange.trace.start_retry(
-                exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time()
-            )
 
     def require_http2(self) -> None:
         """Use HTTP/2, whatever the port of the service declares."""
@@ -258,7 +173,7 @@ class UpstreamAttempts:
     def pick_nowait(self) -> Host | None:
         """The host of a first attempt that needs no wait; otherwise None, and ``pick`` selects it."""
         exchange, upstream = self.exchange, self.upstream
-        if not self._is_simple or exchange.attempts > 1:
+        if not self._is_simple:
             return None
         if isinstance(upstream, PassthroughUpstream):
             host = application_host(upstream, exchange.connection, exchange.config)
@@ -289,7 +204,7 @@ class UpstreamAttempts:
             return host
         if not self.avoid:
             return upstream.only or upstream.pick(self._request_source())
-        tries = 1 if self.retry is None else self.retry.host_selection_attempts
+        tries = 1 if self.retry is None else self.retry.policy.host_selection_attempts
         return upstream.pick(self._request_source(), self.avoid, tries)
 
     def _request_source(self) -> RequestSource | None:
@@ -321,7 +236,115 @@ class UpstreamAttempts:
             left = min(left, per_try)
         return max(1, int(left * 1000))
 
-    # Decisions after an attempt. Each one that allows another attempt ends with ``RequestBody.rewind``.
+    # Between two attempts.
+
+    def decide(self, outcome: ResponseHead | Exception) -> tuple[ResponseHead | Exception, Decision]:
+        """The classified outcome, and what follows. A wait or a retry that gets no place is decided again."""
+        facts = self._facts(outcome)
+        is_aborted = facts.outcome is self.exchange.failure
+        decision = Decision(Step.FAIL) if is_aborted else next_step(facts, self.retry)
+        if decision.step is Step.WAIT:
+            self._wait = self._wait or EndpointWait(self.upstream)
+            if not self._wait.enter(self.upstream):
+                decision = next_step(facts := attrs.evolve(facts, can_wait=False), self.retry)
+        elif facts.is_unreachable and not facts.has_other_host:
+            self.upstream.current().note_outage()
+        elif isinstance(outcome, ResponseHead) and not facts.is_unreachable:
+            self.upstream.end_outage()
+        if decision.step is Step.RETRY and not self.upstream.usage.may_retry(counted=self.retrying):
+            decision = next_step(attrs.evolve(facts, has_retry_budget=False), self.retry)
+        self.flags = decision.flags
+        return facts.outcome, decision
+
+    def _facts(self, outcome: ResponseHead | Exception) -> Facts:
+        exchange, upstream, host, lease = self.exchange, self.upstream, self.host, self.exchange.lease
+        alert = _tls_alert(outcome, lease) if isinstance(outcome, Exception) else None
+        unexecuted = unreachable = self._is_unexecuted(alert or outcome)
+        is_empty = is_refused = False
+        if isinstance(outcome, Exception):
+            outcome = classify_attempt_error(outcome, exchange, alert if unexecuted else None)
+            unreachable = unexecuted and is_unreachable(outcome, upstream)
+            is_empty = is_missing_endpoint(outcome, upstream)
+            is_refused = unexecuted and isinstance(outcome.__cause__, ConnectionRefused)
+        is_reused = lease is not None and lease.pooled.client.requests > 1
+        may_switch = unreachable and len(self.avoid) < MAX_REPEATS + exchange.attempts - self.repeated - 1
+        return Facts(
+            outcome,
+            exchange.request.method,
+            is_grpc=exchange.grpc,
+            is_repeatable=self.is_repeatable,
+            is_unexecuted=unexecuted,
+            is_unreachable=unreachable,
+            is_cluster_empty=is_empty,
+            is_sidecar_closed=is_refused and host is not None and (host.endpoint.mtls or bool(host.endpoint.identity)),
+            may_be_close_race=is_reused and exchange.config.now() - self.attempt_started < CLOSE_RACE_WINDOW,
+            caller_retries=self._caller_retries,
+            can_resend=exchange.request_body.can_rewind(),
+            can_wait=self.can_wait(),
+            has_waited=self._wait is not None,
+            has_other_host=may_switch
+            and host is not None
+            and upstream.has_other_host([*self.avoid, host.base or host]),
+            retries=exchange.attempts - self.repeated - 1,
+            repeats=self.repeated,
+        )
+
+    def can_wait(self) -> bool:
+        """Whether the request would wait if it reached no application now. Requests without a route never do."""
+        if self.is_pinned or self.exchange.entry is None or not self.upstream.current().allows_waiting():
+            return False
+        return self._wait is None or self.exchange.config.now() < self._wait.deadline
+
+    async def prepare_next(self, outcome: ResponseHead | Exception, decision: Decision) -> None:
+        """Release the failed attempt, and wait until the next one may begin. Raises the failure of the exchange."""
+        exchange, step, ended = self.exchange, decision.step, trio.current_time()
+        exchange.request_body.rewind()
+        exchange.request.headers.remove(ATTEMPT_COUNT)
+        self._release_attempt(outcome, step)
+        if not decision.is_probe:
+            exchange.note_try(outcome, ended - self.attempt_started)
+            self.repeated += not decision.uses_retry
+        if exchange.failure is not None:
+            raise exchange.failure
+        if step is Step.WAIT and self._wait is not None:
+            self._end_retry()
+            self.avoid, exchange.upstream_host = [], ""
+            if self.timeout and self.started == math.inf:
+                # The timeout starts at the end of the body, which nothing reads during the wait.
+                self._wait.deadline = min(self._wait.deadline, exchange.started + self.timeout)
+            with cancelled_with(exchange):
+                await self._wait.pause(is_slow=isinstance(outcome, ResponseHead) and WAIT_HEADER not in outcome.headers)
+        elif step is Step.RETRY and self.retry is not None:
+            self.settle()
+            self.retrying = True
+            self.upstream.usage.retries += 1
+            with cancelled_with(exchange):
+                await trio.sleep(self.retry.backoff(exchange.attempts - self.repeated, exchange.config.rng.random()))
+            if (trace := exchange.trace) is not None:
+                trace.start_retry(exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time())
+        # A removed upstream gets no new endpoints. A login stays, because it belongs to a connection.
+        if self.upstream.retired and not self.is_pinned and self.login is None:
+            self._end_retry()
+            self.upstream = self.upstream.current()
+
+    def _release_attempt(self, outcome: ResponseHead | Exception, step: Step) -> None:
+        exchange, lease, host, retry = self.exchange, self.exchange.lease, self.host, self.retry
+        exchange.lease, exchange.current, self.host, self._is_simple = None, None, None, False
+        if lease is not None:
+            _read_rest(lease.stream)
+            lease.release()
+        is_host_failure = step is not Step.REPEAT or (
+            isinstance(outcome, Exception) and is_unreachable(outcome, self.upstream)
+        )
+        if host is not None and is_host_failure:
+            if step is Step.SWITCH or retry is None or retry.policy.ignore_previous_hosts:
+                self.avoid.append(host.base or host)
+            if step is Step.RETRY and retry is not None and retry.policy.remote_localities:
+                self.earlier_hosts.append(host.base or host)
+
+    def _end_retry(self) -> None:
+        self.upstream.usage.retries -= self.retrying
+        self.retrying = False
 
     def _is_unexecuted(self, outcome: ResponseHead | Exception) -> bool:
         lease, host = self.exchange.lease, self.host
@@ -337,7 +360,7 @@ class UpstreamAttempts:
         )
         return is_unexecuted(facts)
 
-    def _record_failure(self, failure: Exception) -> None:
+    def record_failure(self, failure: Exception) -> None:
         """Record an attempt without a response for its host, if the host was responsible."""
         exchange, host = self.exchange, self.host
         reason = NoResponse.TIMEOUT if self._is_cancelled_at_deadline(failure) else no_response_reason(failure)
@@ -354,155 +377,6 @@ class UpstreamAttempts:
         margin = (self.grpc_deadline - self.exchange.started) * _DEADLINE_MARGIN
         return self.exchange.config.now() >= self.grpc_deadline - margin
 
-    def _may_repeat(self, failure: Exception, *, unexecuted: bool) -> bool:
-        """Whether the connection closed by chance.
-
-        Then the attempt may be repeated immediately, whatever the conditions of the retry policy are. If the server may
-        have seen the request, the repetition counts as one of the policy's retries.
-        """
-        exchange, lease = self.exchange, self.exchange.lease
-        reused = lease is not None and lease.pooled.client.requests > 1
-        if self.repeated >= MAX_REPEATS or exchange.failure is not None:
-            return False
-        elapsed = trio.current_time() - self.attempt_started
-        idempotent = self.is_repeatable or exchange.request.method in IDEMPOTENT
-        if not failed_on_closing_connection(
-            failure, idempotent=idempotent, unexecuted=unexecuted, reused=reused, after=elapsed
-        ):
-            return False
-        retry, seen = self.retry, not unexecuted
-        if seen and (self._caller_retries or (retry is not None and retry.is_exclusive)):
-            return False
-        # nginx does not count such an attempt.
-        max_retries = retry.attempts if seen and retry is not None and not retry.read_timeout else 0
-        if 0 < max_retries < exchange.attempts - self.repeated or not exchange.request_body.rewind():
-            return False
-        if not max_retries:
-            self.repeated += 1
-        exchange.note_try(failure, elapsed)
-        return True
-
-    def _may_use_other_sidecar(self, failure: Exception) -> bool:
-        """Whether a sidecar has refused the connection, and the service has an instance that was not tried.
-
-        A sidecar that stops closes its port before its callers get the new endpoints. Nothing was sent, so the request
-        may use another instance, whatever the retry policy is.
-        """
-        exchange, upstream, host = self.exchange, self.upstream, self.host
-        if host is None or not isinstance(failure.__cause__, ConnectionRefused) or exchange.failure is not None:
-            return False
-        if not _has_sidecar(host) or isinstance(upstream, PassthroughUpstream):
-            return False
-        avoid = [*self.avoid, host.base or host]
-        others = (each for each in upstream.hosts.values() if each.base is None and each not in avoid)
-        if upstream.cluster.headless or not any(each.healthy and not each.endpoint.unready for each in others):
-            return False
-        if self.repeated >= MAX_REPEATS or not exchange.request_body.rewind():
-            return False
-        self.avoid, self.flags = avoid, ()
-        self.repeated += 1
-        exchange.note_try(failure, trio.current_time() - self.attempt_started)
-        return True
-
-    def _should_retry_failure(self, error: Exception, *, unexecuted: bool) -> bool:
-        exchange, retry = self.exchange, self.retry
-        if retry is None or exchange.failure is not None:
-            return False
-        if is_missing_endpoint(error, self.upstream):
-            may_retry = retry.wants_missing_endpoint() and self._may_retry()
-            # UH explains the result better than URX.
-            self.flags = ()
-            return may_retry
-        return retry.wants_failure(error, method=exchange.request.method, unexecuted=unexecuted) and self._may_retry()
-
-    def _should_retry_response(self, head: ResponseHead) -> bool:
-        retry = self.retry
-        if retry is None:
-            return False
-        exchange, unexecuted = self.exchange, self._is_unexecuted(head)
-        retriable = retry.wants(head, grpc=exchange.grpc, method=exchange.request.method, unexecuted=unexecuted)
-        return retriable and self._may_retry()
-
-    def _may_retry(self) -> bool:
-        assert self.retry is not None
-        if self.exchange.attempts - self.repeated > self.retry.attempts:
-            self.flags = (ResponseFlag.RETRY_LIMIT_EXCEEDED,)
-            return False
-        if not self.upstream.usage.may_retry(counted=self.retrying):
-            self.flags = (ResponseFlag.UPSTREAM_OVERFLOW,)
-            return False
-        return self.exchange.request_body.rewind()
-
-    def _may_wait(self) -> bool:
-        """Whether a request that has reached no application waits for one. Requests without a route never do."""
-        exchange = self.exchange
-        if not exchange.config.limits.endpoint_wait or self.is_pinned or exchange.entry is None:
-            return False
-        if self.started == math.inf and 0 < self.timeout <= exchange.config.now() - exchange.started:
-            # The timeout starts at the end of the body, which nothing reads during the wait.
-            return False
-        self._wait = wait = self._wait or EndpointWait(self.upstream)
-        self._is_waiting = exchange.failure is None and wait.enter(self.upstream) and exchange.request_body.rewind()
-        return self._is_waiting
-
-    async def _wait_for_endpoint(self) -> None:
-        """The failed attempt does not count, and the wait needs no place among the cluster's retries."""
-        exchange = self.exchange
-        assert self._wait is not None
-        self._release_attempt()
-        self._end_retry()
-        exchange.current = None
-        with cancelled_with(exchange):
-            await self._wait.pause()
-        self._is_waiting, self.flags, self.avoid = False, (), []
-        exchange.attempts -= 1
-        exchange.upstream_host = ""
-        exchange.request.headers.remove(ATTEMPT_COUNT)
-        self._use_current_upstream()
-
-    def _use_current_upstream(self) -> None:
-        """A removed upstream gets no new endpoints. A login stays, because it belongs to a connection."""
-        current = self.upstream.current()
-        if current is not self.upstream and not self.is_pinned and self.login is None:
-            self._end_retry()
-            self.upstream, self._is_simple = current, False
-
-    def _release_attempt(self) -> Host | None:
-        """Release a failed attempt before the next one. Returns its host."""
-        exchange = self.exchange
-        lease, exchange.lease = exchange.lease, None
-        if lease is not None:
-            _read_rest(lease.stream)
-            lease.release()
-        failed, self.host = self.host, None
-        return failed
-
-    def _avoid(self, host: Host) -> None:
-        """Use other hosts from now on, if the retry policy allows it."""
-        if self.retry is None or self.retry.ignore_previous_hosts:
-            self.avoid.append(host.base or host)
-
-    async def _before_retry(self) -> None:
-        """Release the failed attempt and wait until the next one may begin."""
-        exchange, retry = self.exchange, self.retry
-        assert retry is not None
-        failed = self._release_attempt()
-        if failed is not None:
-            self._avoid(failed)
-        if retry.remote_localities and failed is not None:
-            self.earlier_hosts.append(failed.base or failed)
-        self.retrying = True
-        self.upstream.usage.retries += 1
-        config = exchange.config
-        pause = Pause()
-        exchange.current = pause
-        if exchange.failure is not None:
-            raise exchange.failure
-        await pause.wait(config.timers, retry.backoff(exchange.attempts - self.repeated, config.rng.random()))
-        exchange.current = None
-        if exchange.failure is not None:
-            raise exchange.failure
-
     # Deadlines.
 
     def end_upload(self) -> None:
@@ -511,7 +385,7 @@ class UpstreamAttempts:
         if self.try_timer is not None and self.retry is not None:
             self.try_timer.cancel()
             self.try_timer = self.exchange.config.timers.at(
-                now + self.retry.per_try_timeout, self._try_timed_out, self.exchange
+                now + self.retry.policy.per_try_timeout, self._try_timed_out, self.exchange
             )
         self._start_timeout(now)
 
@@ -532,9 +406,9 @@ class UpstreamAttempts:
         """Each attempt gets the whole idle timeout. The last one ends with the error of that timeout."""
         exchange = self.exchange
         exchange.touch()
-        if exchange.request.method in IDEMPOTENT and exchange.attempts - self.repeated <= retry.attempts:
+        if exchange.request.method in IDEMPOTENT and exchange.attempts - self.repeated <= retry.policy.attempts:
             self.try_timer = exchange.config.timers.at(
-                now + retry.read_timeout - _IDLE_MARGIN, self._read_timed_out, self.exchange
+                now + retry.policy.read_timeout - _IDLE_MARGIN, self._read_timed_out, self.exchange
             )
 
     def _read_timed_out(self) -> None:
@@ -545,10 +419,6 @@ class UpstreamAttempts:
         current = self.exchange.current
         if current is not None:
             current.abort(TryTimeout())
-
-
-def _has_sidecar(host: Host) -> bool:
-    return host.endpoint.mtls or bool(host.endpoint.identity)
 
 
 def _read_rest(stream: ClientStream) -> None:
@@ -632,31 +502,6 @@ def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Clus
 
 def _uses_http2(exchange: ProxyExchange, cluster: Cluster) -> bool:
     return cluster.http2 or (cluster.follows_clients and exchange.request.version == "HTTP/2")
-
-
-class Pause:
-    """A pause that another task can end."""
-
-    __slots__ = ("_error", "_event")
-
-    def __init__(self) -> None:
-        self._event = trio.Event()
-        self._error: Exception | None = None
-
-    def abort(self, error: Exception) -> None:
-        """End the pause: ``wait`` raises ``error``."""
-        self._error = error
-        self._event.set()
-
-    async def wait(self, timers: Timers, seconds: float) -> None:
-        """Wait until the time has passed. Raises the error of ``abort``."""
-        timer = timers.after(seconds, self._event.set)
-        try:
-            await self._event.wait()
-        finally:
-            timer.cancel()
-        if self._error is not None:
-            raise self._error
 
 
 # Timeouts and retries that an application sets with headers of its own request.

@@ -75,7 +75,7 @@ class WrappedBody:
 class Sender:
     """The task that sends a body for one attempt."""
 
-    __slots__ = ("ended", "kept", "max_kept_size", "scope", "size")
+    __slots__ = ("confirmed", "ended", "kept", "max_kept_size", "scope", "size")
 
     def __init__(self, max_kept_size: int) -> None:
         self.max_kept_size = max_kept_size
@@ -84,6 +84,14 @@ class Sender:
         """The bytes that it has taken."""
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
+        self.confirmed: trio.Event | None = None
+        """Exists until the server's sidecar has reached its application. So long, it pauses at the limit and keeps all."""
+
+    def confirm(self) -> None:
+        """Continue beyond the limit."""
+        if self.confirmed is not None:
+            self.confirmed.set()
+            self.confirmed = None
 
 
 class RequestBody:
@@ -125,7 +133,9 @@ class RequestBody:
         """Append data that was read from ``source``."""
         self.unsent += data
         sender = self.sender
-        if self.state is KEPT and sender is not None and data and sender.size + len(self.unsent) > sender.max_kept_size:
+        if self.state is not KEPT or sender is None or sender.confirmed is not None:
+            return
+        if data and sender.size + len(self.unsent) > sender.max_kept_size:
             self.state = STREAMED
             sender.kept = bytearray()
 
@@ -187,6 +197,10 @@ class RequestBody:
     def may_splice(self, sender: Sender) -> bool:
         """Whether the next bytes of ``source`` may go to the server without passing ``add`` and ``take``."""
         return self.state is STREAMED and self.sender is sender and not self.unsent and not self.source.ended
+
+    def can_rewind(self) -> bool:
+        """The result that ``rewind`` would have."""
+        return self.state is WHOLE or self.state is ARRIVING or self.state is KEPT
 
     def rewind(self) -> bool:
         """Take the body back from its attempt, and return whether another attempt will get all of it.

@@ -2,7 +2,7 @@
 
 The forwarder picks a host, sends the request and waits for the response head. For a complete request, this needs no
 task, nursery or cancel scope: timers enforce deadlines and abort the wait. ``attempts.py`` has these deadlines, and
-decides whether another attempt follows.
+``steps.py`` decides whether another attempt follows.
 
 Each failure before a response head becomes a local response here, so the filters always see a response. The only
 exception is a client that has disconnected, because it cannot receive a response.
@@ -18,10 +18,12 @@ from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_pro
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
 from meshd.protocol.snapshot.matches import Direction
-from meshd.proxy.http.attempts import UpstreamAttempts, apply_header_overrides
+from meshd.proxy.http.attempts import UpstreamAttempts, add_protocol_hint, apply_header_overrides
 from meshd.proxy.http.body import WHOLE
-from meshd.proxy.http.headers import ATTEMPT_COUNT
+from meshd.proxy.http.headers import ATTEMPT_COUNT, WAIT_HEADER, WAITING_UPLOAD
 from meshd.proxy.http.logins import target_with_login
+from meshd.proxy.http.messages import count_requests, count_responses
+from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.http.replies import (
     ClientGone,
     StreamIdle,
@@ -34,7 +36,8 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
-from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE, count_requests, count_responses, start_upload
+from meshd.proxy.http.steps import Decision, Step
+from meshd.proxy.http.upload import fits_replay_buffer, start_upload
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import (
     UNKNOWN_SIZE,
@@ -92,8 +95,6 @@ def forward(
 
 class _InstanceAttempts(UpstreamAttempts):
     """The attempts of a request to one instance."""
-
-    __slots__ = ("_instance",)
 
     def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, instance: Host) -> None:
         super().__init__(exchange, upstream, plan)
@@ -159,10 +160,10 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
     Raises:
         MeshdError, OSError: the last failure; the exchange may still hold its stream.
     """
-    exchange = attempts.exchange
+    exchange, is_new = attempts.exchange, True
     outcome: ResponseHead | Exception
     while True:
-        attempts.begin()
+        attempts.begin(is_new=is_new)
         upstream = attempts.upstream
         try:
             attempts.host = host = attempts.pick_nowait() or await attempts.pick()
@@ -174,6 +175,8 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
                 raise exchange.failure
             head, started = _begin_attempt(exchange, host, lease.pooled), exchange.config.now()
             body = exchange.request_body
+            if lease.pooled.mtls and exchange.config.limits.endpoint_wait:
+                head = _announce_wait(attempts, head)
             if body.state is WHOLE and (body.nursery is None or len(body.unsent) <= MAX_FIRST_PIECE_SIZE):
                 # After a request for another protocol, the stream stays open for that protocol.
                 await stream.send_head(head, body.unsent, end=not head.upgrade and head.method != b"CONNECT")
@@ -186,10 +189,52 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
         except (MeshdError, OSError) as error:
             outcome = error
         finally:
-            attempts.end()
-        if isinstance(outcome, ResponseHead) and attempts.accept(outcome):
+            if attempts.try_timer is not None:
+                attempts.try_timer.cancel()
+                attempts.try_timer = None
+        if isinstance(outcome, ResponseHead) and _is_final(attempts, outcome):
+            _record_response(attempts, outcome)
+            attempts.accept(outcome)
             return outcome
-        await attempts.prepare_next(outcome)
+        outcome, decision = attempts.decide(outcome)
+        if _conclude(attempts, outcome, decision) and isinstance(outcome, ResponseHead):
+            return outcome
+        await attempts.prepare_next(outcome, decision)
+        is_new = not decision.is_probe
+
+
+def _is_final(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
+    """Whether the client gets this response without a decision, as nearly always."""
+    retry = attempts.retry
+    if head.status >= 500 or attempts.upstream.outage is not None:
+        return False
+    if retry is not None and (head.status in retry.statuses or retry.reads_heads):
+        return False
+    return not attempts.exchange.grpc or b"grpc-status" not in head.headers
+
+
+def _conclude(attempts: UpstreamAttempts, outcome: ResponseHead | Exception, decision: Decision) -> bool:
+    """Count the outcome for its host, and return whether the client gets it. Raises it if it is the last failure."""
+    if decision.is_probe or decision.step is Step.REPEAT:
+        return False
+    if isinstance(outcome, Exception):
+        attempts.record_failure(outcome)
+        if decision.step is Step.FAIL:
+            raise add_protocol_hint(outcome, attempts.exchange, attempts.upstream.cluster)
+        return False
+    _record_response(attempts, outcome)
+    if decision.step is Step.RESPOND:
+        outcome.headers.remove(WAIT_HEADER)
+        attempts.accept(outcome)
+    return decision.step is Step.RESPOND
+
+
+def _announce_wait(attempts: UpstreamAttempts, head: RequestHead) -> RequestHead:
+    """The head that asks the server's sidecar for the check in ``reachability.py``."""
+    if attempts.login is None and not attempts.upstream.cluster.opaque and attempts.can_wait():
+        head = head.copy()
+        head.headers.add(WAIT_HEADER, b"1" if fits_replay_buffer(attempts.exchange) else WAITING_UPLOAD)
+    return head
 
 
 def _is_bound_to_host(attempts: UpstreamAttempts) -> bool:
@@ -237,7 +282,7 @@ def _begin_attempt(exchange: ProxyExchange, host: Host, pooled: PooledConnection
         exchange.stream.relay_pings(exchange.lease.stream)
     head = exchange.request
     if exchange.attempts > 1:
-        # ``ForwardingHeaders`` removed this header before the first attempt.
+        # A filter may forward a request a second time.
         head.headers.remove(ATTEMPT_COUNT)
     if exchange.counts_attempts:
         head.headers.put(ATTEMPT_COUNT, b"x-envoy-attempt-count: %d" % exchange.attempts)
@@ -260,14 +305,15 @@ def _end_attempt(attempts: UpstreamAttempts, host: Host, response: ResponseHead,
     headers.put(_SERVICE_TIME, b"x-envoy-upstream-service-time: %d" % service_time)
     if host.load is not None:
         host.load.update(headers, exchange.config.now())
-    if exchange.grpc:
-        _record_grpc_head(exchange, host, response)
-    else:
-        host.outcomes.answered(response.status)
 
 
-def _record_grpc_head(exchange: ProxyExchange, host: Host, response: ResponseHead) -> None:
+def _record_response(attempts: UpstreamAttempts, response: ResponseHead) -> None:
     """A gRPC status is in the response head when there is no body. Otherwise it is in the trailers."""
+    exchange, host = attempts.exchange, attempts.host
+    assert host is not None
+    if not exchange.grpc:
+        host.outcomes.answered(response.status)
+        return
     status, outcomes = read_grpc_status(response.headers), host.outcomes
     if status is not None or response.status >= 500:
         outcomes.answered(response.status, status or 0)

@@ -35,6 +35,11 @@ EXTERNAL_ADDRESS: Final = b"x-envoy-external-address"
 ATTEMPT_COUNT: Final = b"x-envoy-attempt-count"
 """The forwarder sets it for every attempt. The value in a client's request is never used."""
 
+WAIT_HEADER: Final = b"x-meshd-wait"
+"""Tells the server's sidecar that its caller can wait: see ``reachability.py``."""
+WAITING_UPLOAD: Final = b"upload"
+"""Its value if the body pauses until the sidecar has reached its application."""
+
 LOGIN_HEADER: Final = b"x-meshd-login"
 """Tells the next proxy to which login a request belongs: see ``logins.py``."""
 _LOGIN_LINE: Final = re.compile(rb"[^:]++:[ \t]*+(?i:%b)" % LOGIN_SCHEMES.encode())
@@ -57,7 +62,8 @@ _ID: Final = 6
 _PROTO: Final = 7
 _METADATA: Final = 8
 _OVERRIDES: Final = 9
-_CALLER: Final = 10
+_WAIT: Final = 10
+_CALLER: Final = 11
 _SENDER: Final = rb"(x-forwarded-for)|(x-meshd-login)|(x-envoy-attempt-count)"
 _ORIGIN: Final = _SENDER + rb"|(x[-_]real[-_]ip|forwarded)"
 
@@ -74,7 +80,7 @@ _RESERVED_BUT_CERTIFICATE: Final = NameGroups(_SENDER + rb"|x-(envoy-.*|meshd-.*
 _PEER_METADATA: Final = b"x-meshd-peer-metadata"
 _INSPECTED: Final = NameGroups(
     _ORIGIN + rb"|x-(?:(forwarded-client-cert)|(request-id)|(forwarded-proto)"
-    rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-).*))"
+    rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-).*)|(meshd-wait))"
     + b"|(%b)"
     % CALLER_SPELLINGS.encode()
 )
@@ -154,6 +160,7 @@ class ForwardingHeaders:
         "_trusted_hops",
         "_untrusted",
         "has_seen_proxy",
+        "wait",
     )
 
     def __init__(
@@ -169,6 +176,8 @@ class ForwardingHeaders:
         self._caller_line = b"%b: %b" % (_CALLER_HEADER, caller.encode()) if caller else b""
         self.has_seen_proxy = False
         """Whether a request had ``ATTEMPT_COUNT``, which all releases of meshd send."""
+        self.wait = b""
+        """The ``WAIT_HEADER`` of the last request."""
         self._untrusted = http.use_remote_address
         self._trusted_hops = http.trusted_hops
         self._keeps_id = http.keeps_request_id
@@ -210,6 +219,9 @@ class ForwardingHeaders:
         client_id = _client_id(values) if values else b""
         if _LOGIN in values:
             headers.remove(LOGIN_HEADER)
+        self.wait = values.get(_WAIT, b"")
+        if self.wait:
+            headers.remove(WAIT_HEADER)
         if _ATTEMPTS in values:
             headers.remove(ATTEMPT_COUNT)
             self.has_seen_proxy = True

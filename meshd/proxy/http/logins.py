@@ -42,11 +42,11 @@ ClientKey = tuple[bool, bytes]
 _CHALLENGE: Final = re.compile(rb"(?:\A|,)[ \t]*+(?:%b) ++[^ ,]" % LOGIN_SCHEMES.encode(), re.IGNORECASE)
 
 
-def _is_challenge(request: Headers, response: ResponseHead) -> bool:
+def is_challenge(request: Headers, status: int, response: Headers) -> bool:
     """Whether the server waits for the next step of the login, so that the connection is not authenticated yet."""
     is_for_proxy = has_login(request, b"proxy-authorization")
-    status, name = (407, b"proxy-authenticate") if is_for_proxy else (401, b"www-authenticate")
-    return response.status == status and any(map(_CHALLENGE.search, response.headers.get_all(name)))
+    expected, name = (407, b"proxy-authenticate") if is_for_proxy else (401, b"www-authenticate")
+    return status == expected and any(map(_CHALLENGE.search, response.get_all(name)))
 
 
 class Login:
@@ -216,7 +216,7 @@ class LoginAttempts:
         login, connection = self._login, self._exchange.connection
         if login is None:
             return
-        login.is_challenged = _is_challenge(self._exchange.request.headers, response)
+        login.is_challenged = is_challenge(self._exchange.request.headers, response.status, response.headers)
         if login.is_challenged and not self._is_known:
             self._login = None
             self._logins.add(connection, login)

@@ -24,6 +24,7 @@ from meshd.net.timers import Timer
 from meshd.protocol.snapshot.names import PASSTHROUGH
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.body import WHOLE, RequestBody
+from meshd.proxy.http.headers import WAIT_HEADER
 from meshd.proxy.http.replies import ClientGone, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
@@ -246,6 +247,10 @@ class ProxyExchange(Exchange):
         ``client_gone`` reports a client that has disconnected.
         """
         self.touch()
+        if WAIT_HEADER in head.headers:
+            if self.request_body.sender is not None:
+                self.request_body.sender.confirm()
+            return
         if self.entry is not None:
             self.entry.edit_informational(self, head)
         with contextlib.suppress(MeshdError, trio.ClosedResourceError, trio.BrokenResourceError):

@@ -1,4 +1,4 @@
-"""Decides whether a request is tried again. Pure.
+"""Decides which results a retry policy covers. Pure.
 
 The conditions are those of Envoy's ``retry_on``. One rule is stricter than Envoy's: **a request that the server may
 have executed is not repeated unless its method is idempotent.** After a reset, a closed connection or a per-try
@@ -24,40 +24,7 @@ from meshd.proxy.http.replies import reason_flags
 
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
 """RFC 9110 section 9.2.2."""
-
-
 RATE_LIMITED: Final = b"x-envoy-ratelimited"
-
-MAX_REPEATS: Final = 3
-"""Maximum number of attempts that one request may repeat because connections closed by chance."""
-
-
-CLOSE_RACE_WINDOW: Final = 1.0
-"""Seconds in which a server closes a connection that was already ending. A server that takes longer has worked on the
-request."""
-
-
-def failed_on_closing_connection(
-    error: Exception, *, idempotent: bool, unexecuted: bool, reused: bool, after: float
-) -> bool:
-    """Whether an attempt failed only because its connection was already ending.
-
-    Either side may close an idle connection while the next request is on its way. A request that the server has not
-    processed can be sent again (RFC 9113 section 8.7). If a reused connection ended immediately and without a
-    response, this is unknown; then the request is repeated if its method is idempotent (RFC 9110 section 9.2.2, RFC
-    9112 section 9.3.1).
-
-    Args:
-        error: The error of the attempt.
-        idempotent: Whether the request may be executed twice.
-        unexecuted: Whether the attempt provably was not executed.
-        reused: Whether the connection had served other requests.
-        after: Seconds since the start of the attempt.
-    """
-    if not isinstance(error, NoResponseError):
-        return False
-    return unexecuted or (reused and after < CLOSE_RACE_WINDOW and idempotent)
-
 
 _GRPC_CONDITIONS: Final = {
     "cancelled": 1,
@@ -70,12 +37,10 @@ _GRPC_CONDITIONS: Final = {
 
 @attrs.frozen
 class RetryPlan:
-    """A compiled ``RetryPolicy``. ``attempts`` is the number of attempts after the first."""
+    """A compiled ``RetryPolicy``."""
 
-    attempts: int
+    policy: RetryPolicy
     statuses: frozenset[int]
-    checked_statuses: frozenset[int]
-    """Statuses whose response heads must be checked, including ``statuses``."""
     server_errors: bool
     grpc_statuses: frozenset[int]
     any_reset: bool
@@ -87,17 +52,6 @@ class RetryPlan:
     """Responses with one of these headers are retried."""
     reads_heads: bool
     """Whether the headers of a response, and not only its status, decide about a retry."""
-    per_try_timeout: float
-    base_interval: float
-    max_interval: float
-    ignore_previous_hosts: bool
-    host_selection_attempts: int
-    remote_localities: bool
-    """Whether retries use priorities that have not been tried yet."""
-    read_timeout: float
-    min_interval: float
-    is_exclusive: bool
-    is_default: bool
 
     @classmethod
     def of(cls, policy: RetryPolicy, header_names: Iterable[bytes] = ()) -> RetryPlan:
@@ -112,11 +66,9 @@ class RetryPlan:
             statuses.update(policy.status_codes)
         names = frozenset(header_names if "retriable-headers" in on else ())
         any_reset = bool(on & RESET_CONDITIONS)
-        reads_reasons = any_reset or "connect-failure" in on
         return cls(
-            attempts=policy.attempts,
+            policy=policy,
             statuses=frozenset(statuses),
-            checked_statuses=frozenset((*statuses, UNREACHABLE_STATUS) if reads_reasons else statuses),
             server_errors="5xx" in on,
             grpc_statuses=frozenset(code for word, code in _GRPC_CONDITIONS.items() if word in on),
             any_reset=any_reset,
@@ -126,16 +78,6 @@ class RetryPlan:
             rate_limited="envoy-ratelimited" in on,
             header_names=names,
             reads_heads="envoy-ratelimited" in on or bool(names),
-            per_try_timeout=policy.per_try_timeout,
-            base_interval=policy.base_interval,
-            max_interval=policy.max_interval,
-            ignore_previous_hosts=policy.ignore_previous_hosts,
-            host_selection_attempts=policy.host_selection_attempts,
-            remote_localities=policy.remote_localities,
-            read_timeout=policy.read_timeout,
-            min_interval=policy.min_interval,
-            is_exclusive=policy.is_exclusive,
-            is_default=policy.is_default,
         )
 
     def wants_status(self, status: int) -> bool:
@@ -150,11 +92,11 @@ class RetryPlan:
             return True
         if head.status == UNREACHABLE_STATUS and (unexecuted or method in IDEMPOTENT) and self._wants_reason(head):
             return True
-        grpc_status = read_grpc_status(head.headers) if grpc and self.grpc_statuses else None
-        if grpc_status is None or not self.wants_grpc(grpc_status):
+        # A status in trailers comes too late, because the body is already sent.
+        if not grpc or read_grpc_status(head.headers) not in self.grpc_statuses:
             return False
-        # A sidecar also sends UNAVAILABLE for a call that its application has received, and has not answered.
-        return not self.is_default or _UNANSWERED_FLAGS.isdisjoint(reason_flags(head))
+        # A status with flags is that of a proxy, whose application may have received the call.
+        return unexecuted or not (self.policy.is_default and reason_flags(head))
 
     def _wants_reason(self, head: ResponseHead) -> bool:
         """Whether the sidecar of the server reports a failure that would be retried without that sidecar.
@@ -173,33 +115,20 @@ class RetryPlan:
             self.any_reset and ResponseFlag.UPSTREAM_REMOTE_RESET in flags
         )
 
-    def wants_grpc(self, grpc_status: int) -> bool:
-        """Whether a gRPC status in response headers is retried.
-
-        Trailers come too late, because the body is already sent.
-        """
-        return grpc_status in self.grpc_statuses
-
     def wants_missing_endpoint(self) -> bool:
         """Whether a request is retried while its cluster is empty. Envoy and nginx never do this."""
         is_covered = self.connect_failure or self.any_reset or self.wants_status(UNREACHABLE_STATUS)
-        return is_covered and not self.is_default and not self.read_timeout
+        return is_covered and not self.policy.is_default and not self.policy.read_timeout
 
     def wants_failure(self, error: Exception, *, method: bytes, unexecuted: bool) -> bool:
-        """Whether a failure before a response head is retried.
-
-        Args:
-            error: The error of the attempt.
-            method: The method of the request.
-            unexecuted: Whether the attempt provably was not executed.
-        """
+        """Whether a failure before a response head is retried."""
         if not unexecuted and method not in IDEMPOTENT:
             return False
         if isinstance(error, DeadlineExceeded):
             return self.any_reset
         if not isinstance(error, UpstreamError) or error.flag in _FINAL_FLAGS:
             return False
-        if self.read_timeout and error.flag is ResponseFlag.UPSTREAM_PROTOCOL_ERROR:
+        if self.policy.read_timeout and error.flag is ResponseFlag.UPSTREAM_PROTOCOL_ERROR:
             # The policy is that of nginx, which does not repeat a request for an invalid response.
             return False
         if error.is_refused_stream:
@@ -223,17 +152,9 @@ class RetryPlan:
             retry: The number of the retry, beginning with 1.
             uniform: A random number in [0, 1).
         """
-        return max(self.min_interval, uniform * min(self.base_interval * 2.0 ** min(retry - 1, 30), self.max_interval))
+        bound = min(self.policy.base_interval * 2.0 ** min(retry - 1, 30), self.policy.max_interval)
+        return max(self.policy.min_interval, uniform * bound)
 
 
 _FINAL_FLAGS: Final = (ResponseFlag.UPSTREAM_OVERFLOW, ResponseFlag.NO_HEALTHY_UPSTREAM)
-_UNANSWERED_FLAGS: Final = frozenset(
-    (
-        ResponseFlag.UPSTREAM_TERMINATION,
-        ResponseFlag.UPSTREAM_REMOTE_RESET,
-        ResponseFlag.UPSTREAM_PROTOCOL_ERROR,
-        ResponseFlag.UPSTREAM_TIMEOUT,
-        ResponseFlag.STREAM_IDLE_TIMEOUT,
-    )
-)
 _CONNECT_FLAGS: Final = (ResponseFlag.UPSTREAM_CONNECTION_FAILURE, ResponseFlag.DNS_FAILURE)

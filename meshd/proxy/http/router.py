@@ -81,17 +81,6 @@ class RoutePlan:
     """The two parts of ``run``, for filters that a chain inserts between them."""
 
 
-def is_final(plan: RoutePlan, exchange: Exchange, head: ResponseHead) -> bool:
-    """Whether this response is forwarded without a check for a retry."""
-    retry = plan.retry
-    if retry is None:
-        return True
-    status = head.status
-    if status in retry.checked_statuses or (500 <= status < 600 and retry.server_errors) or retry.reads_heads:
-        return False
-    return not exchange.grpc or b"grpc-status" not in head.headers
-
-
 async def _unplanned(exchange: Exchange) -> Response:
     raise AssertionError(f"route {exchange.route} was not compiled")
 

@@ -93,8 +93,6 @@ class _Sessions:
 class _SessionAttempts(UpstreamAttempts):
     """The attempts of a request that belongs to a session. The first one goes to the host of the session."""
 
-    __slots__ = ("_session_host", "_sessions")
-
     def __init__(
         self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, session_host: str
     ) -> None:
@@ -105,7 +103,7 @@ class _SessionAttempts(UpstreamAttempts):
 
     async def _choose(self) -> Host:
         # An attempt that failed because its connection was closing says nothing about the host.
-        if self._session_host and self.exchange.attempts - self.repeated == 1:
+        if self._session_host and self.exchange.attempts - self.repeated == 1 and not self.avoid:
             if not self.upstream.known:
                 await wait_for_dns_resolution(self.exchange, self.upstream)
             host = _host_at(self.upstream, self._session_host)

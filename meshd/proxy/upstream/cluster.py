@@ -11,23 +11,29 @@ and running requests.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Sequence
 
-from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
+import trio
+
+from meshd.errors import NoResponseError, ResponseFlag, UpstreamError, strip_traceback
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.owners import run_job
 from meshd.net.shares import Slots, is_share_used, with_reserve
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
-from meshd.protocol.snapshot.names import TCP_OFFER
+from meshd.protocol.snapshot.names import BLACK_HOLE, TCP_OFFER
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.callers import CallerViews
 from meshd.proxy.upstream.endpoint import Host, PooledConnection, StreamHandle, Waiter
 from meshd.proxy.upstream.hosts import Members, build_tables
-from meshd.proxy.upstream.pool import Connections, Connector
+from meshd.proxy.upstream.outage import Outage
+from meshd.proxy.upstream.pool import INBOUND, Connections, Connector
 from meshd.request.exchange import ConnectionInfo
+
+
+class _Connected(Exception):
+    """Ends the wait of a request that needs no stream."""
 
 
 class Upstream(Members):
@@ -42,8 +48,7 @@ class Upstream(Members):
         )
         self._endpoints: Sequence[Endpoint] | None = None
         """The latest endpoints from the configuration."""
-        self.unavailable_since = math.inf
-        """See ``waiting.py``."""
+        self.outage: Outage | None = None
         self.find_current: Callable[[str], Upstream | None] | None = None
         """Set when it is removed. It finds an upstream of the current configuration by name."""
         self.callers = CallerViews(self, self._connections, connector.timers) if cluster.original_source else None
@@ -140,9 +145,45 @@ class Upstream(Members):
     def retire(self) -> None:
         """The cluster was removed: running exchanges finish, and then their connections close."""
         self.retired = True
+        self.end_outage()
         for host in self.hosts.values():
             self.retire_host(host)
         self._connections.stop_sweeping()
+
+    # Outages.
+
+    def can_be_replaced(self) -> bool:
+        """Whether the proxy selects the endpoints, so that a new one can serve a call."""
+        cluster = self.cluster
+        is_fixed = isinstance(self, PassthroughUpstream) or cluster.headless or cluster.name.startswith(INBOUND)
+        return not is_fixed and cluster.name != BLACK_HOLE
+
+    def has_other_host(self, tried: Sequence[Host]) -> bool:
+        """Whether a call can try another instance."""
+        others = (each for each in self.hosts.values() if each.base is None and each not in tried)
+        return self.can_be_replaced() and any(each.healthy and not each.endpoint.unready for each in others)
+
+    def _has_outage(self) -> bool:
+        return self.outage is not None and not (self.outage.is_outdated(trio.current_time()) and self.ready_addresses())
+
+    def allows_waiting(self) -> bool:
+        """Whether a call that reaches no instance now may wait."""
+        if not self.connector.limits.endpoint_wait or self.retired or not self.can_be_replaced():
+            return False
+        return self.outage is None or trio.current_time() < self.outage.deadline or not self._has_outage()
+
+    def note_outage(self) -> None:
+        """The last instance leaves, or a call has reached none."""
+        if self.outage is not None and self._has_outage():
+            self.outage.last_failure = trio.current_time()
+        elif self.connector.limits.endpoint_wait:
+            self.outage = Outage(self.connector.timers, trio.current_time(), self.connector.limits.endpoint_wait)
+
+    def end_outage(self) -> None:
+        """Let all waiting calls continue."""
+        if self.outage is not None:
+            self.outage.calls.unpark_all()
+            self.outage = None
 
     # Streams.
 
@@ -225,6 +266,14 @@ class Upstream(Members):
         finally:
             usage.pending -= 1
 
+    async def wait_connected(self, host: Host) -> None:
+        """Wait for a free connection without using it, unless a limit is reached. Raises the errors of ``lease``."""
+        if self.usage.remaining_connections() > 0 and self.usage.remaining_pending() > 0:
+            try:
+                await self.lease(host, Waiter(needs_stream=False))
+            except _Connected as connected:
+                strip_traceback(connected)
+
     def _open_stream(self, host: Host, pooled: PooledConnection, size: int) -> StreamHandle:
         host.outcomes.requests += 1
         self.usage.active += 1
@@ -257,13 +306,15 @@ class Upstream(Members):
                 connections.drop(host, pooled)
                 continue
             pool.next_waiter()
-            if usage.remaining_requests() > 0:
+            if waiter.needs_stream and usage.remaining_requests() > 0:
                 waiter.give(self._open_stream(host, pooled, waiter.size))
                 continue
             if not pooled.multiplexed:
                 connections.keep_idle(host, pooled)
             # As in Envoy, waiting requests do not count for this limit. They are refused when they get a connection.
-            waiter.abort(usage.overflow("max_requests", usage.limits.max_requests))
+            waiter.abort(
+                usage.overflow("max_requests", usage.limits.max_requests) if waiter.needs_stream else _Connected()
+            )
 
     # TCP connections.
 
@@ -282,11 +333,12 @@ class Upstream(Members):
             connection = await self.connector.open_tcp(self.cluster, host, alpn)
         except BaseException as error:
             self.closed_tcp(host)
-            if isinstance(error, UpstreamError):
+            is_probe = self.allows_waiting() and (self._has_outage() or not self.has_other_host([host.base or host]))
+            if isinstance(error, UpstreamError) and not is_probe:
                 host.outcomes.refused()
             raise
         host.outcomes.opened()
-        self.unavailable_since = math.inf
+        self.end_outage()
         return connection
 
     def closed_tcp(self, host: Host) -> None:

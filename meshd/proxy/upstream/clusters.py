@@ -15,6 +15,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.metrics import export_circuit_breaker_metrics, forget_cluster_metrics
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
+from meshd.proxy.upstream.outage import Outage
 from meshd.proxy.upstream.pool import Connector
 
 _log = logging.getLogger(__name__)
@@ -72,20 +73,32 @@ class Upstreams:
 
     def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         upstream = self.present.get(cluster.name)
-        since = _unavailable_since(upstream, endpoints) if self._deps.limits.endpoint_wait else math.inf
+        outage = self._take_outage(upstream, endpoints) if self._deps.limits.endpoint_wait else None
         if upstream is None or _connection_settings(upstream.cluster) != _connection_settings(cluster):
             upstream = self._make(cluster, self._connector)
-        upstream.unavailable_since = since
+        upstream.outage = outage
         self._update_outliers(upstream, cluster)
         upstream.adopt(cluster, endpoints)
         return upstream
+
+    def _take_outage(self, before: Upstream | None, endpoints: tuple[Endpoint, ...]) -> Outage | None:
+        """The outage that continues with these endpoints. No call waits for a cluster that has always been empty."""
+        ready = {(each.host, each.port) for each in endpoints if not each.unready}
+        if before is None:
+            return None if ready else Outage(self._deps.timers, -math.inf, 0)
+        if not ready:
+            before.note_outage()
+        elif not ready <= before.ready_addresses():
+            before.end_outage()
+        outage, before.outage = before.outage, None
+        return outage
 
     def add(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         """Create the upstream of a cluster in packs, for its first call."""
         assert self._loaded is not None
         upstream = self.present[cluster.name] = self._loaded[cluster.name] = self._adopt(cluster, endpoints)
         # Its last endpoint may have left a moment ago.
-        upstream.unavailable_since = math.inf
+        upstream.outage = None
         export_circuit_breaker_metrics((upstream,), self._deps.registry)
         return upstream
 
@@ -167,16 +180,6 @@ class Upstreams:
         self._connector.nursery = None
 
 
-def _unavailable_since(before: Upstream | None, endpoints: tuple[Endpoint, ...]) -> float:
-    """The next value of ``Upstream.unavailable_since``. No call waits for a cluster that has always been empty."""
-    ready = {(each.host, each.port) for each in endpoints if not each.unready}
-    if before is None:
-        return math.inf if ready else -math.inf
-    if not ready:
-        return min(before.unavailable_since, trio.current_time())
-    return before.unavailable_since if ready <= before.ready_addresses() else math.inf
-
-
 def _attempt_count(upstream: Upstream) -> int:
     outcomes = (host.outcomes for host in upstream.hosts.values())
     return upstream.usage.overflows + sum(each.requests + each.connections + each.connect_failures for each in outcomes)
@@ -186,7 +189,7 @@ def _is_busy(upstream: Upstream) -> bool:
     """Whether an upstream has connections, requests or ejected hosts, which a new one would not have."""
     usage = upstream.usage
     ejected = any(host.ejection is not None for host in upstream.hosts.values())
-    is_awaited = upstream.connector.waiting_calls.used > 0 and math.isfinite(upstream.unavailable_since)
+    is_awaited = upstream.connector.waiting_calls.used > 0 and upstream.outage is not None
     return ejected or is_awaited or bool(usage.connections or usage.active or usage.pending or usage.retries)
 
 

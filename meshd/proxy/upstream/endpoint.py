@@ -120,10 +120,10 @@ class StreamHandle:
 class Waiter:
     """A request that waits for a stream. ``size``: the bytes of its body."""
 
-    __slots__ = ("_event", "error", "lease", "queue", "size")
+    __slots__ = ("_event", "error", "lease", "needs_stream", "queue", "size")
 
-    def __init__(self, size: int = 0) -> None:
-        self.size = size
+    def __init__(self, size: int = 0, *, needs_stream: bool = True) -> None:
+        self.size, self.needs_stream = size, needs_stream
         self._event = trio.Event()
         self.lease: StreamHandle | None = None
         self.error: Exception | None = None

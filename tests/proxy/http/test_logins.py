@@ -231,3 +231,22 @@ async def test_a_login_ends_when_its_destination_has_no_weight(nursery, autojump
     assert await (alice := await setup.user("alice")).login() == ALICE
     setup.proxies[0].apply(attrs.evolve(weighted(0, 1, 1), version="new"))
     assert await alice.get() == alice.refusal
+
+
+async def test_an_upload_keeps_both_connections_after_an_early_challenge(nursery, autojump_clock):
+    async def serve(connection, _upstream):
+        await connection.receive()
+        await connection.send(b"HTTP/1.1 401 No\r\nwww-authenticate: NTLM challenge\r\ncontent-length: 0\r\n\r\n")
+        assert await connection.receive() == b"rest"
+        await connection.receive()
+        await connection.send(b"HTTP/1.1 204 OK\r\n\r\n")
+
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    await proxy.raw_upstream(A, serve)
+    head = b"PUT / HTTP/1.1\r\nhost: a\r\nauthorization: NTLM token\r\ncontent-length: 5\r\n\r\n"
+    client = await proxy.connect(head + b"1")
+    await trio.sleep(1)
+    await client.send(b"rest")
+    assert (await client.receive()).startswith(b"HTTP/1.1 401")
+    await client.send(head + b"whole")
+    assert (await client.receive()).startswith(b"HTTP/1.1 204")

@@ -24,14 +24,12 @@ def plan(*on: str, **more: object) -> RetryPlan:
 
 def test_istio_s_default_is_two_retries_of_what_was_not_executed():
     default = RetryPlan.of(RetryPolicy())
-    assert default.attempts == 2
+    assert default.policy.attempts == 2
     assert default.wants_failure(REFUSED_CONNECTION, method=b"POST", unexecuted=True)
     assert default.wants_failure(REFUSED_STREAM, method=b"POST", unexecuted=True)
     assert not default.wants_failure(BROKEN, method=b"GET", unexecuted=False)
     assert not default.wants_status(503)
-    assert default.wants_grpc(14)
-    assert default.wants_grpc(1)
-    assert not default.wants_grpc(4)
+    assert default.grpc_statuses == {1, 14}
 
 
 @pytest.mark.parametrize("method", [b"POST", b"PATCH", b"CONNECT", b"get"])
@@ -123,7 +121,7 @@ def test_responses(on, status, header, grpc, wanted):
     assert plan(on).wants(head, grpc=grpc, method=b"GET", unexecuted=False) == wanted
 
 
-@pytest.mark.parametrize(("reason", "wanted"), [(b"-", True), (b"UF", True), (b"UC", False), (b"URX,UR; x", False)])
+@pytest.mark.parametrize(("reason", "wanted"), [(b"-", True), (b"UF", False), (b"OM", False), (b"URX,UR; x", False)])
 def test_only_the_user_s_policy_repeats_a_call_that_an_application_has_not_answered(reason, wanted):
     head = ResponseHead(200, Headers.of([(b"grpc-status", b"14"), (b"x-meshd-reason", reason)]))
     assert RetryPlan.of(RetryPolicy()).wants(head, grpc=True, method=b"POST", unexecuted=False) == wanted

@@ -20,8 +20,10 @@ from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
+from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE, hold_body
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.upload import LATE_RESPONSE_TIMEOUT, MAX_FIRST_PIECE_SIZE, UploadMonitor, hold_body, start_upload
+from meshd.proxy.http.slow_clients import UploadMonitor
+from meshd.proxy.http.upload import LATE_RESPONSE_TIMEOUT, start_upload
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
 from tests.support.builders import exchanges

@@ -12,6 +12,7 @@ from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, B, cluster, endpoint, forward, gateway, route, tcp
 from tests.support.fakes.backends import answer, read_answer, reset, upper_case
 from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import APP, SidecarPair
 
 WAIT = 4.0
 LIMITS = ProxyLimits(endpoint_wait=WAIT, waiting_calls=2)
@@ -125,3 +126,60 @@ async def test_a_timeout_also_ends_the_wait_of_an_unread_upload(nursery, autojum
     await trio.sleep(0.1)
     await stream.send(b"second", end=True)
     assert ((await read_answer(stream)).status, trio.current_time()) == (503, pytest.approx(1))
+
+
+async def test_one_call_probes_and_a_slow_response_holds_up_no_other(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, serving(A), limits=ProxyLimits(endpoint_wait=WAIT))
+    proxy.get_soon(nursery, 20)
+    await trio.sleep(0.1)
+    outcomes = proxy.engine.upstreams["c"].only.outcomes
+    before = outcomes.connect_failures
+    await trio.sleep(2)
+    assert (outcomes.connect_failures - before, outcomes.failures) == (8, 0)
+    app = await proxy.upstream(A, "app", lambda *_: trio.Event().wait())
+    await trio.sleep(0.5)
+    assert len(app.requests) == 20
+
+
+async def test_a_call_that_waits_in_vain_counts_once_and_a_later_outage_gets_its_own_wait(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, serving(A, retry=RetryPolicy()), limits=LIMITS)
+    for calls in (1, 2):
+        started = trio.current_time()
+        assert ((await proxy.get()).status, trio.current_time() - started) == (503, pytest.approx(WAIT))
+        assert proxy.engine.upstreams["c"].only.outcomes.failures == calls
+        await trio.sleep(WAIT + 1)
+
+
+async def test_an_older_sidecar_gets_one_probe_a_second(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, serving(endpoint(A, mtls=True)), limits=LIMITS)
+    sidecar = await proxy.upstream(A, "old", answer(503, b"", [UNREACHABLE]))
+    proxy.get_soon(nursery, 2)
+    await trio.sleep(3.5)
+    assert len(sidecar.requests) == 2 + 3
+
+
+@pytest.mark.parametrize("http2", [False, True])
+@pytest.mark.parametrize(("downtime", "status"), [(0, 200), (2, 200), (WAIT + 1, 503)])
+async def test_a_large_upload_counts_once_at_a_sidecar(nursery, autojump_clock, http2, downtime, status):
+    pair = SidecarPair(ProxyLimits(endpoint_wait=WAIT, replay_bytes=1000))
+    await pair.start(nursery, http2=http2)
+    caller, body = pair.client_side, bytes(300_000)
+
+    async def come_back():
+        await trio.sleep(downtime)
+        pair.app = await pair.server_side.upstream(APP)
+
+    if downtime:
+        pair.app.stop()
+        nursery.start_soon(come_back)
+    response = await caller.client.request(caller.address("virtualOutbound"), "POST", "/", body=body)
+    assert (response.status, b"x-meshd-wait" in response.headers) == (status, False)
+    assert trio.current_time() <= downtime + 0.3
+    assert [(each.body, b"x-meshd-wait" in each.headers) for each in pair.app.requests] == [(body, False)] * (
+        status == 200
+    )
+    await trio.sleep(1)
+    for proxy in (caller, pair.server_side):
+        assert [
+            line.split()[-1] for line in proxy.metrics().splitlines() if line.startswith("istio_requests_total")
+        ] == ["1"]

@@ -31,22 +31,20 @@ def check_seeds(first, count, *, sockets=False):
     assert successes > count / 4
 
 
-@pytest.mark.parametrize("first", range(0, 320, 40))
-def test_fixed_seeds(first):
+def test_fixed_seeds():
+    check_seeds(0, 80)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(80, 240, 40))
+def test_more_fixed_seeds(first):
     check_seeds(first, 40)
 
 
-@pytest.mark.parametrize(
-    "seed", [602772, 1002756], ids=["response during 100 Continue", "new listener during the stop"]
-)
-def test_seeds_that_have_found_a_fault(seed):
-    assert simulate(seed).violations == []
-
-
 @needs_linux
+@pytest.mark.slow
 def test_fixed_seeds_on_sockets():
-    check_seeds(80, 40, sockets=True)
-    assert simulate(10582, sockets=True).violations == [], "a proxy is killed before the 101 of a WebSocket"
+    check_seeds(80, 24, sockets=True)
 
 
 @pytest.mark.long

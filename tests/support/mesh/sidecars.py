@@ -18,6 +18,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterC
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.pki import RATINGS, REVIEWS, TestCa, make_ca
 from tests.support.builders.snapshots import (
     MUTUAL,
@@ -118,7 +119,8 @@ def _sidecar(into: RunningProxy) -> Endpoint:
 class SidecarPair:
     """reviews (outbound) -> ratings (inbound), each on a machine of its own."""
 
-    def __init__(self) -> None:
+    def __init__(self, caller_limits: ProxyLimits | None = None) -> None:
+        self.caller_limits = caller_limits or ProxyLimits()
         self.network = MemoryNetwork()
         self.reviews = IdentityHolder(issue(REVIEWS))
         self.ratings = IdentityHolder(issue(RATINGS))
@@ -155,7 +157,11 @@ class SidecarPair:
 
     async def start_proxies(self, nursery, out: Snapshot, into: Snapshot) -> None:
         self.client_side = await RunningProxy.start(
-            nursery, out, network=self.network.machine("10.0.0.1"), tls=proxy_tls(self.reviews)
+            nursery,
+            out,
+            network=self.network.machine("10.0.0.1"),
+            tls=proxy_tls(self.reviews),
+            limits=self.caller_limits,
         )
         self.server_side = await RunningProxy.start(
             nursery,

@@ -111,6 +111,9 @@ def _traffic(setup: Setup, *, is_changed: bool) -> dict:
         http["h2UpgradePolicy"] = "UPGRADE"
     if "short_connections" in setup.features:
         http |= {"maxRequestsPerConnection": 2, "idleTimeout": "0.125s"}
+    if "outliers" in setup.features:
+        ejection = {"baseEjectionTime": "1s", "interval": "1s", "maxEjectionPercent": 100}
+        policy["outlierDetection"] = {"consecutive5xxErrors": 3, **ejection}
     if "breakers" in setup.features:
         tcp["maxConnections"] = 1
         http |= {"http1MaxPendingRequests": 2, "maxRetries": 1}
@@ -180,6 +183,13 @@ def _filters(setup: Setup) -> Iterator[str]:
         spec = {**_selector(role), "action": "CUSTOM", "provider": {"name": "authorizer"}, "rules": [{}]}
         yield resource("AuthorizationPolicy", "authorizer", spec)
     yield mesh_config(json.dumps(settings))
+    once = {"per": "day", "by": ["request.path"]}
+    if "rate_limit" in features:
+        yield resource(
+            "RateLimit", "once", {**_selector(setup.chain[-1]), "limits": [{"requests": 1, **once, "per": "hour"}]}
+        )
+    if "quota" in features:
+        yield resource("Quota", "once", {**_selector(setup.chain[-1]), "amount": 1, **once})
     if "compression" in features:
         rule = {"compression": {"algorithms": ["gzip"], "minLength": 1}}
         yield resource("HeaderPolicy", "compression", {**_selector(role), "rules": [rule]})

@@ -11,10 +11,11 @@ from random import Random
 import attrs
 
 from meshd.net.http.limits import HttpLimits
-from meshd.proxy.http.upload import MAX_FIRST_PIECE_SIZE
+from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.limits import ProxyLimits
 from meshd.units import HOURS, KIB, MIB
 from tests.robustness.chaos.simulation.scenario import (
+    IDLE_MEMORY,
     PEER_FAULTS,
     TICK,
     Action,
@@ -58,6 +59,8 @@ def generate_setup(rng: Random) -> Setup:
     chances = {
         **dict.fromkeys(FILTERS, 0.15 * is_http),
         **dict.fromkeys(sorted(LIMITING_FEATURES), 0.15 * has_routes),
+        **dict.fromkeys(("rate_limit", "quota"), 0.15 * is_http),
+        "outliers": 0.3 * has_routes,
         "mirror": 0.3 * (is_http and has_routes),
         "h2_upgrade": 0.5 * (protocol == "HTTP" and has_routes),
         "short_connections": 0.2 * is_http,
@@ -91,14 +94,16 @@ class _Generator:
         self.seed, self.setup = seed, setup
         self.rng = rng = Random(seed)
         self.numbers = count()
-        self.is_calm = rng.random() < 0.15
+        self.is_calm = rng.random() < 0.4
+        """Whether the limits are wide, so that only a fault can fail a call."""
+        self.has_faults = not self.is_calm or rng.random() < 0.5
         # Only large pieces reach splice(2), and the sizes that are constants of the proxy.
         self.unit = rng.choice(
             (8, 4 * KIB, 64 * KIB, 128 * KIB) if sockets else (*[8] * 7, 300, 4 * KIB, 32 * KIB, 64 * KIB)
         )
         self.peer_faults = rng.sample(PEER_FAULTS, rng.randint(1, 3))
-        self.client_fault_rate = 0 if self.is_calm else rng.choice((0, 0, 0.2, 0.6))
-        self.server_fault_rate = 0 if self.is_calm else rng.choice((0, 0.2, 0.6))
+        self.client_fault_rate = 0 if not self.has_faults else rng.choice((0, 0, 0.2, 0.6))
+        self.server_fault_rate = 0 if not self.has_faults else rng.choice((0, 0.2, 0.6))
         self.stall_rate = rng.choice((0, 0, 0.05, 0.25))
         self.buffers = self.choose_buffers()
 
@@ -119,11 +124,12 @@ class _Generator:
         limits = ProxyLimits(
             replay_bytes=rng.choice((1, unit, 2 * unit, 4 * unit, MIB)),
             drain_timeout=rng.choice((2 * TICK, 1.0)),
-            endpoint_wait=rng.choice((0.0, 0.0, 1.0)),
+            endpoint_wait=rng.choice((0.0, 4.0, 4.0) if self.is_calm else (0.0, 0.0, 1.0)),
             relay_pipes=rng.choice((1, 64)),
             body_timeout=self.limit(1.0, 0.0),
             tcp_half_close_timeout=self.limit(1.0, 1.0 * HOURS, chance=0.5),
             connections=self.limit(2, 1000, chance=0.05),
+            memory=self.limit(IDLE_MEMORY + rng.choice((16, 64, 256)) * KIB, rng.choice((0, 0, 0, 256 * MIB))),
         )
         http_limits = HttpLimits(
             h2_stream_window=rng.choice((unit, 3 * unit, 256 * KIB, 256 * KIB)),
@@ -135,8 +141,20 @@ class _Generator:
             stream_idle_timeout=self.limit(1.0, 1.0 * HOURS),
         )
         clients = tuple(self.client() for _ in range(rng.randint(1, 3)))
-        must_succeed = self.is_calm and LIMITING_FEATURES.isdisjoint(self.setup.features)
-        return Scenario(self.seed, self.setup, limits, http_limits, self.buffers, clients, self.faults(), must_succeed)
+        downtimes = (self.downtime(limits),)
+        is_wide = self.is_calm and LIMITING_FEATURES.isdisjoint(self.setup.features)
+        if is_wide:
+            self.client_fault_rate = self.server_fault_rate = 0
+            clients, downtimes = (*clients, attrs.evolve(self.client(), phase=1)), (*downtimes, self.downtime(limits))
+        return Scenario(
+            self.seed, self.setup, limits, http_limits, self.buffers, clients, self.faults(), is_wide, downtimes
+        )
+
+    def downtime(self, limits: ProxyLimits) -> Pause:
+        setup = self.setup
+        # A sidecar accepts a TCP connection without its application, and nothing can wait before a lone sidecar.
+        can_wait = setup.chain[-1] != "sidecar" or (len(setup.chain) > 1 and setup.protocol != "TCP")
+        return Pause(int(can_wait * limits.endpoint_wait * self.rng.choice((0, 0.05, 0.4, 0.9)) / TICK))
 
     def limit(self, tight: float, wide: float, chance: float = 0.12) -> float:
         return tight if not self.is_calm and self.rng.random() < chance else wide
@@ -150,7 +168,7 @@ class _Generator:
 
     def faults(self) -> tuple[Fault, ...]:
         rng, faults = self.rng, []
-        for _ in range(0 if self.is_calm else rng.choice((0, 0, 1, 1, 2, 3))):
+        for _ in range(0 if not self.has_faults else rng.choice((0, 0, 1, 1, 2, 3))):
             start = self.pause((0, 1, 2, 3, 4, 6, 9))
             if faults and rng.random() < 0.5:
                 start = Pause(faults[-1].start.ticks, start.rounds)

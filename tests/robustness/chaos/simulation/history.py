@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 
 import attrs
 import trio
@@ -10,7 +11,7 @@ import trio
 from tests.robustness.chaos.simulation.scenario import Call
 
 OPEN, CLEAN = "open", "clean"
-CHECKS = ("Alive", "Whole", "Once", "Current", "Progress", "Released")
+CHECKS = ("Alive", "Whole", "Once", "Current", "Progress", "Success", "Counted", "Released")
 """The most serious first."""
 
 
@@ -35,6 +36,8 @@ class Side:
     attempt: int = 0
     is_http2: bool = False
     started: float = attrs.field(factory=trio.current_time)
+    created: float = attrs.field(factory=trio.current_time)
+    ended: float = attrs.field(factory=trio.current_time)
     sent: Message = attrs.field(factory=Message)
     received: Message = attrs.field(factory=Message)
     is_refused: bool = False
@@ -60,6 +63,9 @@ class Violation:
 class History:
     sides: list[Side] = attrs.field(factory=list)
     denied_since: float = math.inf
+    fault_periods: list[tuple[float, float]] = attrs.field(factory=list)
+    observed: Counter[tuple[str, str]] = attrs.field(factory=Counter)
+    """How often the proxies of a role have passed a path to their metrics, logs and traces."""
     violations: list[Violation] = attrs.field(factory=list)
     events: list[tuple[float, str, str]] = attrs.field(factory=list)
 

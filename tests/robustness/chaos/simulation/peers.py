@@ -70,6 +70,7 @@ class Player:
             if not self._may_receive.is_set():
                 self._side.received.end = "never began"
                 nursery.cancel_scope.cancel()
+        self._side.ended = trio.current_time()
 
     async def _send(self, head: Head) -> None:
         sent = self._side.sent
@@ -157,7 +158,7 @@ class Peers:
     def __init__(self, scenario: Scenario, history: History, network, nursery: trio.Nursery) -> None:
         self._scenario, self._history, self._network, self._nursery = scenario, history, network, nursery
         self._setup, self._calls = scenario.setup, scenario.calls
-        self._resources, self._listeners = [], {}
+        self._resources, self._listeners, self._accepted = [], {}, []
         self._http2_connections: list[Http2Connection] = []
 
     def close(self) -> None:
@@ -186,7 +187,7 @@ class Peers:
                     if current is None or (side.is_http2 and (current.error or current.has_goaway)):
                         current = await self._open(client)
                 except ERRORS as error:
-                    side.received.end = repr(error)
+                    side.received.end, side.ended = repr(error), trio.current_time()
                     continue
                 player = Player(self._history, side, call.script, Http2Stream(current) if side.is_http2 else current)
                 play = partial(player.play, _request_head(side), opens_tunnel=call.kind == "websocket")
@@ -227,9 +228,14 @@ class Peers:
             with suppress(*ERRORS):
                 while True:
                     self._resources.append(connection := await listener.accept())
+                    self._accepted.append(connection)
                     self._nursery.start_soon(self._serve, service, host, connection)
 
         self._nursery.start_soon(accept)
+
+    def close_server_connections(self) -> None:
+        for connection in self._accepted:
+            connection.close()
 
     async def refuse_connections(self, host: str, duration: Pause) -> None:
         if (listener := self._listeners.pop(host, None)) is not None:
@@ -279,6 +285,7 @@ class Peers:
                 await wait(reaction.script.steps[0].pause)
                 self._history.note(side.name, "refuses")
                 stream.reset(ErrorCodes.REFUSED_STREAM)
+                side.ended = trio.current_time()
                 return
             head = {":status": "200" if reaction.kind == "ok" else "503", "content-type": _content_type(call)}
             if reaction.kind == "relay":

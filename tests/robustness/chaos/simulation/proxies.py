@@ -16,6 +16,7 @@ import attrs
 import trio
 
 from meshd.certs.tls.contexts import TlsContexts
+from meshd.control.quotas.counters import SharedQuotas
 from meshd.errors import first_error
 from meshd.net.address import Address
 from meshd.net.http.h2.state import DEFAULT_WINDOW
@@ -26,13 +27,14 @@ from meshd.proxy.http.mirror import MirrorBuffer
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from meshd.request.exchange import SpoolSpace
+from meshd.telemetry.observers import Observer
 from meshd.testing.machines import ProcessNetwork
 from tests.robustness.chaos.simulation.configuration import APP_VIP, INBOUND_PORT, OUTBOUND_PORT, PORT
 from tests.robustness.chaos.simulation.history import History, Violation
-from tests.robustness.chaos.simulation.scenario import Buffers, Scenario
+from tests.robustness.chaos.simulation.scenario import IDLE_MEMORY, Buffers, Scenario
 from tests.robustness.chaos.simulation.tls import identity
 from tests.support.builders.tls import IdentityHolder, secret_of
-from tests.support.mesh.engine import EPOCH, RunningProxy
+from tests.support.mesh.engine import EPOCH, FakeMemory, RunningProxy
 
 
 @cache
@@ -116,6 +118,9 @@ class Proxy:
                     bindings=self._bindings(),
                     limits=scenario.limits,
                     http_limits=self._http_limits(),
+                    pool=SharedQuotas(None, lambda: EPOCH + trio.current_time()),
+                    observers=(Observer("simulation", lambda _context: self._observe, connections=False),),
+                    memory=FakeMemory(used=IDLE_MEMORY).memory,
                 )
                 running.apply(snapshot_of(self))
                 self.running, self._first_tasks = running, Counter(_task_names(process_nursery))
@@ -126,6 +131,9 @@ class Proxy:
                 self.running = None
         finally:
             sockets.die()
+
+    def _observe(self, exchange, *_) -> None:
+        self._history.observed[self.role, exchange.request.target.decode()] += 1
 
     def _http_limits(self) -> HttpLimits:
         limits = self._scenario.http_limits

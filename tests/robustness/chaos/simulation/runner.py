@@ -21,11 +21,14 @@ from tests.robustness.chaos.simulation.history import CHECKS, OPEN, History, Vio
 from tests.robustness.chaos.simulation.networks import InMemory, OnSockets
 from tests.robustness.chaos.simulation.peers import Peers, wait
 from tests.robustness.chaos.simulation.proxies import BodyBuffers, BugHandler, Proxy, describe_crash
-from tests.robustness.chaos.simulation.scenario import Fault, Scenario
+from tests.robustness.chaos.simulation.scenario import TICK, Fault, Scenario
+from tests.robustness.chaos.simulation.success import check_success
 from tests.support.wakeups import BROKEN_PROMISES
 
 CALLS_TIMEOUT = 1000.0
 """Seconds. This is longer than all pauses of a scenario, and shorter than the idle timeouts, which would hide a hang."""
+PHASE_PAUSE = 10.0
+"""Seconds between two phases."""
 SETTLE_PAUSES = (0.5, 2, 8, 30, 60, 200)
 """Seconds between the checks whether everything has ended."""
 KERNEL_DELAY = 0.001
@@ -62,7 +65,7 @@ def simulate(seed: int, *, sockets: bool = False, access_logs: bool = False) -> 
         BROKEN_PROMISES.clear()
     if not sockets:
         # The clock does not wait for the kernel's timers, so a call on sockets can reach any timeout.
-        history.violations += checks.check_progress(scenario, history)
+        history.violations += [*checks.check_progress(history), *check_success(scenario, history)]
     history.violations.sort(key=lambda violation: CHECKS.index(violation.check))
     return history
 
@@ -122,12 +125,27 @@ class _Run:
         for service, host in configuration.SERVICES.items():
             if service in self.setup.features:
                 peers.start_server(service, host)
+        await self.run_phase(0, peers)
+        if len(self.scenario.downtimes) > 1:
+            await self.settle(self.has_open_side)
+            await trio.sleep(PHASE_PAUSE)
+            if not self.has_open_side():
+                await self.run_phase(1, peers)
+
+    async def run_phase(self, phase: int, peers: Peers) -> None:
         with trio.move_on_after(CALLS_TIMEOUT):
             async with trio.open_nursery() as nursery:
+                if (downtime := self.scenario.downtimes[phase]).ticks:
+                    self.history.note("applications", f"away for {downtime.ticks} ticks")
+                    peers.close_server_connections()
+                    for host in configuration.hosts(self.setup, "sidecar"):
+                        nursery.start_soon(peers.refuse_connections, host, downtime)
+                    await trio.sleep(2 * TICK)
                 for client in self.scenario.clients:
-                    nursery.start_soon(peers.run_client, client)
-                for fault in self.scenario.faults:
-                    nursery.start_soon(self.inject, fault, peers)
+                    if client.phase == phase:
+                        nursery.start_soon(peers.run_client, client)
+                for fault in () if phase else self.scenario.faults:
+                    nursery.start_soon(self.run_fault, fault, peers)
 
     async def settle(self, is_busy: Callable[[], object]) -> None:
         for pause in SETTLE_PAUSES:
@@ -153,8 +171,14 @@ class _Run:
         for name, value in counters().items():
             self.history.violations.append(Violation("Released", f"not zero: {name}", str(value)))
 
-    async def inject(self, fault: Fault, peers: Peers) -> None:
+    async def run_fault(self, fault: Fault, peers: Peers) -> None:
         await wait(fault.start)
+        started = trio.current_time()
+        await self.inject(fault, peers)
+        if fault.kind not in {"reconfigure", "deny"}:
+            self.history.fault_periods.append((started, trio.current_time()))
+
+    async def inject(self, fault: Fault, peers: Peers) -> None:
         match fault.kind:
             case "cut" | "stall" if wires := self.network.wires:
                 wire = wires[fault.target % len(wires)]

@@ -8,7 +8,10 @@ import attrs
 
 from meshd.net.http.limits import HttpLimits
 from meshd.proxy.limits import ProxyLimits
+from meshd.units import MIB
 
+IDLE_MEMORY = 1 * MIB
+"""The resident memory that each proxy sees."""
 TICK = 1 / 64
 """Seconds. Peers and faults act only at multiples of this time, so that events often coincide."""
 
@@ -71,6 +74,10 @@ class Script:
     def size(self) -> int:
         return sum(step.size for step in self.steps)
 
+    @property
+    def has_fault(self) -> bool:
+        return any(step.action in {*PEER_FAULTS, Action.GOAWAY} for step in self.steps)
+
 
 @attrs.frozen
 class Reaction:
@@ -92,6 +99,14 @@ class Call:
     """By service, for each arrival. The last one repeats."""
     expects_continue: bool = False
 
+    @property
+    def has_server_fault(self) -> bool:
+        return any(first.kind != "ok" or first.script.has_fault for first, *_ in self.reactions.values())
+
+    @property
+    def has_fault(self) -> bool:
+        return self.script.has_fault or self.has_server_fault
+
 
 @attrs.frozen
 class Client:
@@ -102,6 +117,8 @@ class Client:
     calls: tuple[Call, ...]
     ignores_goaway: bool = False
     """It also ignores PING."""
+    phase: int = 0
+    """The clients of phase 1 begin when those of phase 0 and all faults have ended."""
 
 
 @attrs.frozen
@@ -156,8 +173,10 @@ class Scenario:
     buffers: Buffers
     clients: tuple[Client, ...]
     faults: tuple[Fault, ...]
-    must_succeed: bool
-    """Whether it has no faults and no limit that a call could reach."""
+    has_wide_limits: bool
+    """Whether no call can reach a limit, and servers read each request to its end."""
+    downtimes: tuple[Pause, ...]
+    """For each phase, how long all applications are away at its start. This is less than ``endpoint_wait``."""
 
     @property
     def calls(self) -> dict[int, Call]:
