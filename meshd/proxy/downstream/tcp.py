@@ -16,7 +16,7 @@ from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered, wait_delivered
 from meshd.net.sniffing import relay_first_line
-from meshd.net.tcp import CHUNK, mark_complete, mark_incomplete, relay_until_end, socket_of
+from meshd.net.tcp import CHUNK, mark_complete, mark_incomplete, relay_until_end, socket_of, wait_last_data
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -414,6 +414,7 @@ class _Relay:
                     self._idle_timer.cancel()
                 self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
         except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
+            await wait_last_data(source, sink, lambda: source in self._finished_sinks)
             if source in self._finished_sinks:
                 # The other side has sent everything and closed. The reset must not destroy the end of its data.
                 await wait_delivered(source)

@@ -73,7 +73,7 @@ async def open_stream(nursery, kind):
 
 @needs_linux
 @pytest.mark.parametrize("refuses", ["server", "client"])
-@pytest.mark.parametrize("kind", ["websocket"])
+@pytest.mark.parametrize("kind", ["tcp", "websocket"])
 async def test_the_last_data_arrives_after_a_failed_send(nursery, kind, refuses):
     reason = bytes(30_000)
     # Both directions become ready at once, and Trio chooses their order.
