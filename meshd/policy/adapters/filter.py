@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from time import perf_counter
 from typing import Any
@@ -153,8 +153,9 @@ class InlineFilter:
     async def _call_async(self, code: Code, function: Callable[[Any], Any], argument: object) -> object:
         started, timeout, steps = perf_counter(), self.results.timeout, _Steps(self, code)
         self.stalls.calls += 1
+        result: object = None
         with trio.move_on_after(timeout) as scope:
-            result = await outcome.acapture(lambda: WatchedCoroutine(function(argument), steps, timeout))
+            result = await outcome.acapture(steps.watch, function, argument)
         self.results.seconds.inc(perf_counter() - started)
         if scope.cancel_called or steps.timed_out:
             result = outcome.Error(AdapterTimeout())
@@ -176,6 +177,9 @@ class _Steps:
     started: float = 0.0
     interruptions: int = 0
     timed_out: bool = False
+
+    def watch(self, function: Callable[[Any], Any], argument: object) -> Awaitable[object]:
+        return WatchedCoroutine(function(argument), self, self.filter.results.timeout)
 
     def begin(self, seconds: float, now: float) -> None:
         self.started, self.interruptions = now, self.filter.watchdog.interruptions
