@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.config.compiler.policies.authz import path_match
+from meshd.protocol.snapshot.filters import AuthorizationRule, Operation
+from meshd.protocol.snapshot.spellings import describe_expression, with_all_spellings
 from tests.support.builders.resources import resource
 from tests.support.mesh.proxies import CLIENT, start_proxy
 from tests.support.system.pages import example
@@ -44,6 +47,12 @@ async def test_a_client_cannot_change_the_path_for_gunicorn(nursery, autojump_cl
     proxy = await start_proxy(nursery, "")
     assert await proxy.status("/public/admin", {"SCRIPT_NAME": "/public"}) == 200
     assert proxy.received("script_name") is None
+
+
+@pytest.mark.parametrize("path", ["/", "/admin*", "/a-1/*", "*.php", "/users/{*}/keys", "/é"])
+def test_an_explanation_shows_the_path_and_not_its_expression(path):
+    rule = with_all_spellings(AuthorizationRule(operations=(Operation(paths=(path_match(path, lax=True),)),)))
+    assert [*map(describe_expression, rule.operations[0].paths)] == [f"any spelling of '{path}'", "with '..'"]
 
 
 async def test_a_mapped_block_contains_the_ipv4_client(nursery, autojump_clock):

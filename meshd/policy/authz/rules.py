@@ -35,7 +35,14 @@ from meshd.protocol.snapshot.matching import (
     host_of,
     text,
 )
-from meshd.protocol.snapshot.spellings import canonical_host, host_pattern, names_port, path_pattern, path_readings
+from meshd.protocol.snapshot.spellings import (
+    canonical_host,
+    describe_expression,
+    host_pattern,
+    names_port,
+    path_pattern,
+    path_readings,
+)
 
 Test = Callable[[Subject], object]
 Reader = Callable[[Subject], bytes]
@@ -234,10 +241,14 @@ def _strings(
 ) -> Iterable[Field]:
     if values:
         holds, keys = _compile_matches(read, values)
-        yield Field(name, _format_values(values, describe), _text_test(read, holds), read, keys)
+        yield Field(name, _format_values(values, _describe), _text_test(read, holds), read, keys)
     if not_values:
         test = _negate(_text_test(read, _compile_matches(read, not_values)[0]))
-        yield Field(name, f"not {_format_values(not_values, describe)}", test, read)
+        yield Field(name, f"not {_format_values(not_values, _describe)}", test, read)
+
+
+def _describe(match: StringMatch) -> str:
+    return describe_expression(match) or describe(match)
 
 
 def _text_test(read: Reader, holds: Callable[[bytes], object]) -> Test:

@@ -121,6 +121,9 @@ _CHARACTER: Final = r"(?:[^/\\;%.]|%(?:[0146-9a-f][0-9a-f]|2[0-9a-d]|3[0-9ac-f]|
 _ANY_PATH: Final = StringMatch(MatchKind.REGEX, f"(?i).*{_SLASH}{_DOT}{_DOT}(?:(?:{_SLASH}|;|%3b).*)?")
 _SEVERAL_READINGS: Final = StringMatch(MatchKind.REGEX, r"(?i).*(?:[;\\]|%(?:2e|2f|3b|5c)|//|/\.\.?(?:/|$)).*")
 _ONE_READING: Final = StringMatch(MatchKind.REGEX, rf"(?i)(?:/\.*{_CHARACTER}(?:{_CHARACTER}|\.)*)*/?")
+_BEGINNING: Final = r"(?i)(?:[/\\]{2,}[^/\\]*)?"
+_ENDING: Final = f"(?:{_SEPARATOR}{_DOT}?)?{_PARAMETER}"
+_DESCRIPTIONS: Final = {_ANY_PATH: "with '..'", _SEVERAL_READINGS: "ambiguous", _ONE_READING: "unambiguous"}
 
 
 def with_all_spellings(rule: AuthorizationRule) -> AuthorizationRule:
@@ -169,7 +172,17 @@ def _path_expression(match: StringMatch) -> StringMatch:
     body = "".join(parts).removesuffix(_SEPARATOR)
     if body.endswith(below := f"{_SEPARATOR}.*"):
         body = f"{body.removesuffix(below)}(?:{below})?"
-    return StringMatch(MatchKind.REGEX, rf"(?i)(?:[/\\]{{2,}}[^/\\]*)?{body}(?:{_SEPARATOR}{_DOT}?)?{_PARAMETER}")
+    return StringMatch(MatchKind.REGEX, f"{_BEGINNING}{body}{_ENDING}")
+
+
+def describe_expression(match: StringMatch) -> str:
+    """One of these expressions for a path in the words of an explanation; "" for any other value."""
+    if not match.value.startswith(_BEGINNING):
+        return _DESCRIPTIONS.get(match, "")
+    body = match.value.removeprefix(_BEGINNING).removesuffix(_ENDING).replace(_SEPARATOR, "/")
+    body = body.replace("(?:/.*)?", "/*").replace(".*", "*").replace("[^/]+", "{*}")
+    path = re.sub(r"\(\?:[^)]*%(..)\)", lambda found: chr(int(found[1], 16)), body)
+    return f"any spelling of {path.encode('latin-1', 'replace').decode(errors='replace') or '/'!r}"
 
 
 def _byte_expression(byte: int) -> str:
