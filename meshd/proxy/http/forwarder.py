@@ -173,10 +173,8 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             exchange.current = stream = lease.stream
             if exchange.failure is not None:
                 raise exchange.failure
-            head, started = _begin_attempt(exchange, host, lease.pooled), exchange.config.now()
+            head, started = _begin_attempt(attempts, host, lease.pooled), exchange.config.now()
             body = exchange.request_body
-            if lease.pooled.mtls and exchange.config.limits.endpoint_wait:
-                head = _announce_wait(attempts, head)
             if body.state is WHOLE and (body.nursery is None or len(body.unsent) <= MAX_FIRST_PIECE_SIZE):
                 # After a request for another protocol, the stream stays open for that protocol.
                 await stream.send_head(head, body.unsent, end=not head.upgrade and head.method != b"CONNECT")
@@ -197,8 +195,8 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             attempts.accept(outcome)
             return outcome
         outcome, decision = attempts.decide(outcome)
-        if _conclude(attempts, outcome, decision) and isinstance(outcome, ResponseHead):
-            return outcome
+        if (response := _conclude(attempts, outcome, decision)) is not None:
+            return response
         await attempts.prepare_next(outcome, decision)
         is_new = not decision.is_probe
 
@@ -213,20 +211,21 @@ def _is_final(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
     return not attempts.exchange.grpc or b"grpc-status" not in head.headers
 
 
-def _conclude(attempts: UpstreamAttempts, outcome: ResponseHead | Exception, decision: Decision) -> bool:
-    """Count the outcome for its host, and return whether the client gets it. Raises it if it is the last failure."""
+def _conclude(attempts: UpstreamAttempts, outcome: ResponseHead | Exception, decision: Decision) -> ResponseHead | None:
+    """Count the outcome for its host. If it is the last one, return or raise it."""
     if decision.is_probe or decision.step is Step.REPEAT:
-        return False
+        return None
     if isinstance(outcome, Exception):
         attempts.record_failure(outcome)
         if decision.step is Step.FAIL:
             raise add_protocol_hint(outcome, attempts.exchange, attempts.upstream.cluster)
-        return False
+        return None
     _record_response(attempts, outcome)
-    if decision.step is Step.RESPOND:
-        outcome.headers.remove(WAIT_HEADER)
-        attempts.accept(outcome)
-    return decision.step is Step.RESPOND
+    if decision.step is not Step.RESPOND:
+        return None
+    outcome.headers.remove(WAIT_HEADER)
+    attempts.accept(outcome)
+    return outcome
 
 
 def _announce_wait(attempts: UpstreamAttempts, head: RequestHead) -> RequestHead:
@@ -272,8 +271,9 @@ _GRPC_UNKNOWN: Final = 2
 """The status that the caller sees when a gRPC call ends without one."""
 
 
-def _begin_attempt(exchange: ProxyExchange, host: Host, pooled: PooledConnection) -> RequestHead:
+def _begin_attempt(attempts: UpstreamAttempts, host: Host, pooled: PooledConnection) -> RequestHead:
     """Record the destination of an attempt, and return the head to send there."""
+    exchange = attempts.exchange
     exchange.upstream_peer = host.endpoint.peer
     exchange.upstream_local = pooled.local
     exchange.upstream_mtls = pooled.mtls
@@ -288,7 +288,7 @@ def _begin_attempt(exchange: ProxyExchange, host: Host, pooled: PooledConnection
         head.headers.put(ATTEMPT_COUNT, b"x-envoy-attempt-count: %d" % exchange.attempts)
     if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.config.node_metadata):
         head = _head_for_connection(head, exchange, pooled)
-    return head
+    return _announce_wait(attempts, head) if pooled.mtls and exchange.config.limits.endpoint_wait else head
 
 
 def _end_attempt(attempts: UpstreamAttempts, host: Host, response: ResponseHead, started: float) -> None:

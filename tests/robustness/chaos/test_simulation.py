@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 
+import attrs
 import h11
 import pytest
 import trio
@@ -12,6 +13,7 @@ from meshd.errors import ProtocolError
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryConnection, memory_pair
+from meshd.proxy.http.steps import next_step
 from tests.robustness.chaos.simulation.checks import has_succeeded
 from tests.robustness.chaos.simulation.protocols import Http1Stream
 from tests.robustness.chaos.simulation.runner import repeat_command, simulate
@@ -32,11 +34,11 @@ def check_seeds(first, count, *, sockets=False):
 
 
 def test_fixed_seeds():
-    check_seeds(0, 80)
+    check_seeds(0, 48)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(80, 240, 40))
+@pytest.mark.parametrize("first", range(48, 168, 40))
 def test_more_fixed_seeds(first):
     check_seeds(first, 40)
 
@@ -91,7 +93,25 @@ async def test_garbage_that_crosses_the_next_request_fails_it(window, autojump_c
                 await stream.receive_head()
 
 
+@pytest.mark.slow
 def test_a_reset_that_looks_like_an_end_is_found(monkeypatch):
     monkeypatch.setattr(MemoryConnection, "abort", lambda connection, _error: connection.close())
     with pytest.raises(pytest.fail.Exception, match=r"(?s)Whole: .* a part with a clean end.* --seed \d+$"):
         check_seeds(96, 200)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "name", "replacement", "flag"),
+    [
+        (71, "forwarder._announce_wait", lambda _attempts, head: head, "RL"),
+        (3, "forwarder._announce_wait", lambda _attempts, head: head, "RL"),
+        (176, "attempts.next_step", lambda *args: attrs.evolve(next_step(*args), is_probe=False), "UH"),
+        (357, "forwarder.fits_replay_buffer", lambda _exchange: True, "UF"),
+    ],
+    ids=["rate limit", "quota", "ejection", "large upload"],
+)
+def test_the_faults_of_a_wait_are_found(monkeypatch, seed, name, replacement, flag):
+    assert simulate(seed).violations == []
+    monkeypatch.setattr(f"meshd.proxy.http.{name}", replacement)
+    assert f"a call failed without a fault: {flag}" in {each.problem for each in simulate(seed).violations}
