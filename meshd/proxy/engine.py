@@ -37,12 +37,11 @@ from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
-from meshd.proxy.downstream.usage import list_work
+from meshd.proxy.downstream.monitor import Overload
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.isolation import FailedParts, without_sockets
 from meshd.proxy.limits import ConnectionLimits, Readiness
 from meshd.proxy.metrics import ProxyCounters
-from meshd.proxy.overload import Overload
 from meshd.proxy.tls.provider import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.clusters import ClusterEndpoints, Upstreams, endpoints_of
@@ -102,7 +101,7 @@ class Engine:
         context = DownstreamContext(deps, counters, self._active, self._admission)
         self._acceptors = Acceptors(context)
         self._upstreams = Upstreams(deps)
-        self._overload = Overload(context, partial(list_work, context), self._upstreams.limit_idle)
+        self._overload = Overload(context, self._upstreams.limit_idle)
         self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock)
         """Runs in ``run``. With another data plane, that one must run it."""
         self.checks_certificates = True

@@ -1,37 +1,15 @@
-"""Measures the memory and the connections of a proxy, and carries out the decisions of ``budget.py``.
-
-A timer checks them. A burst can be faster than any timer, so new work also causes a check each time it may have used a
-part of the free memory.
-"""
+"""The sizes of work, and what new work must know about an overload. ``downstream/monitor.py`` detects one."""
 
 from __future__ import annotations
 
-import logging
-import math
 import sys
-from collections.abc import Callable, Iterable
-from itertools import starmap
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-import trio
-
-from meshd.errors import OVERLOAD, ConnectionLost
-from meshd.net.http.handler import BlockedExchange
-from meshd.net.owners import Contained, Owner, process_problems
-from meshd.net.shares import OVERLOAD_TTL
-from meshd.net.timers import Timer, next_tick
+from meshd.net.owners import Contained, Owner
 from meshd.proxy import budget
-from meshd.proxy.budget import Decision, State, Work
 from meshd.proxy.limits import Memory
-from meshd.text import first_names
 from meshd.units import KIB, MIB
 
-if TYPE_CHECKING:
-    from meshd.proxy.downstream.context import DownstreamContext
-
-_log = logging.getLogger(__name__)
-
-SLOW_INTERVAL, FAST_INTERVAL, LOG_INTERVAL = 1.0, 0.1, 10.0
 CONNECTION_SIZE, TLS_CONNECTION_SIZE, REQUEST_SIZE = 10 * KIB, 40 * KIB, 12 * KIB
 """Estimates without buffered data. A request includes its connection to the server."""
 EXCHANGE_SIZE = 256 * KIB
@@ -41,8 +19,6 @@ SOCKET_SIZE = 4 * KIB
 NEW_WORK_SIZE = 32 * KIB
 MIN_CREDIT, MAX_CREDIT = 256 * KIB, 4 * MIB
 """Bytes of new work between two checks."""
-PAUSE_FACTOR = 10
-"""After a count or a garbage collection, the next one waits this many times as long as it took."""
 WATCH_PAUSED_THRESHOLD, END_PAUSED_THRESHOLD = 0.7, 0.8
 """Resident shares of the limit above which paused exchanges are searched, and above which they are ended."""
 
@@ -82,148 +58,3 @@ class OverloadState:
 
     def refuses(self, destination: str, listener: str) -> bool:
         return (destination, "") in self.refused or (destination, listener) in self.refused
-
-
-class Overload:
-    """Monitors an engine. ``limit_idle`` closes idle connections to servers above a number, or a number of bytes."""
-
-    def __init__(
-        self,
-        context: DownstreamContext,
-        list_work: Callable[[], Iterable[Work]],
-        limit_idle: Callable[[int, float], None],
-    ) -> None:
-        self._deps, self._connections, self._gauge = context.deps, context.admission, context.counters.overload
-        self._list_work, self._limit_idle, self._limit = list_work, limit_idle, context.deps.limits.memory
-        self._state = context.active_config.overload
-        self._state.check = self._check
-        self._timer: Timer | None = None
-        self._next_count = self._next_shrink = self._next_search = self._next_report = -math.inf
-        self._idle = self._counted_at = sys.maxsize
-        """The fewest resident bytes since the first connection, and since the work was last counted."""
-        self._peak_size = 0
-        """The most bytes of work since memory was last returned to the system."""
-        self._has_garbage = self._has_reported = False
-        self._paused: dict[BlockedExchange, float] = {}
-
-    def start(self) -> None:
-        """Monitor the memory until no connection is open and the memory is low. Idempotent."""
-        if self._limit and self._timer is None:
-            self._read_memory()
-            self._schedule(SLOW_INTERVAL)
-
-    def stop(self) -> None:
-        """Stop monitoring. Idempotent."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _schedule(self, interval: float) -> None:
-        deadline = next_tick(interval)
-        if self._timer is None or deadline < self._timer.deadline:
-            self.stop()
-            self._timer = self._deps.timers.at(deadline, self._tick)
-
-    def _tick(self) -> None:
-        self._timer = None
-        self._check()
-
-    def _check(self) -> None:
-        limit, deps = self._limit, self._deps
-        resident = self._read_memory() if limit else 0
-        self._end_paused(resident)
-        sockets = self._connections.open + len(deps.backlog.running)
-        # The cgroup has a tenth more than the limit, which is enough for some sockets.
-        kernel = max(0, sockets * SOCKET_SIZE - limit // 10) if limit else 0
-        free_sockets = deps.max_sockets - sockets
-        # The other half is for new work until the next check.
-        self._limit_idle(max(0, free_sockets // 2), math.inf)
-        rooms = [*self._connections.rooms().values(), (free_sockets, deps.max_sockets)]
-        is_crowded, (free, capacity) = any(starmap(budget.is_crowded, rooms)), min(rooms)
-        spare = (limit - resident - kernel) // 16 if limit else MAX_CREDIT
-        self._state.credit = max(MIN_CREDIT, min(MAX_CREDIT, spare, free // 2 * NEW_WORK_SIZE))
-        if resident + kernel <= budget.REFUSE_THRESHOLD * limit and not is_crowded:
-            self._publish(State.NORMAL, frozenset())
-        elif self._has_grown(resident) or trio.current_time() >= self._next_count:
-            began, work, self._counted_at = trio.current_time(), list(self._list_work()), resident
-            memory = self._share_memory(work, resident, kernel) if limit else Decision()
-            refused = self._enforce("memory", memory)
-            self._publish(memory.state, refused | self._share_connections(work) if is_crowded else refused)
-            self._next_count = began + min(PAUSE_FACTOR * (trio.current_time() - began), budget.MIN_AGE)
-        if is_crowded or 2 * resident > limit:
-            self._schedule(FAST_INTERVAL)
-        elif self._connections.open and (limit or 2 * free < capacity):
-            self._schedule(SLOW_INTERVAL)
-
-    def _has_grown(self, resident: int) -> bool:
-        return resident > self._counted_at + self._limit / 100
-
-    def _read_memory(self) -> int:
-        """The resident bytes, if possible without garbage."""
-        memory, now = self._deps.memory, trio.current_time()
-        resident = memory.used()
-        self._has_garbage |= self._has_grown(resident) and resident > budget.REFUSE_THRESHOLD * self._limit
-        if self._has_garbage and now >= self._next_shrink:
-            memory.shrink()
-            self._next_shrink = now + PAUSE_FACTOR * (trio.current_time() - now)
-            resident, self._has_garbage, self._peak_size = memory.used(), False, 0
-        self._idle, self._counted_at = min(self._idle, resident), min(self._counted_at, resident)
-        return resident
-
-    def _end_paused(self, resident: int) -> None:
-        """End the exchanges that have paused longest, before others are refused (Envoy: ``reset_high_memory_stream``)."""
-        now, limit = trio.current_time(), self._limit
-        if resident <= WATCH_PAUSED_THRESHOLD * limit:
-            self._paused.clear()
-        elif now >= self._next_search:
-            self._next_search = now + SLOW_INTERVAL
-            blocked = (each for acceptor in self._connections.acceptors for each in acceptor.drain_signal.blocked())
-            since = self._paused = {each: self._paused.get(each, now) for each in blocked}
-            if ended := budget.longest_paused(since, now, (resident - END_PAUSED_THRESHOLD * limit) / EXCHANGE_SIZE):
-                self._has_garbage, extra = True, {"requests": len(ended), "memory": resident, "limit": limit}
-                _log.warning("not enough memory: the proxy ends requests whose receivers do not read", extra=extra)
-            for exchange in ended:
-                del since[exchange]
-                exchange.abort(ConnectionLost("the receiver does not read, and the proxy has not enough memory"))
-
-    def _share_memory(self, work: list[Work], resident: int, kernel: int) -> Decision:
-        max_size = budget.work_budget(self._limit, self._idle + kernel, resident + kernel)
-        size, mirrored = sum(each.size for each in work), sum(size_of() for size_of in self._state.mirrors)
-        self._peak_size = max(self._peak_size, size)
-        self._has_garbage |= self._peak_size - size > budget.MIN_BUDGET * self._limit / 2
-        # Without some idle connections, all destinations would need new handshakes.
-        self._limit_idle(sys.maxsize, max(max_size / 8, max_size - size - mirrored))
-        return budget.decide_memory(work, max_size, (resident + kernel) / self._limit, mirrored)
-
-    def _share_connections(self, work: list[Work]) -> frozenset[tuple[str, str]]:
-        now, sockets = trio.current_time(), self._deps.max_sockets
-        decision = budget.decide_connections(work, budget.count_sockets, sockets, sockets, now)
-        refused = self._enforce("file descriptors", decision)
-        for acceptor, (free, capacity) in self._connections.rooms().items():
-            if budget.is_crowded(free, capacity):
-                own = [each for each in work if acceptor in (None, each.acceptor)]
-                available = free + (acceptor or self._connections).open
-                decision = budget.decide_connections(own, lambda each: each.connections, available, capacity, now)
-                refused |= self._enforce(
-                    "connections", decision, {each.listener for each in own} - {""} if acceptor else {""}
-                )
-        return refused
-
-    def _enforce(self, pool: str, decision: Decision, listeners: Iterable[str] = ("",)) -> frozenset[tuple[str, str]]:
-        for work in decision.evicted:
-            work.end()
-        if decision.refused and trio.current_time() >= self._next_report:
-            self._next_report, self._has_reported = trio.current_time() + LOG_INTERVAL, True
-            users = first_names(sorted(decision.refused), 3)
-            problem = f"not enough {pool}: the proxy refuses requests; most is used for {users}"
-            extra = {"memory": self._counted_at, "limit": self._limit, "connections": self._connections.open}
-            _log.warning(problem, extra=extra)
-            process_problems().set(OVERLOAD, pool, problem, ttl=OVERLOAD_TTL)
-        return frozenset((user, listener) for listener in listeners for user in decision.refused)
-
-    def _publish(self, memory: State, refused: frozenset[tuple[str, str]]) -> None:
-        self._state.refused, self._state.active, self._state.is_memory_low = refused, bool(refused), memory >= State.LOW
-        self._gauge.set(int(bool(refused)))
-        if self._has_reported and not refused:
-            self._has_reported = False
-            _log.warning("the proxy accepts requests again")
