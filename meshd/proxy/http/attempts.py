@@ -67,7 +67,7 @@ class UpstreamAttempts:
         self.retry = plan.retry
         self.timeout = plan.timeout
         self.plan = plan
-        self._is_simple = upstream.simple and not (
+        self.is_simple = upstream.simple and not (
             exchange.request.version == "HTTP/2" and upstream.cluster.client_protocol
         )
         """Whether the request has no influence on the choice of the first host."""
@@ -82,7 +82,7 @@ class UpstreamAttempts:
             or (logins and id(exchange.connection) in logins)
         ):
             self.login = LoginAttempts(exchange, upstream, config.logins, config.timers)
-            self._is_simple = False
+            self.is_simple = False
         self._caller_retries = _CALLER_RETRIES in headers.names
         """Whether the previous proxy repeats the request if the server may have seen it."""
         if self._caller_retries:
@@ -93,6 +93,7 @@ class UpstreamAttempts:
         if is_exclusive and exchange.connection.direction is not Direction.INBOUND:
             headers.put(_CALLER_RETRIES, _CALLER_RETRIES + b": 1")
         self._wait: EndpointWait | None = None
+        self._is_probe = False
         self.is_pinned = False
         """Whether only one instance may serve the request."""
         self.is_repeatable = False
@@ -127,11 +128,11 @@ class UpstreamAttempts:
         if self.retrying:
             self._end_retry()
 
-    def begin(self, *, is_new: bool) -> None:
+    def begin(self) -> None:
         """An attempt begins, or continues after a wait: start the deadlines, and send the remaining time to the server."""
         exchange, retry = self.exchange, self.retry
         self.attempt_started = now = exchange.config.now()
-        if is_new:
+        if not self._is_probe:
             exchange.attempts += 1
             if self.upstream.usage.recent is not None:
                 self.upstream.usage.recent.add(now)
@@ -160,7 +161,7 @@ class UpstreamAttempts:
             self.exchange.flags.extend(self.flags)
             if self.retry is not None and self.retry.policy.is_exclusive:
                 add_reason_flags(head, self.flags)
-        if not self._is_simple:
+        if not self.is_simple:
             self._set_cookies(head)
             if self.login is not None:
                 self.login.responded(head)
@@ -168,12 +169,12 @@ class UpstreamAttempts:
     def require_http2(self) -> None:
         """Use HTTP/2, whatever the port of the service declares."""
         if not self.upstream.cluster.http2:
-            self._needs_http2, self._is_simple = True, False
+            self._needs_http2, self.is_simple = True, False
 
     def pick_nowait(self) -> Host | None:
         """The host of a first attempt that needs no wait; otherwise None, and ``pick`` selects it."""
         exchange, upstream = self.exchange, self.upstream
-        if not self._is_simple:
+        if not self.is_simple:
             return None
         if isinstance(upstream, PassthroughUpstream):
             host = application_host(upstream, exchange.connection, exchange.config)
@@ -253,7 +254,7 @@ class UpstreamAttempts:
             self.upstream.end_outage()
         if decision.step is Step.RETRY and not self.upstream.usage.may_retry(counted=self.retrying):
             decision = next_step(attrs.evolve(facts, has_retry_budget=False), self.retry)
-        self.flags = decision.flags
+        self.flags, self._is_probe = decision.flags, decision.is_probe
         return facts.outcome, decision
 
     def _facts(self, outcome: ResponseHead | Exception) -> Facts:
@@ -329,7 +330,7 @@ class UpstreamAttempts:
 
     def _release_attempt(self, outcome: ResponseHead | Exception, step: Step) -> None:
         exchange, lease, host, retry = self.exchange, self.exchange.lease, self.host, self.retry
-        exchange.lease, exchange.current, self.host, self._is_simple = None, None, None, False
+        exchange.lease, exchange.current, self.host, self.is_simple = None, None, None, False
         if lease is not None:
             _read_rest(lease.stream)
             lease.release()

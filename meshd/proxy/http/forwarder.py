@@ -102,7 +102,7 @@ class _InstanceAttempts(UpstreamAttempts):
         self.is_pinned = True
 
     def pick_nowait(self) -> Host | None:
-        return self._instance if self._is_simple else None
+        return self._instance if self.is_simple else None
 
     async def _choose(self) -> Host:
         return self._instance
@@ -160,10 +160,10 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
     Raises:
         MeshdError, OSError: the last failure; the exchange may still hold its stream.
     """
-    exchange, is_new = attempts.exchange, True
+    exchange = attempts.exchange
     outcome: ResponseHead | Exception
     while True:
-        attempts.begin(is_new=is_new)
+        attempts.begin()
         upstream = attempts.upstream
         try:
             attempts.host = host = attempts.pick_nowait() or await attempts.pick()
@@ -190,25 +190,29 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             if attempts.try_timer is not None:
                 attempts.try_timer.cancel()
                 attempts.try_timer = None
-        if isinstance(outcome, ResponseHead) and _is_final(attempts, outcome):
-            _record_response(attempts, outcome)
-            attempts.accept(outcome)
+        if isinstance(outcome, ResponseHead) and _accept_ordinary(attempts, outcome):
             return outcome
         outcome, decision = attempts.decide(outcome)
         if (response := _conclude(attempts, outcome, decision)) is not None:
             return response
         await attempts.prepare_next(outcome, decision)
-        is_new = not decision.is_probe
 
 
-def _is_final(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
-    """Whether the client gets this response without a decision, as nearly always."""
+def _accept_ordinary(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
+    """Accept a response that needs no decision, as nearly all do, with few calls. Returns False for any other."""
     retry = attempts.retry
     if head.status >= 500 or attempts.upstream.outage is not None:
         return False
     if retry is not None and (head.status in retry.statuses or retry.reads_heads):
         return False
-    return not attempts.exchange.grpc or b"grpc-status" not in head.headers
+    if attempts.is_simple and attempts.host is not None and not attempts.exchange.grpc:
+        attempts.host.outcomes.answered(head.status)
+    elif b"grpc-status" in head.headers.names:
+        return False
+    else:
+        _record_response(attempts, head)
+        attempts.accept(head)
+    return True
 
 
 def _conclude(attempts: UpstreamAttempts, outcome: ResponseHead | Exception, decision: Decision) -> ResponseHead | None:

@@ -97,7 +97,7 @@ class _SessionAttempts(UpstreamAttempts):
         self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, session_host: str
     ) -> None:
         super().__init__(exchange, upstream, plan)
-        self._is_simple = False
+        self.is_simple = False
         self._sessions = sessions
         self._session_host = session_host
 
