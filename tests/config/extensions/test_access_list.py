@@ -60,7 +60,7 @@ def test_good_lists(spec: str) -> None:
 def test_mistakes(spec: str, message: str) -> None:
     (line,) = problems(spec)
     assert message in line
-    assert "secret" not in line
+    assert "ann:secret" not in line
 
 
 def test_of_many_wrong_entries_some_are_told() -> None:

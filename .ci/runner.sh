@@ -1,0 +1,91 @@
+# shellcheck shell=bash
+# Runs the stages of .ci/stages.sh, continues after a failure, and prints a table of results and times.
+
+is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
+
+has_passed() { grep -qs '^passed' "$SCRATCH/$1.result"; }
+
+run_stage() {
+    local STAGE=$1 started status=0 result=passed
+    rm -f "$REPORTS/$STAGE".xml "$REPORTS/$STAGE"-*.xml
+    if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}"; then
+        until [ -s "$SCRATCH/release.result" ]; do sleep 1; done
+        has_passed release || { echo "omitted 0" >"$SCRATCH/$STAGE.result" && return; }
+    fi
+    started=$SECONDS
+    echo "== $STAGE starts after $SECONDS s, and writes ${REPORTS#"$PWD"/}/$STAGE.log"
+    # In a condition, Bash would ignore `set -e` for the whole function.
+    "stage_$STAGE" >"$REPORTS/$STAGE.log" 2>&1 &
+    wait $! || status=$?
+    [ "$status" = 0 ] || result=FAILED
+    echo "$result $((SECONDS - started))" >"$SCRATCH/$STAGE.result"
+    # The output of a failed stage comes last, where readers look for it.
+    [ "$status" != 0 ] || print_log "$STAGE"
+    echo "== $STAGE: $result"
+}
+
+print_log() { printf '\n== The output of %s\n%s\n' "$1" "$(cat "$REPORTS/$1.log")"; }
+
+run_lane() {
+    local stage
+    for stage in "$@"; do
+        if is_one_of "$stage" "${SELECTED[@]}"; then run_stage "$stage"; fi
+    done
+}
+
+# Fails unless all these stages have passed.
+print_results() {
+    local stage result seconds rows="" status=0
+    for stage in "$@"; do
+        result=omitted seconds=0
+        [ ! -e "$SCRATCH/$stage.result" ] || read -r result seconds <"$SCRATCH/$stage.result"
+        [ "$result" = passed ] || status=1
+        [ "$result" != FAILED ] || print_log "$stage"
+        rows+=$(printf '\n%-13s %-8s %3d:%02d' "$stage" "$result" $((seconds / 60)) $((seconds % 60)))
+    done
+    printf '\n%-13s %-8s %6s%s\n%-22s %3d:%02d\n' stage result time "$rows" all $((SECONDS / 60)) $((SECONDS % 60))
+    return "$status"
+}
+
+select_stages() {
+    local all stage wanted=("$@")
+    read -ra all <<<"install ${LANES[*]} $LAST_STAGE"
+    [ $# != 0 ] || wanted=("${all[@]}")
+    for stage in "$@"; do
+        is_one_of "$stage" "${all[@]}" || { echo "$0: there is no stage $stage; use some of: ${all[*]}" >&2 && exit 2; }
+        [ "$stage" = "$LAST_STAGE" ] || wanted+=(install)
+        if is_one_of "$stage" "$NEED_RELEASE" && ! has_release; then wanted+=(release); fi
+    done
+    SELECTED=()
+    for stage in "${all[@]}"; do
+        if is_one_of "$stage" "${wanted[@]}"; then SELECTED+=("$stage"); fi
+    done
+}
+
+descendants() {
+    local child
+    for child in $(pgrep --parent "$1"); do echo "$child" && descendants "$child"; done
+}
+
+# After Ctrl-C, the stages in the background would continue.
+clean_up() {
+    # shellcheck disable=SC2046
+    [ -z "$(jobs -rp)" ] || kill $(for job in $(jobs -rp); do echo "$job" && descendants "$job"; done) 2>/dev/null || true
+    rm -rf "$SCRATCH"
+}
+
+run_stages() {
+    local lane
+    select_stages "$@"
+    SCRATCH=$(mktemp -d)
+    trap clean_up EXIT
+    mkdir -p "$REPORTS"
+    run_lane install
+    if has_passed install || ! is_one_of install "${SELECTED[@]}"; then
+        # shellcheck disable=SC2086
+        for lane in "${LANES[@]}"; do run_lane $lane & done
+        wait
+        run_lane "$LAST_STAGE"
+    fi
+    print_results "${SELECTED[@]}"
+}

@@ -1,0 +1,88 @@
+# shellcheck shell=bash disable=SC2034
+# The stages of .ci/run. Each is a function `stage_NAME`, and .ci/runner.sh runs them.
+
+# The stages of a lane run in turn, and the lanes run side by side: real nodes and engines often wait.
+LANES=(
+    "release node docker applications nodes"
+    "fast slow files compiled libraries"
+)
+LAST_STAGE=skips
+NEED_RELEASE="node docker applications nodes files compiled libraries"
+
+# The Debian package of meshd uses the Python of the system. Distributions also build it with optimizations, which saves a
+# fifth of the time.
+export PYTHON=${PYTHON:-/usr/bin/python3}
+if [ -z "${MESHD_CORPUS:-}" ] && [ -d ../shared/corpus ]; then MESHD_CORPUS=$(readlink -f ../shared/corpus) && export MESHD_CORPUS; fi
+RELEASE=$PWD/dist/release
+REPORTS=$PWD/build/reports
+
+# Runs a target of the Makefile, and keeps the report of pytest for the list of skips.
+tests() { make "$@" ARGS="--junit-xml=$REPORTS/$STAGE.xml ${SELECTION:-}"; }
+
+stage_install() {
+    .ci/install
+    attempt make .venv/.dev GROUPS="dev bench wheel interop"
+}
+
+# Tests do not need the optimizations of the C compiler.
+stage_release() {
+    .venv/bin/python -m tools.release --quick --output "$RELEASE"
+}
+
+# A release gives its files the time of its commit.
+has_release() {
+    [ -e "$RELEASE/SHA256SUMS" ] && [ "$(stat --format=%Y "$RELEASE"/*-any.whl)" = "$(git log -1 --format=%ct)" ]
+}
+
+# The README's commands, as a newcomer runs them: without root rights, in a shallow clone with nothing beside it.
+stage_fast() {
+    actionlint
+    local home=$SCRATCH/nobody files
+    git clone --quiet --depth 1 "file://$PWD" "$home/meshd"
+    chmod 711 "$SCRATCH"
+    chown -R nobody: "$home"
+    local make=(
+        setpriv --reuid=nobody --regid=nogroup --clear-groups env --chdir="$home/meshd"
+        -u MESHD_CORPUS -u XDG_CACHE_HOME -u XDG_CONFIG_HOME -u XDG_STATE_HOME -u XDG_RUNTIME_DIR
+        HOME="$home" USER=nobody LOGNAME=nobody PATH=/usr/bin:/bin make
+    )
+    attempt "${make[@]}" .venv/.dev
+    "${make[@]}" test ARGS="--junit-xml=$home/fast.xml"
+    cp "$home/fast.xml" "$REPORTS/fast-nobody.xml"
+    "${make[@]}" demo ARGS=--check
+    # The stage `release` compiles, so plain Python is enough here. The command must work without the clone.
+    attempt "${make[@]}" install ARGS=--plain
+    rm -rf "$home/meshd/meshd"
+    "$home/.local/bin/meshd" version | grep "request path: plain Python"
+
+    echo "The fast tests that this user has skipped:"
+    mapfile -t files < <(.venv/bin/python -m tools.skips --files "$REPORTS/fast-nobody.xml")
+    .venv/bin/pytest -q -m "not slow" --junit-xml="$REPORTS/fast.xml" "${files[@]}"
+}
+
+stage_slow() { tests test-slow; }
+
+stage_files() { .ci/install-artefacts "$RELEASE"; }
+
+stage_compiled() {
+    tests test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)" JOBS=0
+    make types-darwin
+}
+
+# Users install the wheel without the lock file.
+stage_libraries() {
+    local age
+    for age in newest oldest; do .venv/bin/python -m tools.libraries demo "$age" "$RELEASE"/*-any.whl; done
+}
+
+stage_node() { tests test-node RELEASE="$RELEASE"; }
+
+stage_docker() { tests test-docker RELEASE="$RELEASE"; }
+
+stage_applications() { SELECTION='-m "not long"' tests test-applications RELEASE="$RELEASE"; }
+
+stage_nodes() { tests test-nodes RELEASE="$RELEASE"; }
+
+stage_skips() {
+    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,slow,compiled,node,docker,applications,nodes}.xml
+}
