@@ -6,8 +6,10 @@ BIN := $(VENV)/bin
 JOBS ?= auto
 # Slow tests wait for programs and clocks as often as they work.
 SLOW_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 3)))
-# Dependency groups of pyproject.toml that the first target installs.
-GROUPS ?= dev
+# Further dependency groups of pyproject.toml for the tests.
+GROUPS ?=
+# The branch or commit with which `make test-changed` compares. The default is origin/main, or else main.
+BASE ?=
 SHIV_ROOT ?=
 # The directory with the files for `make test-node`.
 RELEASE ?= dist/$(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' meshd/__init__.py)
@@ -16,7 +18,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help install uninstall demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help install uninstall demo test fast test-changed test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "%-17s %s\n", $$1, $$2}'
@@ -26,8 +28,12 @@ $(VENV)/.run: pyproject.toml constraints.txt tools/venv.sh
 	@touch $@
 
 $(VENV)/.dev: pyproject.toml constraints.txt tools/venv.sh
-	@tools/venv.sh $(GROUPS)
-	@touch $@ $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
+	@tools/venv.sh dev $(GROUPS)
+	@touch $@ $(VENV)/.run $(VENV)/.binary
+
+$(VENV)/.interop: pyproject.toml constraints.txt tools/venv.sh
+	@tools/venv.sh dev interop $(GROUPS)
+	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
 
 install: ## the command meshd in ~/.local/bin or PREFIX/bin; with compiled modules if there is a C compiler
 	@python=$$(tools/venv.sh --python) && exec "$$python" -m tools.install $(ARGS)
@@ -38,16 +44,26 @@ uninstall: ## remove what `make install` has installed
 demo: $(VENV)/.run ## Bookinfo on a mesh, on this machine: make demo ARGS=--check
 	@$(BIN)/meshd demo $(ARGS)
 
-test: lint types fast ## lint, types and the fast tests
+# The output of the checks comes last, so that it is not lost among that of the tests.
+test: $(VENV)/.dev ## lint, types and the fast tests, side by side
+	@$(MAKE) --no-print-directory --keep-going lint types >$(VENV)/checks.log 2>&1 & checks=$$!; \
+	trap 'kill $$checks' INT TERM; \
+	$(MAKE) --no-print-directory fast; status=$$?; \
+	wait $$checks || status=1; cat $(VENV)/checks.log; exit $$status
 
 fast: $(VENV)/.dev ## the fast tests
 	@$(BIN)/python -m compileall -q meshd
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
 
-test-slow: $(VENV)/.dev ## the tests that take longer or need other programs
+# pytest exits with 5 if these files have only slow tests.
+test-changed: $(VENV)/.dev ## the fast tests that are nearest to your changes since BASE
+	@files=$$($(BIN)/python -m tools.changes $(BASE)) && if [ -n "$$files" ]; then \
+		$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS) $$files || [ $$? = 5 ]; fi
+
+test-slow: $(VENV)/.interop ## the tests that take longer or need other programs
 	$(BIN)/pytest -n $(SLOW_JOBS) --dist loadgroup -m "slow and not long" --ignore tests/kubernetes --ignore tests/docker --ignore tests/applications $(ARGS)
 
-test-long: $(VENV)/.dev ## many more random cases, for minutes: before a release
+test-long: $(VENV)/.interop ## many more random cases, for minutes: before a release
 	$(BIN)/pytest -n $(JOBS) --dist worksteal -m "long or hypothesis" --hypothesis-profile=thorough $(ARGS)
 
 SEEDS ?= 1 2 3 4 5
@@ -61,28 +77,30 @@ test-libraries: $(VENV)/.dev ## the fast tests with the newest libraries and Pyt
 	$(BIN)/python -m tools.libraries tests newest -n $(JOBS) --dist worksteal $(ARGS)
 	$(BIN)/python -m tools.libraries tests oldest -n $(JOBS) --dist worksteal $(ARGS)
 
-test-no-internals: $(VENV)/.dev ## the fast tests of the proxy, without private parts of Python and of libraries
+# The oldest Python lacks the most public interfaces.
+test-no-internals: $(VENV)/.dev ## the fast tests of the proxy and the demo, without private parts of Python and of libraries
 	MESHD_NO_INTERNALS=1 $(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" tests/proxy tests/agent tests/net tests/certs tests/security $(ARGS)
+	MESHD_NO_INTERNALS=1 $(BIN)/python -m tools.libraries demo oldest
 
-test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real Kubernetes node (needs root)
+test-node: $(VENV)/.interop ## the image and the chart of `make release` on a real Kubernetes node (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 -m "not long" tests/kubernetes --ignore tests/kubernetes/test_failures.py $(ARGS)
 
-test-docker: $(VENV)/.dev ## the image and compose.yaml of `make release` on a real Docker engine (needs root)
+test-docker: $(VENV)/.interop ## the image and compose.yaml of `make release` on a real Docker engine (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 -m "not long" tests/docker $(ARGS)
 
-test-server: $(VENV)/.dev ## the package and the Compose example in a virtual machine with Debian 13, outside CI (needs root)
+test-server: $(VENV)/.interop ## the package and the Compose example in a virtual machine with Debian 13, outside CI (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/server $(ARGS)
 
-test-tutorials: $(VENV)/.dev ## Istio's task pages on a real Kubernetes node, outside CI (needs root and MESHD_CORPUS)
+test-tutorials: $(VENV)/.interop ## Istio's task pages on a real Kubernetes node, outside CI (needs root and MESHD_CORPUS)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose -rsfE tests/tutorials $(ARGS)
 
-test-applications: $(VENV)/.dev ## real applications on a real Docker engine, without and with the mesh (needs root)
+test-applications: $(VENV)/.interop ## real applications on a real Docker engine, without and with the mesh (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)
 
-test-arm: $(VENV)/.dev ## the arm64 files of `make release` under qemu, outside CI (needs root)
+test-arm: $(VENV)/.interop ## the arm64 files of `make release` under qemu, outside CI (needs root)
 	tests/arm/run.sh $(RELEASE) $(ARGS)
 
-test-nodes: $(VENV)/.dev ## upgrade, drain and failures on two nodes, if a file that they depend on has changed
+test-nodes: $(VENV)/.interop ## upgrade, drain and failures on two nodes, if a file that they depend on has changed
 	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m pytest -p tests.kubernetes.changes --exitfirst --verbose --durations=0 tests/kubernetes/test_failures.py $(ARGS)
 
 # Python finds the modules of the wheel only outside of the checkout. `*.pyc.*` are temporary files of other test runs.
@@ -93,10 +111,14 @@ test-compiled: $(VENV)/.dev ## the fast tests that send requests, with the modul
 	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS="$(abspath $(MESHD_CORPUS))" && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
 		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(WITHOUT_REQUESTS:%=--ignore=%) $(ARGS)
 
-lint: $(VENV)/.dev ## ruff, and flake8-async's rules
+# All modules would take ten seconds, so later runs check only the changed ones.
+$(VENV)/.async-rules: $(VENV)/.dev tools/async_rules.py $(shell find meshd -name '*.py')
+	@$(BIN)/python -m tools.async_rules $(if $(filter-out meshd/%,$?),meshd,$?)
+	@touch $@
+
+lint: $(VENV)/.async-rules ## ruff, and flake8-async's rules
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/python -m tools.async_rules meshd
 
 types: $(VENV)/.dev ## mypy
 	$(BIN)/mypy
@@ -116,12 +138,12 @@ coverage: $(VENV)/.dev ## branch coverage of the fast tests; fails below the flo
 
 $(VENV)/.mutants: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh dev mutants
-	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
+	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary
 
 mutants: $(VENV)/.mutants ## faults in the code that decides who gets in or can lose data, which the fast tests must notice: see docs/develop/tests.md
 	$(BIN)/python -m tools.mutants $(ARGS)
 
-bench: $(VENV)/.dev ## meshd beside Envoy, nginx and aiohttp: see benchmarks/README.md
+bench: $(VENV)/.interop ## meshd beside Envoy, nginx and aiohttp: see benchmarks/README.md
 	@tools/venv.sh dev bench
 	$(BIN)/python -m benchmarks $(ARGS)
 

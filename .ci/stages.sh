@@ -4,7 +4,7 @@
 # The stages of a lane run in turn, and the lanes run side by side: real nodes and engines often wait.
 LANES=(
     "release node docker applications nodes"
-    "fast slow files compiled libraries"
+    "fast slow files compiled libraries static"
 )
 LAST_STAGE=skips
 NEED_RELEASE="node docker applications nodes files compiled libraries"
@@ -21,7 +21,7 @@ tests() { make "$@" ARGS="--junit-xml=$REPORTS/$STAGE.xml ${SELECTION:-}"; }
 
 stage_install() {
     .ci/install
-    attempt make .venv/.dev GROUPS="dev bench wheel interop"
+    attempt make .venv/.interop GROUPS="bench wheel"
 }
 
 # Tests do not need the optimizations of the C compiler.
@@ -36,7 +36,6 @@ has_release() {
 
 # The README's commands, as a newcomer runs them: without root rights, in a shallow clone with nothing beside it.
 stage_fast() {
-    actionlint
     local home=$SCRATCH/nobody files
     git clone --quiet --depth 1 "file://$PWD" "$home/meshd"
     chmod 711 "$SCRATCH"
@@ -62,10 +61,17 @@ stage_fast() {
 
 stage_slow() { tests test-slow; }
 
-stage_files() { .ci/install-artefacts "$RELEASE"; }
+stage_files() { .ci/install-artefacts "$RELEASE" --quick; }
 
+# The tests of the compiled modules themselves. The nightly job runs all that send requests.
 stage_compiled() {
-    tests test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)" JOBS=0
+    SELECTION=$(echo tests/{net,proxy,request,telemetry,protocol/snapshot,policy/authz,robustness/chaos,internals}) \
+        tests test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)" JOBS=0
+}
+
+stage_static() {
+    actionlint
+    shellcheck --external-sources .ci/run
     make types-darwin
 }
 

@@ -38,7 +38,12 @@ from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
 
-pytest_plugins = ["tests.support.builders.corpus", "tests.support.bugs"]
+pytest_plugins = [
+    "tests.support.builders.corpus",
+    "tests.support.bugs",
+    "tests.support.budget",
+    "tests.support.reports",
+]
 
 THOROUGH = "thorough"
 PART = 8
@@ -236,11 +241,14 @@ def pytest_collection_finish() -> None:
     os.environ.pop("COVERAGE_PROCESS_CONFIG", None)
 
 
-def pytest_runtest_logfinish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol() -> Iterator[None]:
     """So do the reports, and all that caches keep. One collection of them would take seconds."""
+    result = yield
     if next(_finished) % 100 == 0:
         gc.collect()
         gc.freeze()
+    return result
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

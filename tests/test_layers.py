@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+from tools.changes import imported_names
 
 PACKAGE = Path(__file__).parents[1] / "meshd"
 
@@ -136,7 +136,15 @@ def part_of(module: str) -> str:
 def landmarks(tree: ast.AST) -> list[ast.AST]:
     """The imports and functions of a module: every test asks for them, and a walk takes long."""
     kinds = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.AsyncFunctionDef)
-    return [node for node in ast.walk(tree) if isinstance(node, kinds)]
+    return [node for node in statements(tree) if isinstance(node, kinds)]
+
+
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """A node and the statements in it. Most other nodes are expressions, which contain none."""
+    yield node
+    for field in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for child in getattr(node, field, ()):
+            yield from statements(child)
 
 
 def imports(tree: ast.AST) -> Iterator[tuple[int, str]]:
@@ -344,9 +352,9 @@ def import_problem(path: Path, imported: str) -> str:
 def test_shared_helpers_of_tests_are_in_support() -> None:
     tests = PACKAGE.parent / "tests"
     wrong = [
-        f"{path.relative_to(tests)}:{line} imports {problem}: {imported}"
+        f"{path.relative_to(tests)} imports {problem}: {imported}"
         for path in sorted(tests.rglob("*.py"))
-        for line, imported in imports(ast.parse(path.read_text(encoding="utf-8")))
+        for imported in imported_names(path.read_text(encoding="utf-8"))
         if (problem := import_problem(path.relative_to(tests), imported))
     ]
     assert wrong == [], "move what is shared to tests/support"

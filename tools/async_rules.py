@@ -58,11 +58,11 @@ def _yields_in_scopes(tree: ast.AST, *, unsafe: bool = False, allowed: bool = Fa
 
 
 def main() -> int:
-    """Checks every module of the directories on the command line."""
+    """Checks the modules and the directories on the command line."""
     wrong = [
         f"{path}:{each}"
-        for folder in sys.argv[1:]
-        for path in sorted(Path(folder).rglob("*.py"))
+        for given in map(Path, sys.argv[1:])
+        for path in (sorted(given.rglob("*.py")) if given.is_dir() else [given])
         for each in broken(path.read_text(encoding="utf-8"))
     ]
     sys.stdout.writelines(f"{each}\n" for each in wrong)

@@ -95,12 +95,10 @@ def run_demo(age: str, source: Path) -> None:
     """Install a wheel or a checkout, and run the tour of the demo outside of the checkout."""
     venv = create_environment(age)
     install_meshd(venv, age, str(source.resolve()))
-    # The oldest Python lacks the most public interfaces, so it also runs without the private ones.
-    for switch in ("0", "1") if age == "oldest" else ("0",):
-        print(f"MESHD_NO_INTERNALS={switch} meshd demo --check", flush=True)
-        with tempfile.TemporaryDirectory() as home:
-            variables = os.environ | {"HOME": home, "MESHD_NO_INTERNALS": switch}
-            subprocess.run([venv / "bin" / "meshd", "demo", "--check"], check=True, cwd=home, env=variables)
+    with tempfile.TemporaryDirectory() as home:
+        subprocess.run(
+            [venv / "bin" / "meshd", "demo", "--check"], check=True, cwd=home, env=os.environ | {"HOME": home}
+        )
 
 
 def run_tests(age: str, arguments: list[str]) -> None:

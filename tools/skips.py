@@ -77,6 +77,8 @@ def main() -> int:
     parser.add_argument("--further", action="append", default=[], type=Path, help="a report whose skips do not count")
     parser.add_argument("--files", action="store_true", help="only print the modules that have skipped tests")
     given = parser.parse_args()
+    if missing := [str(path) for path in (*given.reports, *given.further) if not path.exists()]:
+        sys.exit(f"these reports are missing, so run their stages first: {' '.join(missing)}")
     skips = skipped_tests(map(read_report, given.reports), map(read_report, given.further))
     if given.files:
         print(*sorted({file_of(test) for test in skips}), sep="\n")

@@ -88,7 +88,8 @@ case ${1:-} in
     add_libraries "$@"
     add --no-deps -e .
     # pip would compile with one processor. Some packages contain files for other versions of Python, which do not compile.
-    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" >/dev/null 2>&1 || true
+    # The omitted packages are large, and little of them is imported.
+    "$venv/bin/python" -m compileall -qq -j 0 -x '/(pip|setuptools|mypyc?|libcst|pygments)/' "$venv/lib" >/dev/null 2>&1 || true
     # An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
     "$venv/bin/python" -m compileall -q -j 0 meshd
     # What attrs writes for them is kept as well.

@@ -39,10 +39,15 @@ jobs:
         # lupa has no LuaJIT for macOS, so the tests of Lua fail there. That must not stop a release.
         continue-on-error: ${{ startsWith(matrix.os, 'macos') }}
 
-  whole:
+  stage:
     if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        # A job builds the release itself if its stage needs one.
+        stage: [fast, slow, files, compiled, libraries, static, node, docker, applications, nodes]
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 60
     # The tests need Debian's packages, and start nodes and engines in namespaces of their own.
     # These keep their containers in /tmp, which therefore must not be an overlay.
     # A job's container has no systemd, so the tests create their cgroups directly in the runner's hierarchy.
@@ -70,14 +75,33 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       # The default HOME belongs to the runner's user, so pip would not use its cache.
-      - run: HOME=/root .ci/run
+      - run: HOME=/root .ci/run ${{ matrix.stage }}
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v4
+        with:
+          name: reports-${{ matrix.stage }}
+          path: build/reports
+          overwrite: true
+
+  skips:
+    needs: stage
+    if: ${{ !cancelled() && github.event_name != 'schedule' }}
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: reports-*
+          path: build/reports
+          merge-multiple: true
+      - run: .ci/run skips
 
   night:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
       fail-fast: false
       matrix:
-        target: [test-long, test-libraries, test-schedules, test-no-internals, coverage]
+        target: [test-long, test-libraries, test-schedules, test-no-internals, wheel-compiled test-compiled, coverage]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container: *debian
@@ -87,18 +111,19 @@ jobs:
       - *micromamba
       - run: |
           .ci/install
-          make .venv/.dev GROUPS="dev bench wheel"
+          make .venv/.interop GROUPS="bench wheel"
       # The long tests with Docker and Kubernetes install the files of a release.
       - if: matrix.target == 'test-long'
         run: |
           make release ARGS="--quick --output dist/release"
+          .ci/install-artefacts dist/release
           echo "MESHD_RELEASE=$PWD/dist/release" >>"$GITHUB_ENV"
       - run: . .ci/common.sh && make ${{ matrix.target }}
         shell: bash
 
   release:
     if: github.ref_type == 'tag'
-    needs: [fast, whole]
+    needs: [fast, stage, skips]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container: *debian

@@ -34,8 +34,6 @@ from tests.support.system.programs import output_of, until
 from tools.chart import CHART
 from tools.crds import DIRECTORY, files
 
-pytestmark = pytest.mark.slow
-
 ISTIO = "api/kubernetes/customresourcedefinitions.gen.yaml"
 STANDARD = "gateway-api/config/crd/standard"
 CHANNEL = "gateway.networking.k8s.io/channel"
@@ -148,6 +146,7 @@ def test_no_two_kinds_have_one_name() -> None:
     assert {word for word in words if words.count(word) > 1} == {"gateway", "gateways"}
 
 
+@pytest.mark.slow
 @pytest.mark.corpus
 @pytest.mark.parametrize(
     "kind",
@@ -301,6 +300,7 @@ def check_objects(cluster: Cluster) -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.corpus
 @needs_kubernetes
 @pytest.mark.timeout(900)

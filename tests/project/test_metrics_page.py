@@ -7,14 +7,11 @@ import re
 from itertools import pairwise
 from pathlib import Path
 
-import pytest
-
 from tests.support.system.paths import ROOT
 
 NAME = re.compile(r"(?:meshd|istio)_[a-z_]+")
 
 
-@pytest.mark.slow
 def test_all_metrics_are_in_the_reference() -> None:
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text(encoding="utf-8")
     names = {name for path in (ROOT / "meshd").rglob("*.py") for name in _declared(path)}

@@ -54,7 +54,6 @@ def unowned_in_package():
             yield from ((module, name) for name in find_unowned(ast.parse(text)))
 
 
-@pytest.mark.slow
 def test_everything_has_an_owner():
     tables = tomllib.loads(Path(__file__).with_name("owners.toml").read_text())
     listed = {(module, name) for table in tables.values() for module, names in table.items() for name in names}

@@ -70,7 +70,6 @@ def sections(page: Path) -> set[str]:
     return anchors
 
 
-@pytest.mark.slow
 def test_generated_references_are_current() -> None:
     texts = pages()
     files = {str(path.relative_to(REFERENCE)) for folder in FOLDERS for path in (REFERENCE / folder).iterdir()}

@@ -39,7 +39,6 @@ def test_the_search_finds_possessive_groups(expression, expected):
     assert len([*possessive_groups(_parser.parse(expression))]) == expected
 
 
-@pytest.mark.slow
 def test_each_group_with_a_possessive_quantifier_is_atomic():
     expressions = {}
     for path in (ROOT / "meshd").rglob("*.py"):

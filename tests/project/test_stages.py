@@ -1,0 +1,73 @@
+"""``.ci/run`` with stages that only print, and its agreement with the GitHub workflow and the manual."""
+
+import re
+import shutil
+
+import pytest
+import yaml
+
+from tests.support.system.paths import ROOT
+from tests.support.system.programs import needs_linux, run_command
+
+pytestmark = needs_linux
+
+STAGES = """
+LANES=("release node" "fast slow")
+LAST_STAGE=skips NEED_RELEASE=node REPORTS=$PWD/reports
+has_release() { [ -e built ]; }
+for name in install release node fast slow skips; do
+    eval "stage_$name() { echo $name has started; [ $name != \\"\\$FAILING\\" ]; echo $name has ended; }"
+done
+"""
+
+
+def run_ci(directory, *stages, failing=""):
+    shutil.copytree(ROOT / ".ci", directory / ".ci")
+    (directory / ".ci/stages.sh").write_text(STAGES)
+    done = run_command(["env", f"FAILING={failing}", "bash", directory / ".ci/run", *stages])
+    return done, dict(re.findall(r"^(\w+) +(passed|FAILED|omitted) +\d+:\d\d$", done.stdout, re.MULTILINE))
+
+
+@pytest.mark.parametrize(
+    ("failing", "omitted"),
+    [("", ""), ("fast", ""), ("skips", ""), ("release", "node"), ("install", "release node fast slow skips")],
+)
+def test_a_failure_omits_only_the_stages_that_need_its_result(tmp_path, failing, omitted):
+    done, results = run_ci(tmp_path, failing=failing)
+    assert list(results) == ["install", "release", "node", "fast", "slow", "skips"]
+    for stage, result in results.items():
+        assert result == ("FAILED" if stage == failing else "omitted" if stage in omitted.split() else "passed")
+        assert (f"{stage} has started" in done.stdout) is (result != "omitted")
+        assert (f"{stage} has ended" in done.stdout) is (result == "passed")
+    assert done.returncode == bool(failing)
+
+
+@pytest.mark.parametrize(
+    ("stages", "file", "expected"),
+    [
+        ("slow fast", "other", "install fast slow"),
+        ("node", "other", "install release node"),
+        ("node", "built", "install node"),
+        ("skips", "other", "skips"),
+    ],
+)
+def test_named_stages_run_with_what_they_need(tmp_path, stages, file, expected):
+    (tmp_path / file).touch()
+    done, results = run_ci(tmp_path, *stages.split())
+    assert (done.returncode, results) == (0, dict.fromkeys(expected.split(), "passed"))
+
+
+def test_an_unknown_stage_is_refused(tmp_path):
+    done, results = run_ci(tmp_path, "fast", "solw")
+    assert (done.returncode, results) == (2, {})
+    assert "there is no stage solw; use some of: install release" in done.stderr
+
+
+def test_each_stage_has_a_lane_a_job_and_a_row_in_the_manual():
+    script = (ROOT / ".ci/stages.sh").read_text()
+    stages = set(re.findall(r"^stage_(\w+)\(", script, re.MULTILINE))
+    lanes = re.search(r"LANES=\((.*?)\)", script, re.DOTALL)[1]
+    assert set(re.findall(r"\w+", lanes)) == stages - {"install", "skips"}
+    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
+    assert set(jobs["stage"]["strategy"]["matrix"]["stage"]) == stages - {"install", "release", "skips"}
+    assert set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/ci.md").read_text(), re.MULTILINE)) == stages
