@@ -13,6 +13,8 @@ USER: Final = re.compile(r"[^\s:#/,\x00-\x1f\x7f][^\s:,\x00-\x1f\x7f]{0,127}")
 _OTHER_HASH: Final = re.compile(
     r"\$(?:apr)?1\$[^$]{0,8}\$.{22}|\$[56]\$(?:rounds=[0-9]{1,6}\$)?[^$]{0,16}\$(?:[^$]{43}){1,2}|\{S?SHA\}\S{28,}"
 )
+_WEAK_HASH: Final = re.compile(r"\{PLAIN\}.*|[./0-9A-Za-z]{13}")
+"""Plaintext and DES, which old files have."""
 
 
 def read_hashes(text: str) -> dict[str, str]:
@@ -20,6 +22,13 @@ def read_hashes(text: str) -> dict[str, str]:
     lines = (line.strip() for line in reversed(text.removeprefix("\ufeff").splitlines()))
     entries = (line.split(":") for line in lines if not line.startswith("#"))
     return {each[0]: each[1] for each in entries if len(each) > 1}
+
+
+def hash_problem(user: str, hashed: str) -> str:
+    """Why no password can match an entry of a file; "" if one can."""
+    if any(each.fullmatch(hashed) for each in (BCRYPT, _OTHER_HASH, _WEAK_HASH)):
+        return ""
+    return f"the hash of {user!r:.80} is invalid or unsupported: create another one with `meshd password`"
 
 
 def entry_problem(entry: str) -> str:

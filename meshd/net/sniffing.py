@@ -44,28 +44,40 @@ _ALPN: Final = 16
 _SUPPORTED_VERSIONS: Final = 43
 _HOST_NAME: Final = re.compile(rb"[A-Za-z0-9._*-]{1,255}")
 _TOKEN: Final = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
-_SPACE: Final = rb"[ \t\v\f\r]"
-"""RFC 9112, section 3: a server may accept each of these between the words of a request line, and around it."""
+_SPACE: Final = rb"[ \t\v\f\r\x1c-\x1f\x85\xa0]"
+"""RFC 9112, section 3: a server may accept the first five between the words of a request line, and around it. Python's
+``http.server`` also accepts the others."""
+_BLANK: Final = rb"[\s\x1c-\x1f\x85\xa0]"
+_TARGET: Final = rb"(?:\S++|[^\s\x1c-\x1f\x85\xa0]++)"
 _USUAL_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS", b"TRACE")
 _METHOD: Final = rb"(?:" + b"|".join(_USUAL_METHODS) + rb")" + _SPACE + rb"++"
-_PATH: Final = rb"(?:/|(?i:https?)://)"
-_VERSION: Final = rb"(?i:HTTP)/[0-9]"
+_PATH: Final = rb"(?:/|[A-Za-z][A-Za-z0-9+.-]*+://)"
+"""nginx and Node.js ignore the scheme of a URL."""
+_VERSION: Final = rb"(?i:HTTP)/[0-9+-]"
 _REQUEST_LINE: Final = re.compile(
-    rb"\s*+(?:%b)\n"
-    % b"|".join(
-        (
-            _TOKEN + _SPACE + rb"++\S++" + _SPACE + rb"++" + _VERSION + rb"[^\n]*+",
-            _METHOD + rb"(?>[^\n]*?" + _SPACE + _VERSION + rb")[^\n]*+",
-            _METHOD + _PATH + rb"\S*+" + _SPACE + rb"*+",
-        )
+    rb"%b*+(?:%b)\n"
+    % (
+        _BLANK,
+        b"|".join(
+            (
+                _TOKEN + _SPACE + rb"++" + _TARGET + _SPACE + rb"++" + _VERSION + rb"[^\n]*+",
+                _METHOD + rb"(?>[^\n]*?" + _SPACE + _VERSION + rb")[^\n]*+",
+                _METHOD + _PATH + rb"\S*+" + _SPACE + rb"*+",
+                # Node.js serves these as HTTP. RTSP's own methods have no plain path.
+                rb"(?:(?:GET|POST) ++|" + _TOKEN + rb" ++/)\S*+ ++(?:RTSP|ICE)/[^\n]*+",
+            )
+        ),
     )
 )
 _HTTP10_ENDINGS: Final = (b" HTTP/1.0\r\n", b" HTTP/1.0\n")
 _PARTIAL_REQUEST_LINE: Final = re.compile(
-    rb"\s*+(?:" + _METHOD + rb"[^\n]*+|" + _TOKEN + rb"(?:" + _SPACE + rb"[^\x00-\x08\n\x0e-\x1f\x7f]*+)?)?"
+    _BLANK + rb"*+(?:" + _METHOD + rb"[^\n]*+|" + _TOKEN + rb"(?:" + _SPACE + rb"[^\x00-\x08\n\x0e-\x1b\x7f]*+)?)?"
 )
-_LONG_REQUEST_LINE: Final = re.compile(rb"\s*+(?:\Z|" + _TOKEN + _SPACE + rb"++" + _PATH + rb")")
-_REQUEST_START: Final = re.compile(rb"\s*+[A-Z-]++\s++" + _PATH)
+_LONG_REQUEST_LINE: Final = re.compile(
+    rb"%b{64}|%b*+(?:%b|%b(?:%b{64}|%b++%b))" % (_BLANK, _BLANK, _METHOD, _TOKEN, _SPACE, _SPACE, _PATH)
+)
+"""Padding can move the rest of a request beyond ``MAX_LINE_SIZE``."""
+_REQUEST_START: Final = re.compile(rb"\s*+[A-Z-]++\s++(?:/|(?i:https?)://)")
 
 
 class ClientHello(NamedTuple):

@@ -149,6 +149,16 @@ def test_what_is_no_proper_hello_is_opaque(message):
         b"\r\nGET / HTTP/1.1\r\n",
         b"PRI /x HTTP/1.1\r\n",
         b"P / HTTP/1.1\r\n",
+        # Python's http.server, nginx or Express serves each of these.
+        b"\xa0GET /x HTTP/1.1\r\n",
+        b"GET\x1c/x\x85HTTP/1.1\r\n",
+        b"PURGE\x1f/x\xa0HTTP/1.1\r\n",
+        b"PURGE /\xc3\xa0x HTTP/1.1\r\n",
+        b"GET /x HTTP/+1.1\r\n",
+        b"GET ftp://a/x\r\n",
+        b"GET rtsp://a/x RTSP/1.0\r\n",
+        b"OPTIONS /x RTSP/1.0\r\n",
+        b"SOURCE /x ICE/1.0\r\n",
     ],
 )
 def test_request_lines_are_http(line):
@@ -177,6 +187,7 @@ def test_request_lines_are_http(line):
         b"KEYS *\r\n",
         b"get /page\r\n",
         b"OPTIONS * RTSP/1.0\r\n",
+        b"DESCRIBE rtsp://a/x RTSP/1.0\r\n",
         b"OPTIONS sip:a@example.com SIP/2.0\r\n",
         b"OPTIONS icap://example.com/scan ICAP/1.0\r\n",
         b"SCAN /var/mail\r\n",
@@ -203,7 +214,14 @@ def test_an_overlong_request_line_is_left_to_the_codec():
     assert look(b"GET /" + b"x" * (MAX_LINE_SIZE - 6)) is None
     assert look(b"GET /" + b"x" * MAX_LINE_SIZE) == HTTP11
     assert look(b"X" * MAX_LINE_SIZE) == OPAQUE
-    assert look(b"GET x" + b"x" * MAX_LINE_SIZE) == OPAQUE
+    assert look(b"SET x " + b"x" * MAX_LINE_SIZE) == OPAQUE
+
+
+@pytest.mark.parametrize(
+    ("start", "padding", "end"), [(b"", b"\n", b"GE"), (b"GET", b" ", b""), (b"PURGE", b" ", b""), (b"GET ", b"x", b"")]
+)
+def test_padding_does_not_hide_a_request(start, padding, end):
+    assert look(start + padding * MAX_LINE_SIZE + end) == HTTP11
 
 
 def test_only_what_is_looked_for_is_found():

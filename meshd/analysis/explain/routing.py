@@ -49,6 +49,8 @@ from meshd.protocol.snapshot.filters import (
     FilterSpec,
     HeaderPolicies,
     InsertedFilter,
+    Password,
+    Scoped,
     TokenRules,
 )
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener, TcpProxy
@@ -334,6 +336,11 @@ def decide_http_request(
         exchange.route, exchange.virtual_host = entry.route, entry.virtual_host
     # Filters come before the missing route: a denied client must not learn which routes exist.
     excluded = (*early, *(late if isinstance(entry, RouteEntry) else ()))
+    if isinstance(entry, Reply) and entry.status == 301:
+        # A Password sends the redirect to HTTPS instead of its 401.
+        excluded += tuple(
+            each for each in manager.filters if isinstance(each, Scoped) and type(each.filter) is Password
+        )
     reply = first_filter_reply([each for each in manager.filters if each not in excluded], exchange, record)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange

@@ -7,6 +7,7 @@ from hashlib import blake2b
 from typing import Final
 
 import attrs
+import trio
 
 from meshd.htpasswd import read_hashes
 from meshd.policy.context import FilterContext, filter_step
@@ -16,8 +17,9 @@ from meshd.policy.limits.rules import counter_for, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.parser import SearchableList, Steps, decode_list
 from meshd.policy.passwords.verifier import Credentials, Verifier, credentials_of, digest_of
+from meshd.policy.rewrites import redirector
 from meshd.protocol.snapshot.filters import Password, RateLimit
-from meshd.protocol.snapshot.matches import Recorder
+from meshd.protocol.snapshot.matches import Recorder, Redirect
 from meshd.request.exchange import Exchange, Next, Reply, Response
 
 MAX_ATTEMPTS_PER_MINUTE: Final = 10
@@ -36,6 +38,28 @@ def _read_file(data: bytes) -> Steps[SearchableList]:
     return _PasswordFile(hashes.__contains__, len(hashes), hashes)
 
 
+@attrs.define
+class _Attempt:
+    """A password whose hash is being computed. Browsers send many requests with the same one at once."""
+
+    ended: trio.Event = attrs.Factory(trio.Event)
+    refusal: Reply | None = None
+
+
+def _https_redirect(exchange: Exchange) -> Reply | None:
+    """The redirect of a plaintext request to the same page with HTTPS. A browser would answer a 401 in plaintext."""
+    if exchange.request.scheme == b"https":
+        return None
+    if exchange.route is None:
+        # Only the exchange of a proxy has this attribute.
+        reply: Reply | None = getattr(exchange, "no_route", None)
+        return reply if reply is not None and reply.status == 301 else None
+    action = exchange.route.action
+    if not isinstance(action, Redirect) or action.scheme != "https" or action.host or action.path or action.prefix:
+        return None
+    return redirector(exchange.route.match, action)(exchange)
+
+
 class PasswordFilter:
     """Lets only requests with a correct password pass."""
 
@@ -45,8 +69,7 @@ class PasswordFilter:
         self._verifier = Verifier(resource, specification.realm, specification.secret, context)
         limit = RateLimit(resource, 0, MAX_ATTEMPTS_PER_MINUTE, 60.0, MAX_ATTEMPTS_PER_MINUTE, by=("remote.ip",))
         self._attempts = counter_for(limit, ("wrong passwords", resource), context)
-        self._running: set[bytes] = set()
-        """The attempts whose hash is being computed. Browsers send many requests with the same password at once."""
+        self._running: dict[bytes, _Attempt] = {}
         self._file = None
         if file and context.surroundings is not None:
             self._file = keep_list(resource, file, 0.0, ListReader("htpasswd", _read_file), context)
@@ -57,6 +80,8 @@ class PasswordFilter:
 
     async def check(self, exchange: Exchange) -> Reply | None:
         """None if the request may pass."""
+        if (redirect := _https_redirect(exchange)) is not None:
+            return redirect
         verifier = self._verifier
         if self._file is None:
             hashes = verifier.hashes_of_secret()
@@ -75,20 +100,26 @@ class PasswordFilter:
 
     async def _attempt(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
         key = blake2b(b"%b %b" % (_client_address(exchange), credentials.user.encode()), digest_size=16).digest()
-        attempt = key + digest_of(credentials, hashes)
-        if attempt in self._running:
-            return await self._verifier.check(credentials, hashes)
+        digest = key + digest_of(credentials, hashes)
+        while (attempt := self._running.get(digest)) is not None:
+            await attempt.ended.wait()
+            if attempt.refusal is not None:
+                return attrs.evolve(attempt.refusal)
+            if self._verifier.is_remembered(credentials, hashes):
+                return None
         # The limit precedes the cache, which would otherwise confirm a correct guess.
         reply = self._limit_reply(key, exchange)
         if reply is not None or self._verifier.is_remembered(credentials, hashes):
             return reply
         # An attempt counts at its start, because a client can send many at once, or cancel those that take long.
         self._attempts.take(key, exchange)
-        self._running.add(attempt)
+        attempt = self._running[digest] = _Attempt()
         try:
-            return await self._verifier.check(credentials, hashes)
+            attempt.refusal = await self._verifier.check(credentials, hashes)
+            return attempt.refusal
         finally:
-            self._running.remove(attempt)
+            del self._running[digest]
+            attempt.ended.set()
 
     def _take_credentials(self, exchange: Exchange) -> Credentials | None:
         # An earlier Password may have removed the header.
@@ -113,6 +144,8 @@ class PasswordFilter:
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Explanations have no hashes, so they assume that a password is correct."""
+        if (redirect := _https_redirect(exchange)) is not None:
+            return redirect
         is_missing = self._take_credentials(exchange) is None
         reason = "the request has no password" if is_missing else "a proxy checks the password; explanations do not"
         record(filter_step("password", reason, self._specification.resource))

@@ -19,7 +19,7 @@ import passlib.hash
 import trio
 
 from meshd.caches import put_or_reset
-from meshd.htpasswd import BCRYPT, MAX_BCRYPT_PASSWORD_SIZE, read_hashes
+from meshd.htpasswd import BCRYPT, MAX_BCRYPT_PASSWORD_SIZE, hash_problem, read_hashes
 from meshd.net.shares import Slots
 from meshd.optional import BCRYPT_LIBRARY, library_problem
 from meshd.policy.context import FilterContext
@@ -135,18 +135,18 @@ class Verifier:
         finally:
             process.waiting.release(self._secret or self._resource)
         if not correct:
-            return self.challenge()
+            return self.challenge(hash_problem(credentials.user, hashed))
         put_or_reset(process.correct, digest, None, MAX_CACHED_PASSWORDS)
         return None
 
-    def challenge(self) -> Reply:
+    def challenge(self, problem: str = "") -> Reply:
         """The response to a request without a correct password."""
         return Reply(
             401,
             b"Unauthorized",
             ((b"www-authenticate", f'Basic realm="{self._realm}"'.encode()),),
             detail="basic_auth_denied",
-            reason=f"{self._resource} requires a user and a password",
+            reason=f"{self._resource} requires a user and a password{problem and f', but {problem}'}",
         )
 
     def unavailable(self, problem: str) -> Reply:

@@ -14,7 +14,7 @@ from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.scopes import HASH, USERS, resource, to
 from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import secret
-from tests.support.mesh.proxies import SIDECAR, start_proxy
+from tests.support.mesh.proxies import GATEWAY, SIDECAR, start_proxy
 
 ACCOUNT = resource("Password", f"secret: a, {to('paths: [/account/*]')}")
 SECRETS = {"htpasswd://default/a": f"ann:{HASH}\nbob:{HASH}", "htpasswd://default/b": f"bob:{HASH}"}
@@ -36,7 +36,10 @@ async def test_requests(nursery, autojump_clock):
 
 
 async def test_attempts_are_limited_even_if_they_arrive_at_once(nursery, autojump_clock):
+    hashed = []
+
     async def slowly(function):
+        hashed.append(function)
         await trio.sleep(0.01)
         return function()
 
@@ -54,12 +57,39 @@ async def test_attempts_are_limited_even_if_they_arrive_at_once(nursery, autojum
                 clients.start_soon(send, each)
         return sorted(statuses)
 
-    assert await at_once(["secret"] * 12) == [200] * 12
+    assert (await at_once(["secret"] * 12), await at_once(["wrong"] * 12)) == ([200] * 12, [401] * 12)
+    assert len(hashed) == 2
     await trio.sleep(60)
     assert await at_once(range(12)) == [401] * 10 + [429] * 2
     assert [await proxy.status("/", each) for each in (ANN, BOB)] == [429, 200]
     await trio.sleep(6)
     assert [await proxy.status("/", ANN) for _ in range(3)] == [200] * 3
+
+
+SITE = """
+{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: a},
+ spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: [a.test], %s}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: a},
+ spec: {hosts: [a.test], gateways: [a], http: [{%s}]}}
+"""
+
+
+@pytest.mark.parametrize(
+    ("server", "rule", "status"),
+    [
+        ("tls: {httpsRedirect: true}", "route: [{destination: {host: web}}]", 301),
+        ("", "redirect: {scheme: https, redirectCode: 308}", 308),
+        ("", "redirect: {scheme: https, uri: /private}", 401),
+        ("", "redirect: {scheme: https, authority: private.test}", 401),
+        ("", "redirect: {port: 81}", 401),
+        ("", "match: [{uri: {exact: /other}}], directResponse: {status: 204}", 401),
+    ],
+)
+async def test_a_redirect_to_https_comes_before_the_password(nursery, autojump_clock, server, rule, status):
+    text = SITE % (server, rule) + resource("Password", "secret: a", "a", "istio-system")
+    proxy = await start_proxy(nursery, text, GATEWAY, secret=lambda _: f"ann:{HASH}")
+    assert await proxy.status() == status
 
 
 async def test_a_file(nursery, autojump_clock, tmp_path):
@@ -112,11 +142,12 @@ def test_errors(spec, problem):
     [
         (ACCOUNT, "there is no Secret default/a"),
         (ACCOUNT + secret("a", {"auth": "hunter2"}), "no line USER:HASH"),
-        (ACCOUNT + secret("a", {"auth": f"ann:{HASH}"}), ""),
+        (ACCOUNT + secret("a", {"auth": f"ann:{HASH}\nbob:{{PLAIN}}a\neve:abJnggxhB/yWI:comment"}), ""),
+        (ACCOUNT + secret("a", {"auth": f"ann:{HASH}\nbob:hunter2"}), "the hash of 'bob' is invalid or unsupported"),
         (resource("AccessList", "secret: a") + secret("a", {"entries": "10.0.0.1\nhunter2"}), "line 2"),
         (resource("Password", USERS, namespace="istio-system"), "other namespaces"),
     ],
-    ids=range(5),
+    ids=range(6),
 )
 def test_findings(text, problem):
     found = "".join(each.message for each in analyze(documents(text)) if each.code == "MD0210")

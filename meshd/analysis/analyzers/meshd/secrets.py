@@ -15,7 +15,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.resource import selector_labels
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
-from meshd.htpasswd import read_hashes
+from meshd.htpasswd import hash_problem, read_hashes
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE
 from meshd.units import KIB
 
@@ -59,6 +59,9 @@ def _secret_problem(context: AnalyzerContext, document: Document) -> str:
     if len(text) > MAX_PEM_SIZE:
         return f"{name} has more than {MAX_PEM_SIZE // KIB} KiB: use a file"
     if isinstance(policy, Password):
-        return "" if read_hashes(text) else f"{name} has no line USER:HASH: create one with `meshd password USER`"
+        hashes = read_hashes(text)
+        if not hashes:
+            return f"{name} has no line USER:HASH: create one with `meshd password USER`"
+        return next((f"in {name}, {problem}" for each in hashes.items() if (problem := hash_problem(*each))), "")
     problem = list_problem(policy, text)
     return problem and f"the list in {name} {problem}"
