@@ -309,7 +309,7 @@ class UpstreamAttempts:
             raise exchange.failure
         if step is Step.WAIT and self._wait is not None:
             self._end_retry()
-            self.avoid, exchange.upstream_host = [], ""
+            self.avoid, exchange.upstream_host, exchange.upstream_peer = [], "", None
             if self.timeout and self.started == math.inf:
                 # The timeout starts at the end of the body, which nothing reads during the wait.
                 self._wait.deadline = min(self._wait.deadline, exchange.started + self.timeout)

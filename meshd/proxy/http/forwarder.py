@@ -168,12 +168,13 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
         try:
             attempts.host = host = attempts.pick_nowait() or await attempts.pick()
             exchange.upstream_host = host.name
+            exchange.upstream_peer = host.endpoint.peer
             size = _body_size(attempts) if host.pool.multiplexed else 0
             exchange.lease = lease = upstream.lease_nowait(host, size) or await _wait_for_stream(attempts, host)
             exchange.current = stream = lease.stream
             if exchange.failure is not None:
                 raise exchange.failure
-            head, started = _begin_attempt(attempts, host, lease.pooled), exchange.config.now()
+            head, started = _begin_attempt(attempts, lease.pooled), exchange.config.now()
             body = exchange.request_body
             if body.state is WHOLE and (body.nursery is None or len(body.unsent) <= MAX_FIRST_PIECE_SIZE):
                 # After a request for another protocol, the stream stays open for that protocol.
@@ -275,10 +276,9 @@ _GRPC_UNKNOWN: Final = 2
 """The status that the caller sees when a gRPC call ends without one."""
 
 
-def _begin_attempt(attempts: UpstreamAttempts, host: Host, pooled: PooledConnection) -> RequestHead:
-    """Record the destination of an attempt, and return the head to send there."""
+def _begin_attempt(attempts: UpstreamAttempts, pooled: PooledConnection) -> RequestHead:
+    """Record the connection of an attempt, and return the head to send there."""
     exchange = attempts.exchange
-    exchange.upstream_peer = host.endpoint.peer
     exchange.upstream_local = pooled.local
     exchange.upstream_mtls = pooled.mtls
     exchange.upstream_link = pooled.link
