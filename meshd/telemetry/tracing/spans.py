@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
+from meshd.errors import ResponseFlag
 from meshd.net.grpc.wire import Code
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.route import Forward, operation_name
@@ -123,6 +124,11 @@ def upstream_span_tags(cluster: str, host: str) -> dict[str, str]:
     return {name: value for name, value in tags.items() if value}
 
 
+_GRPC_ERRORS: Final = frozenset((2, 4, 8, 12, 13, 14, 15))
+"""The gRPC statuses that make a span an error. The others are the caller's fault. Source: Envoy's
+``addGrpcResponseTags``."""
+
+
 def _grpc_tags(exchange: Exchange, path: str) -> dict[str, str]:
     headers, status = exchange.request.headers, exchange.grpc_status
     tags = {
@@ -134,10 +140,10 @@ def _grpc_tags(exchange: Exchange, path: str) -> dict[str, str]:
         tags["grpc.timeout"] = _text(timeout)
     if status >= 0:
         tags["grpc.status_code"] = str(status)
-    if status > 0:
+    if 0 < status < len(Code):
+        tags["grpc.status"] = Code(status).name
+    if status in _GRPC_ERRORS and ResponseFlag.DOWNSTREAM_TERMINATION not in exchange.flags:
         tags["error"] = "true"
-        if status < len(Code):
-            tags["grpc.status"] = Code(status).name
     return tags
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.errors import ResponseFlag
 from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.cluster import Peer
@@ -77,6 +78,10 @@ def test_how_a_request_went() -> None:
     call.grpc, call.grpc_status = True, 14
     found = tags_of(exchange=call)
     assert (found["grpc.path"], found["grpc.status_code"], found["error"]) == ("/reviews/0?x=1", "14", "true")
+    call.grpc_status = 5
+    assert "error" not in tags_of(exchange=call), "NOT_FOUND is the caller's fault"
+    call.grpc_status, call.flags = 2, [ResponseFlag.DOWNSTREAM_TERMINATION]
+    assert "error" not in tags_of(exchange=call), "the client has cancelled the stream"
 
 
 def test_what_policies_on_trial_would_have_done() -> None:
