@@ -97,7 +97,7 @@ IGNORED = {
         HeaderPolicies.reroute HeaderPolicies.path_normalization
     """,
     "Envoy has the same information from another field, or finds it itself.": """
-        Cluster.subset VirtualHost.service ExternalAuthorization.identity LogCollector.node Tracing.client
+        Cluster.subset Cluster.version VirtualHost.service ExternalAuthorization.identity LogCollector.node Tracing.client
         ConnectionLimits.names_default_idle_timeout HttpManager.any_upgrade Peer.principal
     """,
     "Envoy cannot change its metrics, and each such setting is reported.": "Measures.changes",

@@ -9,7 +9,7 @@ and ``pilot/pkg/networking/util`` (``MergeSubsetTrafficPolicy``).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
@@ -241,7 +241,8 @@ def compile_clusters(
         ambient=client.ambient,
         tls_defaults=client.tls_defaults,
     )
-    builder = _ClusterBuilder(service, client, tls_client, rules)
+    versions = {subset.name: dict(subset.labels).get("version", "") for subset in merged.subsets}
+    builder = _ClusterBuilder(service, client, tls_client, rules, versions)
     return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
 
 
@@ -332,6 +333,8 @@ class _ClusterBuilder:
     client: Client
     tls_client: TlsClientProperties
     rules: tuple[NamedResource[DestinationRule], ...]
+    versions: Mapping[str, str]
+    """The label ``version`` of each subset."""
 
     def cluster(self, port: Port, subset: str, policy: TrafficPolicy) -> Cluster:
         service = self.service
@@ -355,6 +358,7 @@ class _ClusterBuilder:
             addresses=() if subset else tuple(each for each in service.addresses if is_ip(each)),
             headless=service.headless,
             subset=subset,
+            version=self.versions.get(subset, ""),
             balancing=BALANCING.get(simple, Balancing.LEAST_REQUEST) if simple else Balancing.LEAST_REQUEST,
             hashing=_hashing(consistent) if consistent is not None else None,
             utilization=_utilization(balancer),

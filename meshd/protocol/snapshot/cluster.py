@@ -345,6 +345,8 @@ class Cluster:
     headless: bool = False
     """The service is headless: clients use the names and addresses of its endpoints."""
     subset: str = ""
+    version: str = ""
+    """The label ``version`` that the subset selects, for the metrics of requests that reach no endpoint."""
     balancing: Balancing = Balancing.LEAST_REQUEST
     hashing: Hashing | None = None
     """Replaces ``balancing``."""

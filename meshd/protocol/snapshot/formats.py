@@ -132,6 +132,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 6, "Endpoint.unready", protects=False),
     Feature("", 6, "Cluster.original_source", protects=False),
     Feature("", 8, "Cluster.opaque", protects=False),
+    Feature("", 9, "Cluster.version", protects=False),
     Feature("the minimum pause before a retry (backoff)", 7, "RetryPolicy.min_interval", protects=False),
     Feature("a binary body of a direct response", 6, "DirectResponse.binary_body", protects=False),
     Feature("the PROXY protocol for a backend with a sidecar", 6, "Cluster.proxy_header_in_mtls", protects=False),

@@ -95,7 +95,7 @@ class PeerLabels:
         self._node = telemetry.node
         self._called = {cluster.name: _service_labels(cluster) for cluster in clusters}
         self._packed = packed
-        self._served = {port.cluster: (port.service, port.name, port.namespace) for port in telemetry.served}
+        self._served = {port.cluster: (port.service, port.name, port.namespace, "") for port in telemetry.served}
 
     def labels(self, exchange: Exchange) -> tuple[str, ...]:
         """The values of the labels ``PEER_LABELS``."""
@@ -111,7 +111,7 @@ class PeerLabels:
         name = exchange.cluster or intended_cluster(exchange)
         if not (inbound or name in services) and self._packed is not None and (cluster := self._packed.cluster(name)):
             services[name] = _service_labels(cluster)
-        service, service_name, service_namespace = services.get(name, ("", default_name, ""))
+        service, service_name, service_namespace, version = services.get(name, ("", default_name, "", ""))
         return (
             "destination" if inbound else "source",
             source.workload or UNKNOWN,
@@ -126,7 +126,8 @@ class PeerLabels:
             destination.namespace or UNKNOWN,
             _principal(destination_principal, secure=secure),
             destination.app or UNKNOWN,
-            destination.version or UNKNOWN,
+            # A request that reached no endpoint counts for the version of its subset.
+            destination.version or version or UNKNOWN,
             service or UNKNOWN,
             destination.canonical_service or UNKNOWN,
             destination.canonical_revision or ("latest" if destination.canonical_service else UNKNOWN),
@@ -142,8 +143,8 @@ class PeerLabels:
         return "mutual_tls" if exchange.connection.mtls else "none"
 
 
-def _service_labels(cluster: Cluster) -> tuple[str, str, str]:
-    return cluster.service, cluster.service_name or cluster.name, cluster.service_namespace
+def _service_labels(cluster: Cluster) -> tuple[str, str, str, str]:
+    return cluster.service, cluster.service_name or cluster.name, cluster.service_namespace, cluster.version
 
 
 def intended_cluster(exchange: Exchange) -> str:

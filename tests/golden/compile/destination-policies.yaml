@@ -58,6 +58,7 @@ clusters:
       mode: SIMPLE
       subject_alt_names: [reviews.example.com]
     tls_reason: DestinationRule default/reviews says SIMPLE
+    version: v1
   outbound|9080|random|reviews.default.svc.cluster.local:
     balancing: RANDOM
     limits: {connect_timeout: 2.0, idle_timeout: 30.0, max_connections: 10, max_pending_requests: 5}

@@ -43,6 +43,7 @@ clusters:
     service_name: reviews
     service_namespace: default
     subset: v1
+    version: v1
 endpoints:
   outbound_.9080_._.reviews.default.svc.cluster.local:
   - host: 10.0.0.1

@@ -61,6 +61,7 @@ clusters:
       mode: AUTO
       sni: outbound_.9080_.v1_.reviews.default.svc.cluster.local
       trust_domains: [cluster.local]
+    version: v1
   outbound|9080|v3|reviews.default.svc.cluster.local: null
 endpoints:
   outbound|9080|v1|reviews.default.svc.cluster.local:
