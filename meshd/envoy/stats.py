@@ -28,7 +28,7 @@ BYTES_SENT: Final = "connection_bytes_sent"
 
 METADATA: Final = "meshd"
 """The metadata key with an endpoint's identity."""
-SIDES: Final = {Direction.INBOUND: "server", Direction.OUTBOUND: "client", Direction.GATEWAY: "client"}
+SIDES: Final = {Direction.INBOUND: "server", Direction.OUTBOUND: "client", Direction.GATEWAY: "gateway"}
 TAGS: Final = {
     "cluster": "%UPSTREAM_CLUSTER_RAW%",
     "endpoint": f"%UPSTREAM_METADATA({METADATA}:who)%",
@@ -36,6 +36,9 @@ TAGS: Final = {
     "flags": "%RESPONSE_FLAGS%",
     "grpc": "%GRPC_STATUS_NUMBER%",
     "principal": "%DOWNSTREAM_PEER_URI_SAN%",
+    "downstream_tls": "%DOWNSTREAM_TLS_VERSION%",
+    "upstream_tls": "%UPSTREAM_TLS_VERSION%",
+    "upstream_protocol": "%UPSTREAM_PROTOCOL%",
 }
 
 

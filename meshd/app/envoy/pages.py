@@ -24,7 +24,6 @@ from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.protocol.snapshot.codec import cached_codec
-from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metrics_page
 from meshd.proxy.engine import Engine
@@ -32,6 +31,7 @@ from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics
 from meshd.telemetry.metrics.labels import Callers
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, Registry
+from meshd.telemetry.metrics.transport import transport_family, transports_by
 
 DEFAULT_BUCKETS: Final = tuple(map(float, MILLISECOND_BUCKETS))
 BOUNDS: Final = {
@@ -124,9 +124,9 @@ class EnvoyMetrics:
         for series, counted in latest.items():
             last = before.get(series, SeriesCounts())
             if counted != last:
-                self._add(_exchange(series, identities, self._callers), counts_since(counted, last))
+                self._add(series, _exchange(series, identities, self._callers), counts_since(counted, last))
 
-    def _add(self, exchange: Exchange, counted: SeriesCounts) -> None:
+    def _add(self, tags: Series, exchange: Exchange, counted: SeriesCounts) -> None:
         assert self._requests is not None
         assert self._connections is not None
         numbers = counted.numbers
@@ -143,6 +143,9 @@ class EnvoyMetrics:
         labels = self._requests.labels(exchange)
         total, *histograms = self._requests.families
         total.labels(*labels).value += numbers.get(stats.REQUESTS, 0.0)  # type: ignore[union-attr]
+        upstream_tls, upstream_protocol = map(_has_value, tags[-2:])
+        for each in transports_by(exchange, is_sent=upstream_protocol, has_upstream_tls=upstream_tls):
+            transport_family(self._registry).labels(*labels, each).value += numbers.get(stats.REQUESTS, 0.0)
         for family, name in zip(histograms, BOUNDS, strict=True):
             if name in counted.buckets:
                 family.labels(*labels).add(counted.buckets[name], numbers.get(name, 0.0))  # type: ignore[union-attr]
@@ -150,9 +153,9 @@ class EnvoyMetrics:
 
 def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], callers: Callers) -> Exchange:
     """The labels that all requests of a series share."""
-    side, cluster, endpoint, code, flags, grpc, identity = series
+    side, cluster, endpoint, code, flags, grpc, identity, downstream_tls, _, _ = series
     principal = identity.removeprefix("spiffe://") if identity.startswith("spiffe://") else ""
-    direction = Direction.INBOUND if side == stats.SIDES[Direction.INBOUND] else Direction.OUTBOUND
+    direction = next(each for each, name in stats.SIDES.items() if name == side)
     info = ConnectionInfo(
         direction,
         _NO_ADDRESS,
@@ -160,7 +163,7 @@ def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], caller
         0,
         principal,
         namespace_of(principal),
-        tls=bool(principal),
+        tls=bool(principal) or _has_value(downstream_tls),
         mtls=bool(principal),
     )
     peer = identities.get(endpoint)
@@ -177,6 +180,10 @@ def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], caller
         upstream_mtls=peer is not None and peer.mutual,
         downstream_peer=callers.find(principal, "") if principal else None,
     )
+
+
+def _has_value(tag: str) -> bool:
+    return tag not in ("", "-")
 
 
 def _parse_flags(text: str) -> Iterator[ResponseFlag]:

@@ -205,8 +205,7 @@ class TcpConnection:
         exchange.upstream_local = str(connection.local)
         exchange.upstream_link = ("", connection.tls)
         exchange.upstream_mtls = connection.tls is not None and bool(connection.tls.peer_uri)
-        series = config.tcp_metrics.series(exchange)
-        series.opened.inc()
+        series = config.tcp_metrics.count_opened(exchange)
         config.observers.running[exchange] = None
         try:
             relay = _Relay((self._connection, connection), exchange, config, series, self.idle_timeout)

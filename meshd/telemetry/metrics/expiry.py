@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, Labels, Registry
+from meshd.telemetry.metrics.transport import TRANSPORT_METRIC
 from meshd.units import HOURS, MINUTES
 
 SWEEP_INTERVAL: Final = 5 * MINUTES
@@ -57,7 +58,7 @@ class SeriesExpiry:
 
 def _can_expire(family: Family[Any]) -> bool:
     """Alerts need the counters of rare errors, so meshd's own series stay until there are too many."""
-    has_peers = family.name.startswith("istio_") or family.configured is not None
+    has_peers = family.name.startswith(("istio_", TRANSPORT_METRIC)) or family.configured is not None
     return family.kind != "gauge" and (has_peers or family.is_full)
 
 

@@ -40,6 +40,7 @@ from meshd.telemetry.metrics.labels import (
     intended_cluster,
 )
 from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, Labels, Registry, SeriesCaches
+from meshd.telemetry.metrics.transport import transport_counters, transport_family, transports_of
 from meshd.telemetry.observers import ObserverContext, Reader
 
 if TYPE_CHECKING:
@@ -123,12 +124,13 @@ class MessageCounter:
 
 @attrs.define
 class RequestSeries:
-    """The four metrics of one combination of labels for requests."""
+    """The metrics of one combination of labels for requests."""
 
     total: Counter
     duration: Histogram
     request_bytes: Histogram
     response_bytes: Histogram
+    transports: tuple[Counter, ...]
 
 
 @attrs.define
@@ -147,6 +149,8 @@ def count_requests(context: ObserverContext) -> Reader | None:
     if not telemetry.metrics:
         return None
     requests = RequestMetrics(context.registry, telemetry, context.clusters, context.packed)
+    for reporter in REPORTERS:
+        keep_series(context.kept, transport_family(context.registry), reporter)
     if telemetry.measures is not None:
         return _count_with_overrides(context, telemetry.measures, requests)
     for family in (*requests.families, *tcp_families(context.registry), *message_families(context.registry)):
@@ -192,6 +196,7 @@ class RequestMetrics:
         )
         self._request_bytes = registry.histogram("istio_request_bytes", "Bytes of request bodies.", REQUEST_LABELS)
         self._response_bytes = registry.histogram("istio_response_bytes", "Bytes of response bodies.", REQUEST_LABELS)
+        self._transport = transport_family(registry)
         self._series: dict[tuple[object, ...], RequestSeries] = {}
         self._labels: dict[tuple[object, ...], tuple[str, ...]] = {}
         self._caches = SeriesCaches(registry, self._series, self._labels)
@@ -216,7 +221,7 @@ class RequestMetrics:
                     exchange.upstream_mtls,
                     exchange.grpc_status if exchange.grpc else None,
                     connection.direction,
-                    connection.principal,
+                    connection.principal or connection.tls,
                     exchange.downstream_peer,
                     tuple(flags) if flags else None,
                 )
@@ -237,6 +242,8 @@ class RequestMetrics:
                 series.duration.observe_all(times)
                 series.request_bytes.observe_all(received)
                 series.response_bytes.observe_all(sent)
+                for counter in series.transports:
+                    counter.value += len(times)
 
     def _resolve(self, key: tuple[object, ...], exchange: Exchange) -> RequestSeries:
         labels = self._compute_labels(exchange)
@@ -245,6 +252,7 @@ class RequestMetrics:
             duration=self._duration.labels(*labels),
             request_bytes=self._request_bytes.labels(*labels),
             response_bytes=self._response_bytes.labels(*labels),
+            transports=transport_counters(self._transport, labels, exchange),
         )
         return put_or_reset(self._series, key, series, MAX_CACHED_SERIES)
 
@@ -330,8 +338,11 @@ class _LiveCounters:
             for inbound, measures in ((False, telemetry.measures.client), (True, telemetry.measures.server)):
                 self._sides[inbound] = Side(measures, defaults, telemetry.node)
 
+    def labels(self, exchange: Exchange, protocol: str) -> tuple[str, ...]:
+        return (*self._peer_labels.labels(exchange), protocol, _flags(exchange), self._peer_labels.security(exchange))
+
     def series(self, exchange: Exchange, protocol: str) -> tuple[Counter, ...]:
-        labels = (*self._peer_labels.labels(exchange), protocol, _flags(exchange), self._peer_labels.security(exchange))
+        labels = self.labels(exchange, protocol)
         side = self._sides.get(exchange.connection.direction is Direction.INBOUND)
         if side is None:
             return tuple([family.labels(*labels) for family in self._families])
@@ -352,6 +363,7 @@ class TcpMetrics:
         """``endpoints`` are used to identify callers."""
         self._counters = _LiveCounters(tcp_families, registry, telemetry, clusters, packed)
         self._callers = Callers(endpoints, packed)
+        self._transport = transport_family(registry if telemetry.metrics else Registry())
 
     def series(self, exchange: Exchange) -> TcpSeries:
         """The metrics for a TCP connection."""
@@ -360,14 +372,22 @@ class TcpMetrics:
             exchange.downstream_peer = self._callers.find(connection.principal, connection.peer.host)
         return TcpSeries(*self._counters.series(exchange, "tcp"))
 
+    def count_opened(self, exchange: Exchange) -> TcpSeries:
+        """Count a new connection, and return its metrics."""
+        series = self.series(exchange)
+        series.opened.inc()
+        for transport in transports_of(exchange):
+            labels = self._counters.labels(exchange, "tcp")
+            # A connection has no status.
+            self._transport.labels(*labels[:-2], "", "", *labels[-2:], transport).inc()
+        return series
+
     def count_failed(self, exchange: Exchange) -> None:
         """Count a connection that reached no server, with its response flags.
 
         Otherwise the metrics would not show these attempts.
         """
-        series = self.series(exchange)
-        series.opened.inc()
-        series.closed.inc()
+        self.count_opened(exchange).closed.inc()
 
 
 class MessageMetrics:

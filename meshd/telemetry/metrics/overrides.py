@@ -21,6 +21,7 @@ from meshd.telemetry.cel.compiler import NoValue, Run, Vocabulary, as_text, comp
 from meshd.telemetry.cel.parser import CelError
 from meshd.telemetry.metrics.labels import UNKNOWN
 from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, SeriesCaches
+from meshd.telemetry.metrics.transport import transport_counters, transport_family
 from meshd.telemetry.observers import ObserverContext, Read, Reader, is_server_side
 
 MAX_CACHED_SERIES: Final = 4096
@@ -149,7 +150,8 @@ class OverriddenRequests:
         self._side = side
         self._labels = labels
         self._wall_clock = context.wall_clock
-        self._series: dict[tuple[tuple[str, ...], tuple[str, ...]], tuple[Any, ...]] = {}
+        self._transport = transport_family(context.registry)
+        self._series: dict[tuple[object, ...], tuple[Any, ...]] = {}
         self._caches = SeriesCaches(context.registry, self._series)
 
     def read(self, exchanges: Iterator[Exchange], now: float) -> None:
@@ -159,13 +161,18 @@ class OverriddenRequests:
             self._count(exchange, FinishedExchange(exchange, exchange.ended, epoch + exchange.ended))
 
     def _count(self, exchange: Exchange, ended: FinishedExchange) -> None:
-        key = (self._labels(exchange), self._side.values(ended))
+        labels, values = self._labels(exchange), self._side.values(ended)
+        key = (labels, values, exchange.connection.tls, not exchange.upstream_local)
         series = self._series.get(key)
         if series is None:
-            series = put_or_reset(self._series, key, self._side.children(*key), MAX_CACHED_SERIES)
-        total, duration, received, sent = series
+            children = self._side.children(labels, values)
+            transports = () if children[0] is None else transport_counters(self._transport, labels, exchange)
+            series = put_or_reset(self._series, key, (*children, transports), MAX_CACHED_SERIES)
+        total, duration, received, sent, transports = series
         if total is not None:
             total.inc()
+        for counter in transports:
+            counter.inc()
         if duration is not None:
             duration.observe((exchange.ended - exchange.started) * 1000.0)
         if received is not None:

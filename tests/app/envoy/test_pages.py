@@ -34,6 +34,7 @@ class Envoy:
     def count(self, requests: int, fast: int, code: int = 200, flags: str = "-") -> None:
         """So many, of which some took less than the first bound."""
         tags = f'side="client",cluster="{REVIEWS}",endpoint="7",code="{code}",flags="{flags}",grpc="",principal=""'
+        tags += ',downstream_tls="-",upstream_tls="TLSv1.3",upstream_protocol="HTTP/2"'
         bounds = [*(f"{each:g}" for each in BOUNDS["request_milliseconds"]), "+Inf"]
         self.lines = [f"envoy_meshd_requests{{{tags}}} {requests}"]
         for at, bound in enumerate(bounds):
