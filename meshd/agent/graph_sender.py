@@ -16,7 +16,8 @@ import trio
 from meshd.agent.client import EXPECTED_ERRORS, Channel, ControlPlaneRequest, fill_message, request_all
 from meshd.errors import ConfigError
 from meshd.protocol.messages.graph import CALLS_HEADER, MAX_REPORT_ROWS, SIGNALS_HEADER, Signals, TrafficRow
-from meshd.protocol.messages.proxy import Headers
+from meshd.protocol.messages.proxy import Headers, format_of
+from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import MINUTES
 
 if TYPE_CHECKING:
@@ -54,13 +55,15 @@ class CallReportSender:
         """Begins to count, and creates ``kinds``. Set by the component that counts them; the argument is the control
         plane's header, b"" to end. Raises ConfigError if it is not valid."""
         self._calls_header = b""
+        self._format = FIRST_FORMAT
         self._interval = 0.0
         self._has_interval = trio.Event()
         self._since = trio.current_time()
         self._next_report_at = 0.0
 
     def read_response(self, headers: Headers) -> None:
-        """Read the interval from the response to a registration."""
+        """Read the interval and the format from the response to a registration."""
+        self._format = format_of(headers)
         value = headers.get(SIGNALS_HEADER) or b""
         self._interval = float(value) if value.isdigit() and len(value) < 6 else 0.0
         if self._interval > 0:
@@ -127,7 +130,8 @@ class CallReportSender:
         One successful control plane is sufficient.
         """
         count, body = fill_message(
-            tuple(unsent[:MAX_REPORT_ROWS]), lambda part: Signals(seconds, tuple(row for row, _ in part))
+            tuple(row.for_format(self._format) for row, _ in unsent[:MAX_REPORT_ROWS]),
+            lambda rows: Signals(seconds, rows),
         )
         await request_all(channels, ControlPlaneRequest(b"POST", "/v1/signals", body, timeout=TIMEOUT))
         for _, confirm in unsent[:count]:

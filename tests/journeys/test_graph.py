@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
 import trio
 
 from meshd.cli.top.load import workload_loads
+from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.graph import CLIENT, SERVER
 from meshd.protocol.messages.operator import GraphEdge, GraphResponse
 from meshd.protocol.messages.proxy import read
-from meshd.testing import Mesh, respond
+from meshd.testing import Action, Mesh, Received, hang, respond
 from tests.journeys.bookinfo import open_bookinfo
-from tests.support.builders.resources import virtual_service
+from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import gateway, ingress_policy, manifest, resource, route_to, virtual_service
 
 pytestmark = pytest.mark.slow
 
@@ -125,3 +131,117 @@ async def test_who_leaves_does_not_come_back_and_its_last_requests_count(mesh: M
     assert sum(minute.requests for minute in edge.minutes) == 1
     ways = [account.key.way for account in mesh.control.components.api.graph._reports.accounts]
     assert sorted(ways) == [CLIENT, SERVER], "each end has told of it"
+
+
+CANARY = resource(
+    "DestinationRule",
+    "shop",
+    "{host: shop, subsets: [{name: stable, labels: {version: v1}}, {name: canary, labels: {version: v2}}]}",
+)
+
+
+def split(more: str = "") -> str:
+    routes = ", ".join(f"{{destination: {{host: shop, subset: {each}}}, weight: 50}}" for each in ("stable", "canary"))
+    return virtual_service(f"  - {{route: [{routes}], {more}}}", "shop")
+
+
+async def counts(mesh: Mesh, source: str) -> dict[str, tuple[int, int, int]]:
+    """The requests, errors and refusals of a caller in the last hour, by the version that it called."""
+    await mesh.sleep(15)
+    found = await graph(mesh, "history=1")
+    versions = {node.id: node.version for node in found.nodes}
+    totals: dict[str, tuple[int, int, int]] = {}
+    for edge in found.edges:
+        for minute in edge.minutes if edge.source == source else ():
+            requests, errors, refused = totals.get(versions[edge.target], (0, 0, 0))
+            totals[versions[edge.target]] = (
+                requests + minute.requests,
+                errors + minute.errors,
+                refused + minute.refused,
+            )
+    return totals
+
+
+@pytest.mark.parametrize(
+    ("state", "route"),
+    [("never started", ""), ("stopped", "retries: {attempts: 3}"), ("killed", "timeout: 1s"), ("killed", "")],
+)
+async def test_requests_for_a_dead_version_are_its_errors(mesh: Mesh, state: str, route: str) -> None:
+    """They end in different ways: at once, after retries, in a wait for an instance, or at its end."""
+    mesh.service("shop", versions={"v1": 200} if state == "never started" else {"v1": 200, "v2": 200})
+    await mesh.service("web")
+    await mesh.apply(CANARY, split(route))
+    if state != "never started":
+        proxy = mesh.workload("shop-v2").proxy
+        await (proxy.kill() if state == "killed" else proxy.stop())
+    statuses = [(await mesh.call("web", "GET http://shop/")).status for _ in range(10)]
+    good = statuses.count(200)
+    assert 0 < good < 10
+    found = await counts(mesh, "default/web")
+    assert found.keys() == {"v1", "v2"}
+    assert (found["v1"][1], found["v2"]) == (0, (10 - good, 10 - good, 0))
+    edges = (await graph(mesh, "seconds=600")).edges
+    assert all(edge.mutual_tls == 1 or edge.tls_unknown for edge in edges)
+
+
+def stream_that(*, breaks: bool) -> Action:
+    async def act(stream: ServerStream, received: Received) -> None:
+        head = ResponseHead(200, Headers.of([(b"content-type", b"application/grpc")]), length=None)
+        await stream.respond(head, b"\0\0\0\0\0", end=False)
+        if not breaks:
+            await hang().act(stream, received)
+        await trio.sleep(1)
+        stream.abort(ConnectionLost("the server has crashed"))
+
+    return Action(act)
+
+
+@pytest.mark.parametrize("breaks", [True, False], ids=["broken", "cancelled"])
+async def test_a_grpc_stream_without_a_status_fails_unless_its_client_cancelled_it(mesh: Mesh, breaks: bool) -> None:
+    mesh.service("shop", v1=stream_that(breaks=breaks), protocol="grpc")
+    mesh.service("web")
+    with suppress(MeshdError):
+        await mesh.call("web", "POST http://shop/shop.Orders/Watch", protocol="grpc", timeout=5)
+    assert await counts(mesh, "default/web") == {"v1": (1, int(breaks), 0)}
+    for name in ("web", "shop-v1"):
+        _, page = await mesh.workload(name).proxy.admin("/stats/prometheus")
+        (line,) = (each for each in page.splitlines() if each.startswith(b"istio_requests_total{"))
+        assert b'response_code="200",grpc_response_status="2"' in line
+
+
+async def test_a_gateway_refuses_https_clients_without_any_plaintext(mesh: Mesh) -> None:
+    ca = make_ca(not_before=mesh.wall_clock())
+    certificate = ca.issue(None, dns=("shop.test",), not_before=mesh.wall_clock())
+    secret = manifest("Secret", "shop", api="v1", namespace="istio-system")
+    secret["stringData"] = {"tls.key": certificate.key_pem, "tls.crt": certificate.chain_pem}
+    servers = (
+        "{port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.test], tls: {httpsRedirect: true}},"
+        "{port: {number: 443, name: https, protocol: HTTPS}, hosts: [shop.test], tls: {mode: SIMPLE, credentialName: shop}}"
+    )
+    mesh.service("shop", v1=200)
+    door = await mesh.gateway()
+    await mesh.apply(
+        json.dumps(secret),
+        gateway(servers),
+        route_to("shop", "shop.test", "shop", gateway="gw", port=9080),
+        ingress_policy(
+            "AuthorizationPolicy", "deny", "action: DENY", "rules: [{to: [{operation: {paths: [/admin]}}]}]"
+        ),
+        ingress_policy("RateLimit", "limit", "limits: [{requests: 2, per: hour, by: ['request.headers[user]']}]"),
+        ingress_policy("Quota", "quota", "amount: 3", "per: day"),
+    )
+
+    async def status(path: str, user: str) -> int:
+        return (await door.call("GET", f"https://shop.test{path}", headers={"user": user}, trust=ca.root_pem)).status
+
+    assert await status("/admin", "ann") == 403
+    assert await counts(mesh, "istio-system/istio-ingressgateway") == {"v1": (1, 0, 1)}
+    refused = between(await graph(mesh), "istio-ingressgateway", "shop-v1")
+    assert refused is not None
+    assert refused.tls_unknown
+    assert [await status("/", user) for user in ("bob", "bob", "bob", "eve", "eve")] == [200, 200, 429, 200, 429]
+    assert (await door.call("GET http://shop.test/")).status == 429, "the quota also ends plaintext requests"
+    assert (await counts(mesh, "istio-system/istio-ingressgateway"))["v1"] == (6, 0, 3)
+    found = await graph(mesh)
+    way = [between(found, *ends) for ends in pairwise(("unknown", "istio-ingressgateway", "shop-v1"))]
+    assert [(edge.mutual_tls, edge.tls, edge.tls_unknown) for edge in way if edge] == [(0, 1, False), (1, 0, False)]

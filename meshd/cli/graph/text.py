@@ -31,6 +31,7 @@ def sort_edges_by_call_order(edges: Iterable[GraphEdge]) -> list[GraphEdge]:
 
 
 _EMPTY_CELL: Final = "-"
+_NO_DATA: Final = "n/a"
 _DOMAIN: Final = ".svc.cluster.local"
 
 EDGE_COLUMNS: Final = ("from", "to", "req/s", "errors", "refused", "p50", "p99", "mtls")
@@ -48,7 +49,7 @@ def displayed_names(nodes: Iterable[GraphNode]) -> Mapping[str, str]:
             return "(outside)"
         if name_counts[node.name] > 1 and node.namespace:
             return f"{node.name}.{node.namespace}"
-        return node.name.removesuffix(_DOMAIN)
+        return node.name.replace(f"{_DOMAIN} (", " (").removesuffix(_DOMAIN)
 
     return {node.id: printable(name(node)) for node in nodes}
 
@@ -61,10 +62,10 @@ def edge_table(graph: GraphResponse, edges: Sequence[GraphEdge], width: int) -> 
             names.get(edge.source, edge.source),
             names.get(edge.target, edge.target),
             format_rate(edge.rate),
-            format_share(edge.errors),
+            format_share(edge.errors) if edge.rate else _NO_DATA,
             format_share(edge.refused),
             *_durations(edge.protocol, edge.p50_ms, edge.p99_ms),
-            "no" if not edge.mutual_tls else "yes" if edge.mutual_tls == 1 else format_share(edge.mutual_tls),
+            _protection(edge),
         )
         for edge in edges
     ]
@@ -95,7 +96,20 @@ def _table(columns: Sequence[str], cells: Iterable[Sequence[str]], width: int, *
 
 
 def _durations(protocol: str, *milliseconds: float) -> list[str]:
-    return ["tcp" if protocol == "tcp" else format_duration(each) for each in milliseconds]
+    """The cells for the median and further durations. The median is 0 only if there is no data."""
+    if protocol == "tcp":
+        return ["tcp"] * len(milliseconds)
+    return [format_duration(each) if milliseconds[0] else _NO_DATA for each in milliseconds]
+
+
+def _protection(edge: GraphEdge) -> str:
+    if edge.tls_unknown:
+        return _NO_DATA
+    if edge.mutual_tls:
+        return "yes" if edge.mutual_tls == 1 else format_share(edge.mutual_tls)
+    if edge.tls:
+        return "tls" if edge.tls == 1 else f"{format_share(edge.tls)} tls"
+    return "no"
 
 
 def format_rate(value: float) -> str:
@@ -106,9 +120,11 @@ def format_rate(value: float) -> str:
 
 
 def format_share(value: float) -> str:
-    """A share in per cent. Zero is "-", and a small share is never rounded to zero."""
+    """A share in per cent. Zero is "-", and no other share is rounded to 0 or 100."""
     if not value:
         return _EMPTY_CELL
+    if 0.995 <= value < 1:
+        return "99%"
     return f"{100 * value:.0f}%" if value >= 0.0995 else f"{max(100 * value, 0.1):.1f}%"
 
 
@@ -180,7 +196,8 @@ def _edge_label(edge: GraphEdge) -> str:
     failed += f", {format_share(edge.refused)} refused" if edge.refused else ""
     if edge.protocol == "tcp":
         return f"{format_rate(edge.rate)} connections/s{failed}"
-    return f"{format_rate(edge.rate)}/s, {format_duration(edge.p50_ms)}{failed}"
+    median = f", {format_duration(edge.p50_ms)}" if edge.p50_ms else ""
+    return f"{format_rate(edge.rate)}/s{median}{failed}"
 
 
 def _quote_dot(text: str) -> str:

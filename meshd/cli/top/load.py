@@ -57,7 +57,7 @@ def _load(name: str, edges: Sequence[GraphEdge], outgoing: Iterable[GraphEdge]) 
 
 def quantile(edges: Sequence[GraphEdge], share: float) -> float:
     """The approximate time in milliseconds within which this share of the requests of several edges ends."""
-    busy = [edge for edge in edges if edge.rate]
+    busy = [edge for edge in edges if edge.rate and edge.p50_ms]
     if len(busy) < 2:
         return {0.5: busy[0].p50_ms, 0.99: busy[0].p99_ms}[share] if busy else 0.0
     total = sum(edge.rate for edge in busy)

@@ -76,8 +76,9 @@ def header_lines(graph: GraphResponse, order: str, time_text: str, problem: str)
     refusals = f", {format_share(refused)} refused" if refused else ""
     keys = "  ".join(f"{key}: {name}" for key, name in ORDER_KEYS.items() if name != order)
     absent = f", {len(graph.absent)} not connected" if graph.absent else ""
+    traffic = f"{format_rate(total)} requests/s, {format_share(failed) if failed else 'none'} failed{refusals},"
     return [
-        f"{time_text}  {format_rate(total)} requests/s, {format_share(failed) if failed else 'none'} failed{refusals}, in the last {graph.seconds:.0f} s{absent}",
+        f"{time_text}  {traffic if total else 'no requests'} in the last {graph.seconds:.0f} s{absent}",
         problem or f"sorted by {order}  {keys}  q: quit",
         "",
     ]

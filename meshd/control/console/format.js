@@ -29,6 +29,14 @@ export function percent(share) {
   return `${digits(share * 100, share < 0.1 ? 1 : 0)}%`;
 }
 
+export const NO_DATA = "no data";
+
+/** A share of the requests of a service or call, such as its "errors". */
+export const shareOf = (measured, key) => (measured.rate ? percent(measured[key] ?? 0) : NO_DATA);
+
+/** A measured duration, which is 0 only if there is no data. */
+export const latency = (value) => (value ? milliseconds(value) : NO_DATA);
+
 export function bytes(value) {
   const units = ["B", "kB", "MB", "GB", "TB"];
   let unit = 0;

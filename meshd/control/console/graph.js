@@ -22,12 +22,13 @@ export function services({ nodes = [], edges = [], silent = 0, left_out: leftOut
   const away = new Set(absent);
   const boxes = new Map();
   const owner = new Map();
-  for (const node of nodes) {
+  // A workload describes its service best, so it comes first.
+  for (const node of [...nodes].sort((one, other) => (one.kind === "service") - (other.kind === "service"))) {
     const key = keyOf(node);
     owner.set(node.id, key);
     if (!boxes.has(key)) boxes.set(key, boxOf(key, node));
-    // Requests that reached no workload still count for the service.
-    if (node.kind !== "service") boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || node.name, workload: node.name, away: away.has(node.id) });
+    // Requests that reached no workload still count for the service, and for the version that they were meant for.
+    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || node.name, workload: node.name, away: away.has(node.id) });
   }
   const between = new Map();
   for (const edge of edges) {
@@ -59,8 +60,7 @@ function count(box, calls, edges) {
   Object.assign(box, together(calls.filter((call) => call.target === box.id)));
   box.calls = sum(calls.filter((call) => call.source === box.id), "rate");
   for (const version of box.versions) {
-    const served = together(edges.filter((edge) => edge.target === version.id));
-    Object.assign(version, { rate: served.rate, errors: served.errors, refused: served.refused });
+    Object.assign(version, together(edges.filter((edge) => edge.target === version.id)));
   }
   box.versions.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
 }
@@ -70,15 +70,18 @@ const byName = (one, other) => one.name.localeCompare(other.name) || one.namespa
 /** Combines several calls. Medians are weighted by rate; for the 99th percentile the highest counts, so that problems stay visible. */
 export function together(parts) {
   const rate = sum(parts, "rate");
+  const known = parts.filter((part) => !part.tls_unknown);
   return {
     rate,
     errors: weighed(parts, "errors", "rate"),
     refused: weighed(parts, "refused", "rate"),
-    p50_ms: weighed(parts, "p50_ms", "rate"),
+    p50_ms: weighed(timed(parts), "p50_ms", "rate"),
     p90_ms: most(parts, "p90_ms"),
     p99_ms: most(parts, "p99_ms"),
     bytes_rate: sum(parts, "bytes_rate"),
-    mutual_tls: weighed(parts, "mutual_tls", "rate"),
+    mutual_tls: weighed(known, "mutual_tls", "rate"),
+    tls: weighed(known, "tls", "rate"),
+    tls_unknown: !known.length,
     protocol: [...new Set(parts.map((part) => part.protocol))].join(", "),
     minutes: minutes(parts),
   };
@@ -95,11 +98,14 @@ function minutes(parts) {
     requests: sum(same, "requests"),
     errors: sum(same, "errors"),
     refused: sum(same, "refused"),
-    p50_ms: weighed(same, "p50_ms", "requests"),
+    p50_ms: weighed(timed(same), "p50_ms", "requests"),
     p99_ms: most(same, "p99_ms"),
     bytes: sum(same, "bytes"),
   }));
 }
+
+/** The parts that have durations. TCP connections have none. */
+const timed = (parts) => parts.filter((part) => part.p50_ms);
 
 // The control plane leaves out zero values.
 const sum = (parts, key) => parts.reduce((total, part) => total + (part[key] ?? 0), 0);

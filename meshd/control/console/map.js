@@ -272,25 +272,27 @@ const KINDS = { gateway: "gateway", outside: "outside the mesh", unknown: "calle
 const lostOf = ({ errors, refused }) =>
   [[errors, "failed"], [refused, "denied"]].map(([share, how]) => (share > 0 ? `, ${format.percent(share)} ${how}` : "")).join("");
 
-/** "locked", "open" or "mixed": whether calls use mutual TLS. */
-export function lockOf(call) {
-  if (call.mutual_tls > 0.999) return "locked";
-  return call.mutual_tls > 0 ? "mixed" : "open";
+/** How calls are protected: the icon ("" if there is no data), and the same in words. */
+export function lockOf({ mutual_tls: mutual, tls, tls_unknown: unknown }) {
+  if (unknown) return { lock: "", text: "no data on TLS" };
+  if (mutual > 0.999) return { lock: "locked", text: "mutual TLS" };
+  if (mutual + tls > 0.999) return { lock: "encrypted", text: "TLS" };
+  if (mutual + tls > 0) return { lock: "mixed", text: tls ? "partly TLS" : "partly mutual TLS" };
+  return { lock: "open", text: "no mutual TLS" };
 }
-
-export const LOCKS = { locked: "mutual TLS", mixed: "partly mutual TLS", open: "no mutual TLS" };
 
 function labelOf(call, names, placed, { brief }) {
   const state = call.rate ? health(call.errors, call.refused) : "idle";
   const tcp = call.protocol === "tcp";
   const failing = lostOf(call);
-  const slow = tcp ? "" : `, half within ${format.milliseconds(call.p50_ms)}, 99% within ${format.milliseconds(call.p99_ms)}`;
+  const { lock, text } = lockOf(call);
+  const slow = tcp || !call.p50_ms ? "" : `, half within ${format.milliseconds(call.p50_ms)}, 99% within ${format.milliseconds(call.p99_ms)}`;
   const what = tcp ? "connections" : "requests";
-  const description = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenRate(call.rate, what)}${failing}${slow}; ${LOCKS[lockOf(call)]}`;
+  const description = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenRate(call.rate, what)}${failing}${slow}; ${text}`;
   const size = { ...placed.calls.get(call.id).label, ...placed.label };
   const lost = call.errors > 0 ? ["failed", call.errors] : call.refused > 0 && ["refused", call.refused];
-  const figure = lost ? h("strong", {}, icon(lost[0]), format.percent(lost[1])) : tcp ? "TCP" : format.milliseconds(call.p50_ms);
+  const figure = lost ? h("strong", {}, icon(lost[0]), format.percent(lost[1])) : tcp ? "TCP" : call.p50_ms > 0 && format.milliseconds(call.p50_ms);
   return h(`a.call.${state}`, { "data-key": call.id, href: `#/call/${call.id}`, "aria-label": description, title: description, style: at(size) },
-    h("span", {}, icon(lockOf(call)), !(brief && lost) && h("span", {}, format.rate(call.rate)), !(brief && !lost) && figure),
+    h("span", {}, lock && icon(lock), !(brief && lost) && h("span", {}, format.rate(call.rate)), !(brief && !lost) && figure),
   );
 }

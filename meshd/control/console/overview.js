@@ -5,7 +5,7 @@ import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { filtered, health, services } from "./graph.js";
 import { ServiceMap } from "./map.js";
-import { callTable, serviceLink, table } from "./parts.js";
+import { callTable, errorShare, serviceLink, table } from "./parts.js";
 
 const TIMES = [[60, "last minute"], [600, "last 10 minutes"], [3600, "last hour"]];
 
@@ -71,7 +71,7 @@ export function overview({ name }, { ask: refresh }) {
 
 const legend = () => h("p.legend", {},
   h("span", {}, "On each line: the requests per second and their median duration"),
-  h("span", {}, icon("locked"), " mutual TLS"), h("span", {}, icon("mixed"), " partly"), h("span", {}, icon("open"), " none"),
+  h("span", {}, icon("locked"), " mutual TLS"), h("span", {}, icon("encrypted"), " TLS"), h("span", {}, icon("mixed"), " partly"), h("span", {}, icon("open"), " none"),
   h("span.bad", {}, icon("failed"), " failed requests"),
   h("span.fair", {}, icon("refused"), " requests denied by a policy"),
 );
@@ -104,7 +104,7 @@ function tables({ boxes, calls }) {
   return [
     table("Services", ["Service", "Namespace", "Versions", "#Requests", "#Errors", "#99% within"], [...boxes].sort(worst).map((box) => [
       serviceLink(box), named(box.namespace), box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)]),
-      box.away ? h("span.bad", {}, "not connected") : format.rate(box.rate), h(`span.${health(box.errors)}`, {}, format.percent(box.errors)), format.milliseconds(box.p99_ms),
+      box.away ? h("span.bad", {}, "not connected") : format.rate(box.rate), errorShare(box), format.latency(box.p99_ms),
     ])),
     callTable("Calls", [...calls].sort(worst), names),
   ];

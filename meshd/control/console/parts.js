@@ -3,7 +3,7 @@
 import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
 import { health } from "./graph.js";
-import { LOCKS, lockOf } from "./map.js";
+import { lockOf } from "./map.js";
 
 /** Formats text between backquotes as code. */
 export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
@@ -25,16 +25,22 @@ export function figures(measured, ...more) {
   const tcp = measured.protocol === "tcp";
   return h("dl.figures", {},
     figure(tcp ? "Connections" : "Requests", format.rate(measured.rate)),
-    figure("Errors", format.percent(measured.errors), health(measured.errors)),
+    figure("Errors", format.shareOf(measured, "errors"), measured.rate ? health(measured.errors) : ""),
     measured.refused > 0 && figure("Refused", format.percent(measured.refused), health(0, measured.refused)),
-    !tcp && figure("Half within", format.milliseconds(measured.p50_ms)),
-    !tcp && figure("99% within", format.milliseconds(measured.p99_ms)),
+    !tcp && figure("Half within", format.latency(measured.p50_ms)),
+    !tcp && figure("99% within", format.latency(measured.p99_ms)),
     figure("Bytes", `${format.bytes(measured.bytes_rate)}/s`),
     more,
   );
 }
 
-export const protection = (call) => h(`span.${lockOf(call)}`, {}, icon(lockOf(call)), LOCKS[lockOf(call)]);
+export function protection(call) {
+  const { lock, text } = lockOf(call);
+  return lock ? h(`span.${lock}`, {}, icon(lock), text) : text;
+}
+
+/** The share of failed requests, in the colour of its state. */
+export const errorShare = (measured) => h(`span.${health(measured.errors)}`, {}, format.shareOf(measured, "errors"));
 
 /**
  * A table that scrolls by itself on small screens.
@@ -61,10 +67,10 @@ export function callTable(name, calls, names) {
   return table(name, heads, calls.map((call) => [
     h("a", { href: `#/call/${call.id}` }, named(names.get(call.source)), " → ", named(names.get(call.target))),
     format.rate(call.rate),
-    h(`span.${health(call.errors)}`, {}, format.percent(call.errors)),
-    h(`span.${health(0, call.refused)}`, {}, format.percent(call.refused)),
-    call.protocol === "tcp" ? "" : format.milliseconds(call.p50_ms),
-    call.protocol === "tcp" ? "" : format.milliseconds(call.p99_ms),
+    errorShare(call),
+    h(`span.${health(0, call.refused)}`, {}, format.shareOf(call, "refused")),
+    call.protocol === "tcp" ? "" : format.latency(call.p50_ms),
+    call.protocol === "tcp" ? "" : format.latency(call.p99_ms),
     protection(call),
   ]));
 }
@@ -88,15 +94,16 @@ export function lastHour(minutes, now, { tcp = false } = {}) {
   const failed = slots.reduce((sum, minute) => sum + minute.errors, 0);
   const refused = slots.reduce((sum, minute) => sum + minute.refused, 0);
   const what = tcp ? "connection" : "request";
+  const timed = tcp ? [] : slots.filter((minute) => minute.p50_ms);
   return h("div.charts", {},
     h("figure", {},
       h("figcaption", {}, `${format.count(all, what)} in the last hour, `, h(`span.${health(all ? failed / all : 0)}`, {}, `${format.count(failed, "error")}`),
         refused > 0 && h("span.fair", {}, `, ${refused} refused`)),
       bars(slots),
     ),
-    !tcp && h("figure", {},
+    timed.length > 0 && h("figure", {},
       h("figcaption", {}, "Response time: ", h("span.middle", {}, "median"), ", ", h("span.slow", {}, "99% within")),
-      curves(slots),
+      curves(timed),
     ),
   );
 }

@@ -4,7 +4,7 @@ import { ask, ApiError } from "./api.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
-import { callTable, figures, hostOf, lastHour, protection, serviceLink, table } from "./parts.js";
+import { callTable, errorShare, figures, hostOf, lastHour, protection, serviceLink, table } from "./parts.js";
 import { absence, absences } from "./proxies.js";
 
 const EVERY = 10;
@@ -28,6 +28,9 @@ const gone = (title, what) => [
   h("section.card", {}, h("p", {}, `${what} It may have left the mesh, or it had no traffic in the last minute.`), h("a", { href: "#/" }, "Back to the map")),
 ];
 
+const TRAFFIC = ["#Requests", "#Errors", "#Half within", "#99% within"];
+const traffic = (measured) => [format.rate(measured.rate), errorShare(measured), format.latency(measured.p50_ms), format.latency(measured.p99_ms)];
+
 export function service({ names: [id] }) {
   const short = id.split(".")[0].split("/").at(-1);
   return page(short, async (graph, now, signal) => {
@@ -41,6 +44,7 @@ export function service({ names: [id] }) {
     return [
       h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(box.host || box.namespace))),
       h("section.card", {}, h("h2", {}, "Now and in the last hour"), figures(box), lastHour(box.minutes, now, { tcp })),
+      box.versions.length > 1 && table("Versions", ["Version", ...TRAFFIC], box.versions.map((version) => [named(version.name), ...traffic(version)])),
       settings && warningsCard(settings),
       settings && findingsCard(settings, findings),
       callers.length > 0 && callTable("Callers", callers, titles),
@@ -173,9 +177,9 @@ export function call({ names: [source, target] }) {
     return [
       h("header.title", {}, h("h1", {}, serviceLink(from), " → ", serviceLink(to)), h("p", {}, found.protocol, ", ", protection(found))),
       h("section.card", {}, h("h2", {}, "Now and in the last hour"), figures(found), lastHour(found.minutes, now, { tcp })),
-      found.parts.length > 1 && table("Each version", ["Call", "#Requests", "#Errors", "#Half within", "#99% within"], found.parts.map((part) => [
-        [named(versions.get(part.source)), " → ", named(versions.get(part.target))],
-        format.rate(part.rate), format.percent(part.errors), format.milliseconds(part.p50_ms), format.milliseconds(part.p99_ms),
+      found.parts.length > 1 && table("Each version", ["Call", ...TRAFFIC], found.parts.map((part) => [
+        [named(versions.get(part.source) ?? from.name), " → ", named(versions.get(part.target) ?? `${to.name} (no instance)`)],
+        ...traffic(part),
       ])),
     ];
   });

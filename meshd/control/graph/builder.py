@@ -5,7 +5,8 @@ two accounts of a connection into one edge.
 
 Each call counts once. The server's report is preferred for calls that reached it: their duration, and whether they
 failed. The caller's report is used for calls that did not reach the server, for injected delays, and for servers
-without reports: those outside the mesh, and proxies of older releases.
+without reports: those outside the mesh, and proxies of older releases. It is also used if it has more errors, because a
+server that hangs or crashes reports none. The accounts of the callers alone show each version as they saw it.
 
 The reports of proxies are stored by minute for an hour, and by slots of some seconds for the last two minutes, so
 that present rates are exact. Times are seconds since the epoch. A minute or slot is identified by its number since
@@ -18,6 +19,7 @@ mapping from the counter's number to its value.
 from __future__ import annotations
 
 import math
+import re
 from array import array
 from bisect import bisect_left
 from collections import Counter
@@ -40,8 +42,14 @@ ARRIVED: Final = 3
 """Requests that reached the server."""
 BYTES: Final = 4
 REFUSED: Final = 5
-FIRST_BUCKET: Final = 6
+TLS: Final = 6
+"""Requests with TLS other than the mesh's."""
+CLIENT_TLS: Final = 7
+CLIENT_PLAINTEXT: Final = 8
+"""Requests of a gateway by how its clients sent them. Older gateways report neither."""
+FIRST_BUCKET: Final = 9
 """The first bucket of durations. The others follow in the order of ``DURATION_BUCKETS``, and one for longer durations."""
+_PROTECTION: Final = (ARRIVED, SECURE, TLS, CLIENT_TLS, CLIENT_PLAINTEXT)
 
 Counters = dict[int, int]
 
@@ -67,6 +75,7 @@ BLOCKED: Final = GraphNode("blocked", "blocked calls", "", "outside")
 """The same for calls that the proxy does not forward."""
 PLAIN_NAMES: Final = {"": NO_ROUTE, PASSTHROUGH: UNKNOWN_HOSTS, BLACK_HOLE: BLOCKED}
 """Istio's cluster names for these calls, which proxies report as the service, with a node that operators understand."""
+_SERVICE_HOST: Final = re.compile(r"[a-z0-9-]+\.(?P<namespace>[a-z0-9-]+)\.svc\.cluster\.local")
 
 
 def counters_of(row: TrafficRow) -> Counters:
@@ -74,10 +83,13 @@ def counters_of(row: TrafficRow) -> Counters:
     counters = {
         REQUESTS: row.requests,
         ERRORS: min(row.errors, row.requests),
-        SECURE: row.requests if row.secure else 0,
+        SECURE: row.requests if row.secure and row.way != LOST else 0,
         ARRIVED: 0 if row.way == LOST else row.requests,
         BYTES: row.bytes,
         REFUSED: min(row.refused, row.requests),
+        TLS: min(row.tls, row.requests),
+        CLIENT_TLS: row.client_tls,
+        CLIENT_PLAINTEXT: row.client_plaintext,
     }
     for bucket_bound, count in zip(row.times, row.counts, strict=True):
         bucket = FIRST_BUCKET + bisect_left(DURATION_BUCKETS, bucket_bound)
@@ -215,6 +227,8 @@ class CallReportKey:
     target: str
     service: str
     protocol: str
+    version: str = ""
+    """With ``service``, what the caller meant if the target is unknown."""
 
     @property
     def reporter(self) -> str:
@@ -273,8 +287,8 @@ class Account:
     """The reports of one end of an edge."""
 
     key: CallReportKey
-    secure: bool = False
-    """Whether the last reported call used mutual TLS."""
+    protection: Counters = attrs.field(factory=dict)
+    """The counters about TLS in the last report with calls."""
     last: float = 0.0
     """The time of the last report."""
     _minutes: CounterSeries = attrs.field(factory=lambda: CounterSeries(MINUTE, MINUTES), init=False)
@@ -350,7 +364,8 @@ class CallReports:
     def _add_calls(self, reporter: str, row: TrafficRow, begin: float, now: float) -> None:
         other = f"{row.namespace}/{row.workload}" if row.workload else ""
         source, target = (other, reporter) if row.way == SERVER else (reporter, other)
-        call_key = CallReportKey(row.way, source, target, "" if target else row.service, row.protocol)
+        service, version = ("", "") if target else (row.service, row.version)
+        call_key = CallReportKey(row.way, source, target, service, row.protocol, version)
         account = self._accounts.get(call_key)
         if account is None:
             if (
@@ -364,8 +379,11 @@ class CallReports:
             self._account_counts[reporter] += 1
             self._add_peer(other, row)
         counters = counters_of(row)
-        if counters.get(REQUESTS) or not account.last:
-            account.secure = row.secure
+        if row.requests:
+            account.protection = {each: counters[each] for each in _PROTECTION if each in counters}
+        elif row.secure and not account.last:
+            # The connection is older than the control plane.
+            account.protection = {ARRIVED: 1, SECURE: 1}
         account.add(counters, begin, now)
 
     def _add_peer(self, other: str, row: TrafficRow) -> None:
@@ -413,6 +431,8 @@ def merge_edge_counters(reports: EdgeReports) -> Counters:
     for way, counters in reports:
         add_counters(ways.setdefault(way, {}), counters)
     total, held = ways.pop(SERVER, {}), ways.get(HELD, {})
+    if sum(ways.get(way, {}).get(ERRORS, 0) for way in (CLIENT, HELD)) > total.get(ERRORS, 0):
+        total = {}
     if total:
         ways.pop(CLIENT, None)
         if held:
@@ -440,9 +460,9 @@ def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode
         if key.way == SERVER and _is_reported_by_callers(key.source, clients.get((key.target, key.protocol), ())):
             continue
         source = nodes.get(key.source, UNKNOWN_CALLERS)
-        target = nodes.get(key.target) or find(key.service)
+        target = nodes.get(key.target) or find(key.service, key.version)
         edges.setdefault((source, target, key.protocol), []).append(account)
-        if source.kind == "gateway" and source.id not in called:
+        if source.kind == "gateway" and source.id not in called and key.way != SERVER:
             # Only the gateway itself reports its callers.
             edges.setdefault((UNKNOWN_CALLERS, source, key.protocol), []).append(account)
     ordered = sorted(edges.items(), key=lambda each: (each[0][0].id, each[0][1].id, each[0][2]))
@@ -468,33 +488,52 @@ def _is_reported_by_callers(source: str, clients: Iterable[str]) -> bool:
     return bool(source) and source not in clients and any(each.startswith(f"{source}-") for each in clients)
 
 
-def _workload_finder(nodes: Mapping[str, GraphNode]) -> Callable[[str], GraphNode]:
-    """Return a function that finds the called workload if only the service is known."""
+def _workload_finder(nodes: Mapping[str, GraphNode]) -> Callable[[str, str], GraphNode]:
+    """Return a function that finds the called workload if only the service is known, and perhaps the version."""
     serving = grouped((node.service, node) for node in nodes.values() if node.service)
 
-    def find(service: str) -> GraphNode:
-        candidates = serving.get(service, ())
+    def find(service: str, version: str) -> GraphNode:
+        workloads = serving.get(service, ())
+        candidates = [node for node in workloads if version in ("", node.version)]
         if len(candidates) == 1:
             return candidates[0]
         if service in PLAIN_NAMES:
             return PLAIN_NAMES[service]
-        return GraphNode(service, service, "", "service" if candidates else "outside", service)
+        # A service of the mesh remains one if all its instances are gone.
+        host = _SERVICE_HOST.fullmatch(service)
+        namespace = host["namespace"] if host else next((node.namespace for node in workloads), "")
+        name = f"{service} ({version})" if version else service
+        return GraphNode(name, name, namespace, "service" if workloads or host else "outside", service, version)
 
     return find
+
+
+def _protection(each: ReportedGraphEdge, counters: Mapping[int, int]) -> tuple[float, float] | None:
+    """Return the shares of the calls with mutual TLS and with other TLS, None if there is no data."""
+    if each.source is UNKNOWN_CALLERS and all(account.key.way != SERVER for account in each.accounts):
+        # The accounts are about the calls that a gateway made for its clients.
+        tls, plaintext = counters.get(CLIENT_TLS, 0), counters.get(CLIENT_PLAINTEXT, 0)
+        return (0.0, tls / (tls + plaintext)) if tls or plaintext else None
+    if arrived := counters.get(ARRIVED, 0):
+        mutual = min(arrived, counters.get(SECURE, 0))
+        return mutual / arrived, min(arrived - mutual, counters.get(TLS, 0)) / arrived
+    return None
+
+
+def _last_protection(each: ReportedGraphEdge) -> tuple[float, float] | None:
+    """Return the same for the last calls: of a long-lived connection, or of a caller that reaches no server now."""
+    last: Counters = {}
+    for account in each.accounts:
+        add_counters(last, account.protection)
+    return _protection(each, last)
 
 
 def edge_traffic(each: ReportedGraphEdge, window: Window) -> GraphEdge:
     """Return the traffic of an edge within a window."""
     counters, seconds = each.within(window), window.seconds
     requests = counters.get(REQUESTS, 0)
-    if each.source is UNKNOWN_CALLERS:
-        # The other side of a gateway used TLS.
-        secure = 0.0
-    elif arrived := counters.get(ARRIVED, 0):
-        secure = counters.get(SECURE, 0) / arrived
-    else:
-        # A connection that has been open for a long time, or a caller that reaches no server now.
-        secure = float(any(account.secure for account in each.accounts))
+    protection = _protection(each, counters) or _last_protection(each)
+    mutual_tls, tls = protection or (0.0, 0.0)
     return GraphEdge(
         source=each.source.id,
         target=each.target.id,
@@ -505,9 +544,11 @@ def edge_traffic(each: ReportedGraphEdge, window: Window) -> GraphEdge:
         p90_ms=round(duration_quantile(counters, 0.9), 3),
         p99_ms=round(duration_quantile(counters, 0.99), 3),
         bytes_rate=counters.get(BYTES, 0) / seconds,
-        mutual_tls=min(1.0, secure),
+        mutual_tls=mutual_tls,
         mean_ms=round(mean_duration(counters), 3),
         refused=min(1.0, counters.get(REFUSED, 0) / requests) if requests else 0.0,
+        tls=tls,
+        tls_unknown=protection is None,
     )
 
 

@@ -19,6 +19,7 @@ from meshd.control.graph.builder import (
     add_counters,
 )
 from meshd.protocol.messages.health import ERROR, RECENT_PERIOD, SAMPLE_SIZE, RecentRequests
+from meshd.protocol.messages.operator import GraphNode
 
 
 def recent_requests(
@@ -36,10 +37,10 @@ def recent_requests(
     routed = (edge for edge in edges if edge.target.kind != "gateway" and edge.target not in (NO_ROUTE, BLOCKED))
     by_service = grouped((edge.target.service or edge.target.id, edge) for edge in routed)
     for service, requests in sorted(by_service.items()):
-        external = service not in services and all(edge.target.kind == "outside" for edge in requests)
+        external = service not in services and all(edge.target.kind in ("outside", "service") for edge in requests)
         whole = _count_requests(service, requests, now, interval, external=external)
         partly_failed = requests if whole.failed and whole.state != ERROR else ()
-        workloads = grouped((edge.target.id, edge) for edge in partly_failed if edge.target.kind == "sidecar")
+        workloads = grouped((edge.target.id, edge) for edge in partly_failed if _is_workload_or_version(edge.target))
         # A failing canary gets too few requests to show in the numbers of its service.
         parts = (
             _count_requests(name, workload_edges, now, interval) for name, workload_edges in sorted(workloads.items())
@@ -48,6 +49,10 @@ def recent_requests(
             yield from failed
         elif whole.requests:
             yield whole
+
+
+def _is_workload_or_version(node: GraphNode) -> bool:
+    return node.kind == "sidecar" or (node.kind == "service" and bool(node.version))
 
 
 def _count_requests(

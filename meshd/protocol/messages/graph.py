@@ -44,7 +44,7 @@ SERVER = "server"
 CLIENT = "client"
 """The reporter sent the request, and it reached the other side."""
 LOST = "lost"
-"""The request did not leave the reporter: no healthy endpoint, a refused connection, a limit, or an injected fault."""
+"""The request did not leave the reporter: no healthy endpoint, a refused connection, a policy, or an injected fault."""
 HELD = "held"
 """The same as ``CLIENT``, but the reporter's proxy injected a delay, which the other side cannot see."""
 NOT_SENT: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
@@ -54,6 +54,8 @@ REFUSALS: Final = frozenset((401, 403, 429))
 WAYS: Final = (SERVER, CLIENT, LOST, HELD)
 PROTOCOLS: Final = ("http", "grpc", "tcp")
 
+TLS_FORMAT: Final = 9
+"""The first format in which a row counts TLS other than the mesh's."""
 MAX_REPORT_ROWS = 512
 """The maximum number of rows in one report; a proxy with more rows sends several reports."""
 MAX_NAME_LENGTH = 253
@@ -122,9 +124,19 @@ class TrafficRow:
     """The number of requests for each of ``times``."""
     refused: int = attrs.field(default=0, validator=check_count)
     """The number of refused requests: no permission, no valid token, or a limit. They are not part of ``errors``."""
+    tls: int = attrs.field(default=0, validator=check_count)
+    """The number of requests with TLS other than the mesh's mutual TLS."""
+    client_tls: int = attrs.field(default=0, validator=check_count)
+    """At a gateway, the number of requests that its clients sent with TLS."""
+    client_plaintext: int = attrs.field(default=0, validator=check_count)
+    """At a gateway, the number of plaintext requests that it forwarded."""
 
     def __attrs_post_init__(self) -> None:
         check_durations(self.times, self.counts)
+
+    def for_format(self, reader: int) -> TrafficRow:
+        """The row for a control plane of this format. Older ones reject a report with unknown fields."""
+        return self if reader >= TLS_FORMAT else attrs.evolve(self, tls=0, client_tls=0, client_plaintext=0)
 
 
 @attrs.frozen

@@ -322,8 +322,8 @@ class GraphNode:
     namespace: str
     kind: str
     """One of ``sidecar``, ``gateway``, ``outside`` (a host that is not a workload of the mesh), ``unknown`` (callers
-    that could not be identified) or ``service`` (a service with several workloads, for calls that reached none of
-    them)."""
+    that could not be identified) or ``service`` (a service or one ``version`` of it, for calls that reached no
+    workload and belong to no single known one)."""
     service: str = ""
     """The host of the service, ``reviews.default.svc.cluster.local``; "" for workloads without a service."""
     version: str = ""
@@ -338,7 +338,7 @@ class Minute:
     requests: int = 0
     """The number of requests; for an edge with the protocol ``tcp``, the number of connections."""
     errors: int = 0
-    """The number of failed ones: 5xx, no response, or a gRPC status that the server caused."""
+    """The number of failed ones: 5xx, no complete response, or a gRPC status that the server caused."""
     p50_ms: float = 0.0
     p99_ms: float = 0.0
     bytes: int = 0
@@ -360,6 +360,7 @@ class GraphEdge:
     errors: float
     """The share of failed ones, from 0 to 1."""
     p50_ms: float
+    """0 if there is no data, like the other durations."""
     p90_ms: float
     p99_ms: float
     bytes_rate: float
@@ -373,6 +374,10 @@ class GraphEdge:
     is spent."""
     refused: float = 0.0
     """The share of refused requests, see ``Minute``."""
+    tls: float = 0.0
+    """The share with TLS other than the mesh's mutual TLS, such as HTTPS."""
+    tls_unknown: bool = False
+    """Whether ``mutual_tls`` and ``tls`` have no data: no request was sent, or a gateway does not report its clients."""
 
 
 @attrs.frozen

@@ -87,6 +87,9 @@ def divide(row: TrafficRow, hosts: Counter[str]) -> Iterator[tuple[str, TrafficR
                     errors=_part(row.errors, begin, end),
                     refused=_part(row.refused, begin, end),
                     bytes=_part(row.bytes, begin, end),
+                    tls=_part(row.tls, begin, end),
+                    client_tls=_part(row.client_tls, begin, end),
+                    client_plaintext=_part(row.client_plaintext, begin, end),
                     counts=tuple(_part(each, begin, end) for each in row.counts),
                 ),
             )

@@ -29,10 +29,22 @@ from meshd.protocol.messages.graph import (
 from meshd.request.exchange import namespace_of
 from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, UNKNOWN
 from meshd.telemetry.metrics.prometheus import OVERFLOW, Counter, Histogram, Labels, Registry
+from meshd.telemetry.metrics.transport import (
+    DOWNSTREAM_PLAINTEXT,
+    DOWNSTREAM_TLS,
+    TRANSPORT_LABELS,
+    TRANSPORT_METRIC,
+    UNSENT,
+    UPSTREAM_TLS,
+)
 
 SERIES_PER_STEP: Final = 100
 """Number of series that are checked in one step."""
 _DELAYED: Final = "DI"
+_CLIENT_LEFT: Final = "DC"
+_BROKEN: Final = frozenset(("UC", "UR", "UPE", "UT", "LR", "OM"))
+"""The response flags of a response that the server or the proxy ended early. Its status has already been sent."""
+_GRPC_UNKNOWN: Final = "2"
 _SERVER_FAILURES: Final = frozenset(("2", "4", "12", "13", "14", "15"))
 """gRPC statuses for failures of the server. Source: OpenTelemetry's conventions for RPC."""
 
@@ -48,6 +60,7 @@ _METRICS: Final = (
     ("istio_tcp_connections_opened_total", TCP_LABELS, "requests"),
     ("istio_tcp_received_bytes_total", TCP_LABELS, "bytes"),
     ("istio_tcp_sent_bytes_total", TCP_LABELS, "bytes"),
+    (TRANSPORT_METRIC, TRANSPORT_LABELS, "transports"),
 )
 """The metrics with their usual labels, and the field of ``TrafficRow`` for each. With Telemetry resources, series have their
 own labels."""
@@ -70,10 +83,14 @@ class _Sum:
     refused: int = 0
     bytes: int = 0
     times: list[int] = attrs.field(factory=lambda: [0] * (len(DURATION_BUCKETS) + 1))
+    transports: dict[tuple[str, str], int] = attrs.field(factory=dict)
+    """The requests by the label ``transport`` and the outcome."""
     values: Reported = attrs.field(factory=dict)
 
-    def add(self, field: str, increase: Sequence[int], outcome: str) -> None:
-        if field == "times":
+    def add(self, field: str, increase: Sequence[int], outcome: str, transport: str) -> None:
+        if field == "transports":
+            self.transports[transport, outcome] = self.transports.get((transport, outcome), 0) + increase[0]
+        elif field == "times":
             self.times = [sum(both) for both in zip(self.times, increase, strict=True)]
         elif field == "bytes":
             self.bytes += increase[0]
@@ -84,10 +101,36 @@ class _Sum:
             elif outcome == "refused":
                 self.refused += increase[0]
 
-    def to_row(self, key: CallKey) -> TrafficRow:
+    def to_rows(self, key: CallKey) -> Iterator[TrafficRow]:
+        """Yield the row of these calls, and a row ``LOST`` for those that the proxy did not send."""
+        way, unsent = key[0], min(self._count(UNSENT), self.requests)
+        transports = {"tls": self._count(DOWNSTREAM_TLS if way == SERVER else UPSTREAM_TLS)}
+        if way != SERVER:
+            transports["client_tls"] = self._count(DOWNSTREAM_TLS)
+            transports["client_plaintext"] = self._count(DOWNSTREAM_PLAINTEXT)
+        if way == LOST or not unsent:
+            yield self._row(key, transports)
+            return
+        lost_key = (LOST, *key[1:])
+        if unsent == self.requests:
+            yield self._row(lost_key, transports)
+            return
+        # Histograms do not show which requests were sent.
+        times = [round(count * unsent / self.requests) for count in self.times]
+        errors, refused = (self.transports.get((UNSENT, outcome), 0) for outcome in ("failed", "refused"))
+        lost = _Sum(unsent, min(errors, self.errors), min(refused, self.refused), 0, times)
+        sent = _Sum(self.requests - unsent, self.errors - lost.errors, self.refused - lost.refused, self.bytes)
+        sent.times = list(map(sub, self.times, times))
+        yield sent._row(key, transports)
+        yield lost._row(lost_key, {})
+
+    def _count(self, transport: str) -> int:
+        return sum(count for (each, _), count in self.transports.items() if each == transport)
+
+    def _row(self, key: CallKey, transports: Mapping[str, int]) -> TrafficRow:
         times = tuple(bound for bound, count in zip(BOUNDS, self.times, strict=True) if count)
         counts = tuple(filter(None, self.times))
-        return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, self.refused)
+        return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, self.refused, **transports)
 
 
 class ServiceGraphReporter:
@@ -103,19 +146,46 @@ class ServiceGraphReporter:
         """The new data: empty steps, between which other tasks can run, and then the whole report."""
         sums: dict[CallKey, _Sum] = {}
         families = {family.name: family for family in self._registry().families}
+        children: dict[str, Mapping[Labels, Any]] = {
+            name: dict(families[name].children) if name in families else {} for name, _, _ in _METRICS
+        }
+        # These are read in one step, because the unsent requests are subtracted from all requests.
+        counted = {
+            child: child.value
+            for name, _, field in _METRICS
+            if field in ("requests", "transports")
+            for child in children[name].values()
+        }
         for name, names, field in _METRICS:
-            children: Mapping[Labels, Any] = families[name].children if name in families else {}
-            for number, (labels, child) in enumerate(tuple(children.items())):
-                current = child.counts if field == "times" else (int(_total(child)),)
-                before = self._reported.get(child, (0,) * len(current))
-                if current != before:
-                    key, outcome = _classify(_known_labels(labels, names))
-                    total = sums.setdefault(key, _Sum())
-                    total.add(field, tuple(map(sub, current, before)), outcome)
-                    total.values[child] = current
+            for number, (labels, child) in enumerate(children[name].items()):
+                current = child.counts if field == "times" else (int(counted.get(child, _total(child))),)
+                if current != self._reported.get(child, (0,) * len(current)):
+                    self._add(sums, _known_labels(labels, names), field, child, current)
                 if number % SERIES_PER_STEP == SERIES_PER_STEP - 1:
                     yield ()
-        yield tuple((total.to_row(key), partial(self._reported.update, total.values)) for key, total in sums.items())
+        yield tuple(
+            (row, partial(self._reported.update, total.values))
+            for key, total in sums.items()
+            for row in total.to_rows(key)
+        )
+
+    def _add(
+        self,
+        sums: dict[CallKey, _Sum],
+        labels: Mapping[str, str],
+        field: str,
+        child: Counter | Histogram,
+        current: tuple[int, ...],
+    ) -> None:
+        key, outcome = _classify(labels)
+        if field == "transports" and key not in sums:
+            # A Telemetry resource has changed or disabled Istio's series about these calls.
+            self._reported[child] = current
+            return
+        increase = tuple(map(sub, current, self._reported.get(child, (0,) * len(current))))
+        total = sums.setdefault(key, _Sum())
+        total.add(field, increase, outcome, labels.get("transport", ""))
+        total.values[child] = current
 
 
 def _total(child: Counter | Histogram) -> float:
@@ -155,4 +225,8 @@ def _outcome(labels: Mapping[str, str], flags: list[str]) -> str:
     status, grpc = labels.get("response_code", "200"), labels.get("grpc_response_status", "")
     if grpc in _GRPC_REFUSALS or status in _REFUSALS:
         return "refused"
-    return "failed" if status[:1] in ("5", "0") or grpc in _SERVER_FAILURES else ""
+    if status[:1] in ("5", "0") or not _BROKEN.isdisjoint(flags):
+        return "failed"
+    # A stream that its client cancels has no status, so Istio reports UNKNOWN. It is a usual end of a stream.
+    is_cancelled = grpc == _GRPC_UNKNOWN and _CLIENT_LEFT in flags
+    return "failed" if grpc in _SERVER_FAILURES and not is_cancelled else ""

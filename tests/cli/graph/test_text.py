@@ -43,6 +43,26 @@ def test_refusals_have_a_column_when_there_are_any() -> None:
     assert "12% refused" in header_lines(found, "rate", "now", "")[0]
 
 
+def test_no_data_is_not_zero_and_tls_is_not_plaintext() -> None:
+    gone = GraphNode("gone", f"{REVIEWS.service} (v2)", "default", "service", REVIEWS.service, "v2")
+    found = graph(
+        edge(OUTSIDE, GATEWAY, 4.0, mutual_tls=0.0, tls=1.0),
+        edge(OUTSIDE, PAGE, 4.0, mutual_tls=0.0, tls=0.999),
+        edge(PAGE, gone, 0.0, errors=1.0, mutual_tls=0.0, tls_unknown=True),
+        edge(PAGE, RATINGS, 0.0, 0.0, protocol="tcp"),
+        nodes=(gone,),
+    )
+    assert edge_table(found, found.edges, 100) == [
+        "FROM            TO                    REQ/S  ERRORS    P50    P99     MTLS",
+        "(outside)       istio-ingressgateway    5.0       -  4.0ms  4.0ms      tls",
+        "(outside)       productpage-v1          5.0       -  4.0ms  4.0ms  99% tls",
+        "productpage-v1  reviews.default (v2)    5.0    100%    n/a    n/a      n/a",
+        "productpage-v1  ratings-v1              0.0     n/a    tcp    tcp      yes",
+    ]
+    assert "0.0ms" not in "".join((*dot_lines(found), *load_table(found, Ranking.of(found, (), "rate").loads[2:], 80)))
+    assert header_lines(graph(), "rate", "now", "")[0] == "now  no requests in the last 60 s"
+
+
 def test_who_call_each_other_are_in_it_too() -> None:
     circle = [edge(PAGE, REVIEWS, 1.0), edge(REVIEWS, PAGE, 1.0), edge(RATINGS, RATINGS, 1.0)]
     assert sorted(each.source for each in sort_edges_by_call_order(circle)) == sorted(each.source for each in circle)

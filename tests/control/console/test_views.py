@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, CertificateStatus, NodesResponse, SilentNode
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS
@@ -172,3 +173,23 @@ def test_a_control_plane_that_tells_of_no_requests(look: Open, control: FakeCont
     del control.answers["/debug/requests"]
     page = look("requests")
     page.get_by_text("This control plane does not show requests").wait_for()
+
+
+def test_a_version_without_instances_fails_and_no_data_is_not_zero(look: Open, control: FakeControl) -> None:
+    mesh = MESHES["bookinfo"]
+    host = "reviews.default.svc.cluster.local"
+    gone = GraphNode(f"{host} (v4)", f"{host} (v4)", "default", "service", host, "v4")
+    https, *others = (each for each in mesh.edges if each.target != "default/reviews-v3")
+    lost = attrs.evolve(others[-1], source="default/productpage-v1", target=gone.id, errors=1.0, mutual_tls=0.0)
+    edges = (attrs.evolve(https, tls=1.0), *others[:-2], attrs.evolve(lost, tls_unknown=True))
+    control.answers["/debug/graph"] = (200, attrs.evolve(mesh, nodes=(gone, *mesh.nodes), edges=edges))
+    page = look(f"service/{host}")
+    versions = page.get_by_role("region", name="Versions")
+    assert "100%" in versions.get_by_role("row", name="v4").inner_text()
+    assert versions.get_by_role("row", name="v3").inner_text().count("no data") == 3
+    assert "partly" not in page.get_by_role("region", name="Callers").inner_text()
+    page.goto(f"{control.url}/#/table")
+    idle = page.get_by_role("region", name="Services").get_by_role("row", name="ratings").inner_text()
+    assert idle.count("no data") == 2
+    clients = page.get_by_role("region", name="Calls").get_by_role("row", name="clients")
+    assert clients.locator(".encrypted").inner_text() == "TLS"

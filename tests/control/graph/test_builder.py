@@ -91,6 +91,44 @@ def test_calls_that_reached_nobody_belong_to_the_service() -> None:
     assert "default/productpage-v1 nowhere http" in picture((PAGE, seen(LOST, None, errors=60)))
 
 
+def test_calls_that_reached_nobody_belong_to_their_version() -> None:
+    lost = (PAGE, seen(LOST, None, service=REVIEWS.service, version="v2", errors=60, secure=False))
+    stable = (REVIEWS, seen(SERVER, PAGE, service=REVIEWS.service))
+    found = picture(lost, stable, (OTHER, seen(SERVER, PAGE, 0)))
+    assert {edge.target: edge.errors for edge in found.values()} == {REVIEWS.id: 0, OTHER.id: 1}
+    found = picture(lost, stable)
+    assert {edge.target: (edge.errors, edge.tls_unknown) for edge in found.values()} == {
+        REVIEWS.id: (0, False),
+        f"{REVIEWS.service} (v2)": (1, True),
+    }
+
+
+def test_a_service_without_instances_is_not_outside_the_mesh() -> None:
+    reports = CallReports()
+    reports.add(1, PAGE, Signals(5.0, (seen(LOST, None, service=REVIEWS.service),)), NOW)
+    (edge,) = build_graph_edges(reports.accounts, reports.nodes)
+    assert (edge.target.kind, edge.target.namespace, edge.target.service) == ("service", "default", REVIEWS.service)
+
+
+def test_errors_that_only_the_caller_saw_count() -> None:
+    """One of two replicas hangs, and reports nothing."""
+    (edge,) = picture((PAGE, seen(CLIENT, REVIEWS, 60, errors=30)), (REVIEWS, seen(SERVER, PAGE, 30))).values()
+    assert (edge.rate, edge.errors) == (1.0, 0.5)
+
+
+def test_a_gateway_reports_all_its_clients() -> None:
+    def clients(**counts: int) -> tuple[float, float, bool]:
+        edge = picture(
+            (GATEWAY, seen(CLIENT, PAGE, **counts)),
+            (GATEWAY, seen(CLIENT, None, service="example.com", secure=False)),
+            (PAGE, seen(SERVER, GATEWAY)),
+        )["unknown default/ingress http"]
+        return edge.rate, edge.tls, edge.tls_unknown
+
+    assert clients(client_tls=45, client_plaintext=15) == (2.0, 0.75, False)
+    assert clients() == (2.0, 0.0, True), "an older gateway does not report how its clients connect"
+
+
 def test_strangers_and_hosts_outside_are_shown() -> None:
     found = picture(
         (GATEWAY, seen(CLIENT, PAGE)),

@@ -19,6 +19,7 @@ from meshd.telemetry.observers import ObserverContext, Reader
 from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_CLUSTER, REVIEWS_PEER, reviews_exchange, tell
 
 SERVICE = "reviews.default.svc.cluster.local"
+SENT = {"upstream_host": "10.0.0.3:9080", "upstream_local": "10.0.0.2:40000"}
 
 
 class MetricsReporter:
@@ -32,7 +33,7 @@ class MetricsReporter:
         self.signals = ServiceGraphReporter(lambda: self.registry)
 
     def count(self, direction: Direction, *flags: ResponseFlag, took: float = 0.012, **changes: Any) -> None:
-        found = reviews_exchange(direction, **changes)
+        found = reviews_exchange(direction, **{**(SENT if "upstream_peer" in changes else {}), **changes})
         found.flags.extend(flags)
         tell(Reader(self.metrics.read), found, took)
 
@@ -112,6 +113,44 @@ def test_grpc_fails_by_its_own_status(reporter) -> None:
     assert (seen.protocol, seen.requests, seen.errors) == ("grpc", 3, 1)
 
 
+@pytest.mark.parametrize(
+    ("flag", "grpc_status", "errors"),
+    [("UC", -1, 1), ("UPE", -1, 1), ("UT", -1, 1), ("DC", -1, 0), ("UR", 2, 1), ("SI", 2, 1), ("DC", 2, 0)],
+)
+def test_a_response_that_breaks_fails_unless_its_client_left(reporter, flag, grpc_status, errors) -> None:
+    grpc = {"grpc": grpc_status >= 0, "grpc_status": grpc_status}
+    reporter.count(Direction.OUTBOUND, ResponseFlag(flag), upstream_peer=REVIEWS_PEER, **grpc)
+    assert [(seen.way, seen.errors) for seen in reporter.tell()] == [(CLIENT, errors)]
+
+
+def test_own_refusals_are_separated_from_those_of_an_external_server(reporter) -> None:
+    for changes in ({}, SENT, SENT, SENT):
+        reporter.count(Direction.OUTBOUND, status=403, **changes)
+    found = {(seen.way, seen.requests, seen.refused, seen.counts) for seen in reporter.tell()}
+    assert found == {(LOST, 1, 1, (1,)), (CLIENT, 3, 3, (3,))}
+    assert reporter.tell() == set()
+
+
+def test_a_request_between_the_steps_of_a_report_counts_once(reporter) -> None:
+    for number in range(SERIES_PER_STEP):
+        reporter.count(Direction.OUTBOUND, status=400 + number)
+    steps = reporter.signals.collect()
+    next(steps)
+    reporter.count(Direction.OUTBOUND, status=400)
+    ((first, confirm),) = [report for some in steps for report in some]
+    confirm()
+    (second,) = reporter.tell()
+    assert [(seen.way, seen.requests) for seen in (first, second)] == [(LOST, SERIES_PER_STEP), (LOST, 1)]
+
+
+def test_tls_of_the_application_is_reported(reporter) -> None:
+    for direction in Direction:
+        made = reviews_exchange(direction, **SENT)
+        made.connection = attrs.evolve(made.connection, server_name="api.example")
+        reporter.tcp.count_opened(made)
+        assert [(seen.requests, seen.tls) for seen in reporter.tell()] == [(1, 1)], direction
+
+
 def test_refusals_are_no_errors(reporter) -> None:
     for status in (200, 401, 403, 404, 429, 500):
         reporter.count(Direction.INBOUND, status=status)
@@ -144,8 +183,10 @@ def test_metrics_with_other_labels_tell_what_they_know(registry) -> None:
     measures = BothMeasures(Measures(changes=changes), Measures())
     telemetry = Telemetry(node=PAGE_PEER, measures=measures)
     observe = count_requests(ObserverContext(telemetry, (REVIEWS_CLUSTER,), registry, None, lambda: 0.0))
-    tell(observe, reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER), 1.0)
-    ((seen, _),) = [report for some in ServiceGraphReporter(lambda: registry).collect() for report in some]
+    tell(observe, reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, **SENT), 1.0)
+    tell(observe, reviews_exchange(Direction.OUTBOUND, status=401), 1.0)
+    (seen, _), (refused, _) = [report for some in ServiceGraphReporter(lambda: registry).collect() for report in some]
+    assert (seen.way, refused.way) == (CLIENT, LOST)
     assert (seen.workload, seen.requests, seen.bytes, seen.times) == ("reviews-v2", 1, 42, (1000.0,))
 
 
