@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.errors import ResponseFlag
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, ResponseFlag
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
