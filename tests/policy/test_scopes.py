@@ -71,6 +71,12 @@ def test_the_expressions_select_at_least_the_same_paths(pieces):
     assert [True, False] not in [decide("/" + "".join(pieces)) for decide in PATH_SELECTORS]
 
 
+def test_the_expressions_select_a_path_with_a_final_space():
+    rule = with_all_spellings(AuthorizationRule(operations=(Operation(paths=(path_match("/a", lax=True),)),)))
+    test = compile_rule(rule, "", 0, http=True, denies=True).test
+    assert all(test(Exchange(None, RequestHead(b"GET", each, b"a"), 0.0)) for each in (b"/a\xa0", b"/a/b/..\x85"))
+
+
 def test_a_long_path_is_not_decoded():
     decide = selectors("paths", "/a")
     assert [decide(each)[0] for each in ("/%20" * 1024, "/%20" * 1025, "/b" * 3000)] == [False, True, False]
@@ -173,7 +179,9 @@ async def test_an_older_proxy_denies_only_the_scope(nursery, autojump_clock, kin
     proxy.running.apply(
         attrs.evolve(snapshot, listeners=tuple(codec.read(codec.write(each), "") for each in snapshot.listeners))
     )
-    assert "scopes" in codecs.take_omitted()[0]
+    omitted = codecs.take_omitted()[0]
+    assert "scopes" in omitted
+    assert len(omitted) <= 80, "`meshd check` would cut it"
     assert [await proxy.status(each) for each in ("/", "//API")] == [200, 403]
     assert not await proxy.forwards(b"GET /api HTTP/1.0\r\n\r\n")
     assert await proxy.forwards()

@@ -816,10 +816,7 @@ SNAPSHOT_FEATURES = (
     Feature("the filter ExternalAuth (its routes respond with 500)", 7, "RouteAuthorization", protects=True),
     Feature("401 instead of 403 (meshd.dev/www-authenticate)", 7, "AuthorizationPolicy.challenge", protects=False),
     Feature(
-        "passwords, scopes, threaded adapters and lists in Secrets (their traffic is denied)",
-        9,
-        "Scoped",
-        protects=True,
+        "passwords, scopes, threaded adapters, lists in Secrets (all respond with 403)", 9, "Scoped", protects=True
     ),
     # These occur only inside of ``Scoped``.
     Feature("threaded adapters", 9, "Adapter.threads", protects=True),

@@ -118,11 +118,13 @@ _DOT: Final = r"(?:\.|%2e)"
 _PARAMETER: Final = "(?:(?:;|%3b)[^/]*)?"
 _SEPARATOR: Final = f"{_PARAMETER}{_SLASH}(?:{_DOT}?{_PARAMETER}{_SLASH})*"
 _CHARACTER: Final = r"(?:[^/\\;%.]|%(?:[0146-9a-f][0-9a-f]|2[0-9a-d]|3[0-9ac-f]|5[0-9abd-f]))"
-_ANY_PATH: Final = StringMatch(MatchKind.REGEX, f"(?i).*{_SLASH}{_DOT}{_DOT}(?:(?:{_SLASH}|;|%3b).*)?")
+_SPACES: Final = r"[\x85\xa0]*"
+"""Without normalization, Envoy forwards these bytes from HTTP/2, and Python's ``http.server`` drops them."""
+_ANY_PATH: Final = StringMatch(MatchKind.REGEX, f"(?i).*{_SLASH}{_DOT}{_DOT}(?:(?:{_SLASH}|;|%3b).*)?{_SPACES}")
 _SEVERAL_READINGS: Final = StringMatch(MatchKind.REGEX, r"(?i).*(?:[;\\]|%(?:2e|2f|3b|5c)|//|/\.\.?(?:/|$)).*")
 _ONE_READING: Final = StringMatch(MatchKind.REGEX, rf"(?i)(?:/\.*{_CHARACTER}(?:{_CHARACTER}|\.)*)*/?")
 _BEGINNING: Final = r"(?i)(?:[/\\]{2,}[^/\\]*)?"
-_ENDING: Final = f"(?:{_SEPARATOR}{_DOT}?)?{_PARAMETER}"
+_ENDING: Final = f"(?:{_SEPARATOR}{_DOT}?)?{_PARAMETER}{_SPACES}"
 _DESCRIPTIONS: Final = {_ANY_PATH: "with '..'", _SEVERAL_READINGS: "ambiguous", _ONE_READING: "unambiguous"}
 
 

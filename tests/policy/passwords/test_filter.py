@@ -14,7 +14,7 @@ from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.scopes import HASH, USERS, resource, to
 from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import secret
-from tests.support.mesh.proxies import GATEWAY, SIDECAR, start_proxy
+from tests.support.mesh.proxies import CLIENT, GATEWAY, SIDECAR, start_proxy
 
 ACCOUNT = resource("Password", f"secret: a, {to('paths: [/account/*]')}")
 SECRETS = {"htpasswd://default/a": f"ann:{HASH}\nbob:{HASH}", "htpasswd://default/b": f"bob:{HASH}"}
@@ -90,6 +90,33 @@ async def test_a_redirect_to_https_comes_before_the_password(nursery, autojump_c
     text = SITE % (server, rule) + resource("Password", "secret: a", "a", "istio-system")
     proxy = await start_proxy(nursery, text, GATEWAY, secret=lambda _: f"ann:{HASH}")
     assert await proxy.status() == status
+
+
+async def test_a_rate_limit_counts_wrong_passwords(nursery, autojump_clock):
+    text = ACCOUNT + resource("RateLimit", "limits: [{requests: 2, per: hour}]")
+    proxy = await start_proxy(nursery, text, secret=SECRETS.get)
+    assert [await proxy.status("/account", each) for each in (basic("ann:x"), ANN, ANN)] == [401, 200, 429]
+
+
+async def test_a_cancelled_attempt_lets_no_waiting_request_pass(nursery, autojump_clock):
+    async def slowly(function):
+        await trio.sleep(2)
+        return function()
+
+    proxy = await start_proxy(nursery, ACCOUNT, secret=SECRETS.get, in_thread=slowly)
+    wrong = basic("ann:x")
+
+    async def leave():
+        connection = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(80))
+        await connection.send(
+            b"GET /account HTTP/1.1\r\nhost: a\r\nauthorization: %b\r\n\r\n" % wrong["authorization"].encode()
+        )
+        await trio.sleep(1)
+        connection.close()
+
+    nursery.start_soon(leave)
+    await trio.sleep(0.5)
+    assert await proxy.status("/account", wrong) == 401
 
 
 async def test_a_file(nursery, autojump_clock, tmp_path):

@@ -229,6 +229,13 @@ RECIPES = {
     "Lua": Recipe(lambda: block("operate/lua.md", "name: api-key"), [needs("/admin/page", KEY)]),
     "login limit": Recipe(_login_limit, [needs("/login", source=OFFICE)], allowance=5),
     "scoped list": Recipe(lambda: block("security/scopes.md", "name: office", entries=[OFFICE]), [FROM_OFFICE]),
+    "scoped page": Recipe(
+        lambda: (
+            block("security/scopes.md", "name: office", entries=[OFFICE], to=[{"operation": {"paths": ["/mcp"]}}])
+            + NO_NORMALIZATION
+        ),
+        [needs("/mcp", source=OFFICE)],
+    ),
     "scoped API keys": Recipe(
         lambda: block(LISTS, "partners.txt", to=[{"operation": {"notPaths": ["/public/*"]}}]),
         [needs("/api/page", KEY)],
