@@ -104,10 +104,10 @@ class _Sum:
     def to_rows(self, key: CallKey) -> Iterator[TrafficRow]:
         """Yield the row of these calls, and a row ``LOST`` for those that the proxy did not send."""
         way, unsent = key[0], min(self._count(UNSENT), self.requests)
-        transports = {"tls": self._count(DOWNSTREAM_TLS if way == SERVER else UPSTREAM_TLS)}
-        if way != SERVER:
-            transports["client_tls"] = self._count(DOWNSTREAM_TLS)
-            transports["client_plaintext"] = self._count(DOWNSTREAM_PLAINTEXT)
+        if way == SERVER:
+            transports = (self._count(DOWNSTREAM_TLS), 0, 0)
+        else:
+            transports = (self._count(UPSTREAM_TLS), self._count(DOWNSTREAM_TLS), self._count(DOWNSTREAM_PLAINTEXT))
         if way == LOST or not unsent:
             yield self._row(key, transports)
             return
@@ -122,15 +122,16 @@ class _Sum:
         sent = _Sum(self.requests - unsent, self.errors - lost.errors, self.refused - lost.refused, self.bytes)
         sent.times = list(map(sub, self.times, times))
         yield sent._row(key, transports)
-        yield lost._row(lost_key, {})
+        yield lost._row(lost_key)
 
     def _count(self, transport: str) -> int:
         return sum(count for (each, _), count in self.transports.items() if each == transport)
 
-    def _row(self, key: CallKey, transports: Mapping[str, int]) -> TrafficRow:
+    def _row(self, key: CallKey, transports: tuple[int, int, int] = (0, 0, 0)) -> TrafficRow:
+        """``transports``: the last fields of the row."""
         times = tuple(bound for bound, count in zip(BOUNDS, self.times, strict=True) if count)
         counts = tuple(filter(None, self.times))
-        return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, self.refused, **transports)
+        return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, self.refused, *transports)
 
 
 class ServiceGraphReporter:
