@@ -335,12 +335,7 @@ def decide_http_request(
     if isinstance(entry, RouteEntry):
         exchange.route, exchange.virtual_host = entry.route, entry.virtual_host
     # Filters come before the missing route: a denied client must not learn which routes exist.
-    excluded = (*early, *(late if isinstance(entry, RouteEntry) else ()))
-    if isinstance(entry, Reply) and entry.status == 301:
-        # A Password sends the redirect to HTTPS instead of its 401.
-        excluded += tuple(
-            each for each in manager.filters if isinstance(each, Scoped) and type(each.filter) is Password
-        )
+    excluded = (*early, *(late if isinstance(entry, RouteEntry) else _passwords_after(entry, manager)))
     reply = first_filter_reply([each for each in manager.filters if each not in excluded], exchange, record)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
@@ -348,6 +343,12 @@ def decide_http_request(
         verdict = Verdict.REDIRECT if entry.status == 301 else Verdict.NO_ROUTE
         return _with_reply(decision, verdict, entry), exchange
     return _apply_route(entry, late, exchange, decision, record), exchange
+
+
+def _passwords_after(reply: Reply, manager: HttpManager) -> list[FilterSpec]:
+    """A Password sends the redirect to HTTPS instead of its 401."""
+    filters = manager.filters if reply.status == 301 else ()
+    return [each for each in filters if isinstance(each, Scoped) and isinstance(each.filter, Password)]
 
 
 def _precedes_routing(specification: FilterSpec) -> bool:
