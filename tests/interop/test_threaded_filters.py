@@ -143,15 +143,19 @@ def test_pools_last_until_a_reload(tmp_path, database):
 
 def test_workers_report_a_stall_and_exit_despite_a_hanging_filter(tmp_path):
     (tmp_path / "with_hang.py").write_text("import time\ndef adapter(request): time.sleep(999)")
+    (tmp_path / "with_helper.py").write_text(
+        "import asyncio, time\nasync def adapter(request): await asyncio.to_thread(time.sleep, 999)"
+    )
     (tmp_path / "with_hooks.py").write_text(
         "import os\ndef adapter(request): pass\n"
         "def setup_filter(): os.mkdir(f'open-{os.getpid()}')\ndef teardown_filter(): os.rmdir(f'open-{os.getpid()}')"
     )
     config = answering(8080) + adapter("hooks", "threaded: true") + adapter("hang", "threaded: true")
-    config += adapter("inline", "timeout: 50ms", "hang")
+    config += adapter("inline", "timeout: 50ms", "hang") + adapter("helper", "threaded: true")
     flags = ("--adapters", str(tmp_path), "--workers", "2")
     with running_gateway(tmp_path, *flags, config=config) as (gateway, address, _):
-        assert [fetch(f"http://{address}/{each}").status for each in ("hang", "inline", "")] == [500, 500, 200]
+        assert [fetch(f"http://{address}/{each}").status for each in ("hang", "helper", "inline")] == [500] * 3
+        assert fetch(f"http://{address}/").status == 200
 
         def find_stall():
             output = finished(tmp_path, "check", forked=True)[1]

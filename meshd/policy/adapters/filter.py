@@ -219,18 +219,19 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
     results = Results(name, file.origin, specification.timeout, specification.fail_open, log_failure, *counters)
     if specification.threads:
         # Only these adapters need asyncio.
-        from meshd.policy.adapters.threaded import ThreadedFilter, ThreadedSource
+        from meshd.policy.adapters.threaded import ThreadedFilter, ThreadedSource, ThreadedSources
 
         make_source = partial(ThreadedSource, file, specification.threads, context.surroundings.tasks)
         threaded_source = context.kept.find((*key, "source"), make_source, ThreadedSource.close, drains=False)
+        context.kept.find("threaded adapters", ThreadedSources).add(threaded_source)
         return ThreadedFilter(threaded_source, results, services)
     watchdog = context.kept.find("adapter watchdog", Watchdog)
-    source = context.kept.find((*key, "source"), lambda: Source(file, watchdog))
-    memory = context.kept.find(
-        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
-    )
     stalls = context.kept.find(
         (*key, "stalls"), lambda: Stalls(specification.resource, specification.file), Stalls.clear, drains=False
+    )
+    source = context.kept.find((*key, "source"), lambda: Source(file, watchdog, stalls.report))
+    memory = context.kept.find(
+        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
     )
     source.current_code(-math.inf)
     return InlineFilter(source, results, services, watchdog, memory, stalls)

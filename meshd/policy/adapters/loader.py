@@ -11,7 +11,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from time import perf_counter
-from traceback import walk_tb
+from traceback import clear_frames, walk_tb
 from types import ModuleType
 from typing import Any
 
@@ -32,6 +32,15 @@ MAX_FILE_SIZE = 1024 * 1024
 """The maximum size of a file in bytes."""
 RETRY_FACTOR = 20
 """A failed inline load blocks the proxy, so the next attempt waits this many times as long as it took."""
+MIN_LOAD_STALL = 1 * SECONDS
+"""A failed inline load that takes longer is reported as a stall. Imports rarely need this long."""
+_NEEDS_ASYNCIO = "asyncio needs async def, and threaded: true in the Adapter"
+_EVENT_LOOP_HINTS = {
+    "no running event loop": _NEEDS_ASYNCIO,
+    "unrecognized yield message": _NEEDS_ASYNCIO,
+    "must be called from async context": "a threaded filter must use asyncio instead of Trio",
+}
+"""By the text of an error, because asyncio and Trio have no exception types for this."""
 _numbers = count(1)
 
 
@@ -139,8 +148,9 @@ class Source:
     It continues to exist when the configuration changes, and checks for changes once a second.
     """
 
-    def __init__(self, file: AdapterFile, watchdog: Watchdog) -> None:
+    def __init__(self, file: AdapterFile, watchdog: Watchdog, on_stall: Callable[[], None]) -> None:
         self.file = file
+        self._on_stall = on_stall
         self._watchdog = watchdog
         self._code: Code | None = None
         self._module = ""
@@ -166,9 +176,12 @@ class Source:
         module, started = new_module(self.file.origin), perf_counter()
         result = outcome.capture(self._load, module)
         if isinstance(result, outcome.Error):
-            sys.modules.pop(module.__name__, None)
-            self._next_retry = started + (perf_counter() - started) * RETRY_FACTOR
+            seconds = perf_counter() - started
+            self._next_retry = started + seconds * RETRY_FACTOR
             self.file.note_failure(self.file.describe_load_error(result.error))
+            free_failed_load(module, result.error)
+            if seconds > MIN_LOAD_STALL:
+                self._on_stall()
         else:
             sys.modules.pop(self._module, None)
             self._code, self._module = result.unwrap(), module.__name__
@@ -195,6 +208,16 @@ def new_module(origin: str) -> ModuleType:
     return module
 
 
+def free_failed_load(module: ModuleType, error: BaseException) -> None:
+    """Free what a failed load has created, such as a connection pool.
+
+    Each retry creates it again, and an idle proxy collects reference cycles too rarely for a database's limits.
+    """
+    sys.modules.pop(module.__name__, None)
+    clear_frames(error.__traceback__)
+    vars(module).clear()
+
+
 def is_async(function: object) -> bool:
     """Whether this is an ``async`` function, or an object with such a ``__call__``."""
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
@@ -218,9 +241,7 @@ def describe_adapter_error(error: BaseException, origin: str) -> str:
     lines = [line for frame, line in walk_tb(error.__traceback__) if frame.f_code.co_filename == origin]
     where = f" (line {lines[-1]})" if lines else ""
     text = text_of(error)
-    # asyncio and Trio have no exception types for this.
-    needs_asyncio = "no running event loop" in text or "unrecognized yield message" in text
-    hint = "; asyncio needs async def, and threaded: true in the Adapter" if needs_asyncio else ""
+    hint = next((f"; {hint}" for part, hint in _EVENT_LOOP_HINTS.items() if part in text), "")
     return f"{type(error).__name__}: {text:.250}{where}{hint}"
 
 

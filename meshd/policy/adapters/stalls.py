@@ -39,8 +39,11 @@ class Stalls:
             self._window_end, self._total, self.calls = now + STALL_WINDOW, 0.0, 1
         self._total += seconds
         if timed_out or self._total > max(MAX_STALL_TIME, self.calls * MAX_MEAN_STALL):
-            self._problems = process_problems()
-            self._problems.set(STALLING_ADAPTER, self._resource, f"{self._resource} ({self._file})", ttl=STALL_TTL)
+            self.report()
+
+    def report(self) -> None:
+        self._problems = process_problems()
+        self._problems.set(STALLING_ADAPTER, self._resource, f"{self._resource} ({self._file})", ttl=STALL_TTL)
 
     def clear(self) -> None:
         """The adapter was changed or removed."""

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from time import perf_counter
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 import attrs
 import outcome
@@ -39,7 +40,7 @@ MAX_ASYNC_CALLS = 1024
 MAX_PENDING_CALLS = 1024
 """The calls of one adapter that wait for their turn. This is Envoy's default for pending requests."""
 EXIT_TIMEOUT = 0.5 * SECONDS
-"""How long a proxy that exits waits for the teardown: half of the engine's ``FLUSH_TIMEOUT``."""
+"""How long a proxy that exits waits for all teardowns: half of the engine's ``FLUSH_TIMEOUT``."""
 CALL_ENDED = "the proxy no longer waits for this call"
 
 
@@ -186,12 +187,24 @@ class ThreadedSource:
         self._stop_watching()
         self._tried.set()
 
-    async def finish(self) -> None:
-        """The proxy is about to exit."""
-        self.close()
+    async def wait_closed(self) -> None:
+        """Wait for the end of the teardown."""
         if self._version is not None:
-            with trio.move_on_after(EXIT_TIMEOUT):
-                await _wait_for(self._version.threads.closed)
+            await _wait_for(self._version.threads.closed)
+
+
+class ThreadedSources(WeakSet[ThreadedSource]):
+    """All threaded adapters of a process."""
+
+    async def finish(self) -> None:
+        """The proxy is about to exit. One that hangs must not take the time of the others, or of telemetry."""
+        sources = tuple(self)
+        for source in sources:
+            source.close()
+        # A collector that is down may have used up the engine's time.
+        with trio.move_on_after(EXIT_TIMEOUT, shield=True):
+            for source in sources:
+                await source.wait_closed()
 
 
 class Bridge:

@@ -14,7 +14,7 @@ import math
 import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
@@ -25,7 +25,15 @@ from typing import Any
 import attrs
 import outcome
 
-from meshd.policy.adapters.loader import LOAD_TIMEOUT, AdapterFile, Code, describe_adapter_error, is_async, new_module
+from meshd.policy.adapters.loader import (
+    LOAD_TIMEOUT,
+    AdapterFile,
+    Code,
+    describe_adapter_error,
+    free_failed_load,
+    is_async,
+    new_module,
+)
 from meshd.policy.adapters.watchdog import AdapterTimeout, WatchedCoroutine
 from meshd.units import SECONDS
 
@@ -71,6 +79,40 @@ class Job:
     on_done: Callable[[outcome.Outcome[Any]], None]
     is_abandoned: bool = False
     task: asyncio.Task[None] | None = None
+
+
+class _DaemonExecutor(ThreadPoolExecutor):
+    """Runs ``asyncio.to_thread`` and name lookups. asyncio demands the base class, whose threads Python awaits at exit."""
+
+    def __init__(self, max_threads: int, start_thread: Callable[[Callable[[], None]], None]) -> None:
+        super().__init__(max_threads)
+        self._unstarted = max_threads
+        self._start_thread = start_thread
+        self._idle = threading.Semaphore(0)
+        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        if not self._idle.acquire(blocking=False) and self._unstarted:
+            self._start_thread(self._run_calls)
+            self._unstarted -= 1
+        future: Future[Any] = Future()
+        self._calls.put((future, partial(fn, *args, **kwargs)))
+        return future
+
+    def shutdown(self, *_: Any, **__: Any) -> None:
+        self._calls.put(None)
+
+    def _run_calls(self) -> None:
+        for future, function in iter(self._calls.get, None):
+            if future.set_running_or_notify_cancel():
+                result = outcome.capture(function)
+                if isinstance(result, outcome.Error):
+                    future.set_exception(result.error)
+                else:
+                    future.set_result(result.unwrap())
+            self._idle.release()
+        # The next thread must end too.
+        self._calls.put(None)
 
 
 class Threads:
@@ -149,6 +191,7 @@ class Threads:
         assert loop is not None
         self._loop_watchdog = ThreadWatchdog()
         self._watchdogs.append(self._loop_watchdog)
+        loop.set_default_executor(_DaemonExecutor(self._max_threads, self._start_thread))
         with asyncio.Runner(loop_factory=lambda: loop):
             while not self._is_loop_stopped:
                 # asyncio ends its loop if a task of the adapter raises one of these.
@@ -188,6 +231,8 @@ class Threads:
         sys.modules.pop(module.__name__, None)
         while self._jobs:
             self._watch(CLEANUP_TIMEOUT)
+        if isinstance(result, outcome.Error):
+            free_failed_load(module, result.error)
 
     def _watch(self, seconds: float | None) -> None:
         self._changed.wait(seconds)

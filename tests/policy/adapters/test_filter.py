@@ -96,7 +96,7 @@ async def test_a_failure_has_its_reason(mesh: Mesh, opened, caplog: pytest.LogCa
 async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -> None:
     file = tmp_path / "rule.py"
     file.write_text("def adapter(request): return 1")
-    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog())
+    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog(), on_stall=lambda: None)
     first = source.current_code(0)
     assert first is not None
     assert first.request(None) == 1

@@ -66,7 +66,7 @@ def test_nothing_is_known_of_memory_elsewhere() -> None:
 def test_it_is_asked_again_when_its_file_changes(tmp_path: Path) -> None:
     file = tmp_path / "rule.py"
     file.write_text(SIMPLE)
-    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog())
+    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog(), on_stall=lambda: None)
     assert source.current_code(0.0) is not None
     source.disable("it eats")
     assert source.current_code(10 * CHECK_INTERVAL) is None
@@ -82,7 +82,7 @@ def test_of_several_versions_one_is_kept(tmp_path: Path) -> None:
 
     before = len(kept())
     file = tmp_path / "rule.py"
-    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog())
+    source = Source(AdapterFile(str(tmp_path), "rule.py", "adapter", {}), Watchdog(), on_stall=lambda: None)
     for version, text in enumerate((SIMPLE, "broken(", SIMPLE, SIMPLE)):
         file.write_text(text)
         os.utime(file, (version, version))

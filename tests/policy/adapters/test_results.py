@@ -123,7 +123,11 @@ async def test_a_response_method_that_fails_on_an_answer(nursery, autojump_clock
     assert [await observe(proxy, path) for path in ("/", "/0")] == [(402, 0, 0), (500, 0, 1)]
 
 
-async def test_inline_asyncio_names_the_setting(nursery, autojump_clock, start, caplog):
-    proxy = await start(nursery, code_of("async function", ["await asyncio.sleep(1)"]), "timeout: 60s")
+@pytest.mark.parametrize(
+    ("library", "threaded", "hint"), [("asyncio", "false", "threaded: true"), ("trio", "true", "use asyncio")]
+)
+async def test_the_wrong_event_loop_has_a_hint(nursery, autojump_clock, start, caplog, *, library, threaded, hint):
+    code = code_of("async function", [f"await {library}.sleep(1)"])
+    proxy = await start(nursery, code, f"threaded: {threaded}, timeout: 60s")
     assert await proxy.status("/0") == 500
-    assert "threaded: true" in caplog.records[-1].error
+    assert hint in caplog.records[-1].error

@@ -24,3 +24,10 @@ async def test_a_stall_is_reported_until_the_adapter_changes(nursery, autojump_c
     assert [text for _, text in process_problems().rows()] == ["Adapter default/mine (rule.py)"]
     proxy.load("")
     assert not process_problems().rows()
+
+
+@pytest.mark.parametrize(("code", "is_reported"), [("raise OSError", True), ("def adapter(_): pass", False)])
+async def test_a_slow_load_is_a_stall_if_it_will_be_repeated(nursery, start, monkeypatch, code, is_reported):
+    monkeypatch.setattr("meshd.policy.adapters.loader.MIN_LOAD_STALL", -1)
+    await start(nursery, code, "timeout: 60s")
+    assert bool(process_problems().rows()) == is_reported

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import threading
+import weakref
 
 import attrs
 import pytest
@@ -157,3 +159,58 @@ async def test_an_older_proxy_denies_the_requests(nursery, autojump_clock):
     listeners = tuple(codec.read(codec.write(each), "") for each in snapshot.listeners)
     proxy.running.apply(attrs.evolve(snapshot, listeners=listeners))
     assert await proxy.status() == 403
+
+
+@pytest.mark.parametrize("threaded", ["false", "true"])
+@pytest.mark.parametrize(
+    "code",
+    [
+        "pool = shared.open()\ndef misspelled(request): pass",
+        "class adapter:\n  def __init__(self): self.pool = shared.open(); raise OSError",
+    ],
+    ids=["global", "instance"],
+)
+async def test_a_failed_load_frees_its_pools(nursery, start, shared, threaded, code):
+    def open_pool():
+        pool = threading.Event()
+        weakref.finalize(pool, shared.events.append, "closed")
+        return pool
+
+    shared.open = open_pool
+    gc.disable()
+    try:
+        proxy = await start(nursery, f"import shared\n{code}", f"threaded: {threaded}")
+        assert await proxy.status() == 500
+        await wait_until(lambda: shared.events)
+    finally:
+        gc.enable()
+
+
+async def test_to_thread_has_bounded_threads_that_cannot_prevent_the_exit(nursery, start, shared, tmp_path):
+    code = """
+import asyncio, shared, threading
+
+async def adapter(request):
+    calls = [threading.current_thread] * 9 + [lambda: 1 / 0]
+    shared.events += await asyncio.gather(*map(asyncio.to_thread, calls), return_exceptions=True)
+"""
+    proxy = await start(nursery, code, f"{THREADED}, maxThreads: 2")
+    assert await proxy.status() == 200
+    *threads, error = shared.events
+    assert isinstance(error, ZeroDivisionError)
+    assert len(set(threads)) <= 2
+    assert set(threads) <= set(threads_of(tmp_path))
+    proxy.load("")
+    await wait_until(lambda: not threads_of(tmp_path))
+
+
+async def test_at_the_exit_all_teardowns_run_at_once(nursery, start, shared, monkeypatch):
+    monkeypatch.setattr("meshd.policy.adapters.threaded.EXIT_TIMEOUT", PATIENCE)
+    monkeypatch.setattr("meshd.proxy.engine.FLUSH_TIMEOUT", 0)
+    shared.barrier = threading.Barrier(3, timeout=PATIENCE)
+    code = "import shared\ndef adapter(_): pass\ndef teardown_filter(): shared.events.append(shared.barrier.wait())"
+    proxy = await start(nursery, code, THREADED)
+    proxy.load("".join(resource("Adapter", name, f"{{file: rule.py, {THREADED}}}") for name in ("mine", "b", "c")))
+    assert await proxy.status() == 200
+    await proxy.running.engine.drain(0)
+    assert len(shared.events) == 3
