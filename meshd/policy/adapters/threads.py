@@ -63,10 +63,20 @@ class ThreadWatchdog:
     def interrupt_if_late(self) -> None:
         """Called by another thread. An endless loop would otherwise compete with the proxy for the GIL forever."""
         with self._lock:
-            if self._deadline <= perf_counter():
+            if self._deadline <= perf_counter() and not _may_hold_shared_lock(self._thread):
                 self._deadline = perf_counter() + CLEANUP_TIMEOUT
                 thread, error = ctypes.c_ulong(self._thread), ctypes.py_object(AdapterTimeout)
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, error)
+
+
+def _may_hold_shared_lock(thread: int) -> bool:
+    """Whether a thread imports or logs. An exception there can leave a lock taken that the proxy needs too."""
+    frame = sys._current_frames().get(thread)
+    while frame is not None:
+        if str(frame.f_globals.get("__name__")).partition(".")[0] in {"importlib", "logging"}:
+            return True
+        frame = frame.f_back
+    return False
 
 
 @attrs.define(eq=False)

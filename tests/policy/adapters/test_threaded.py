@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import gc
+import importlib
+import logging
+import sys
 import threading
 import weakref
 
 import attrs
+import outcome
 import pytest
 import trio
 
 from meshd.net.virtual_time import real_time
+from meshd.policy.adapters.threads import ThreadWatchdog
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.listener import Listener
@@ -214,3 +219,22 @@ async def test_at_the_exit_all_teardowns_run_at_once(nursery, start, shared, mon
     assert await proxy.status() == 200
     await proxy.running.engine.drain(0)
     assert len(shared.events) == 3
+
+
+@pytest.mark.parametrize("place", ["import", "logging", "elsewhere"])
+def test_no_interruption_where_the_proxy_shares_a_lock(tmp_path, monkeypatch, shared, place):
+    watchdog, logger = ThreadWatchdog(), logging.Logger("adapter")  # noqa: LOG001 - it must not stay registered
+
+    def be_late(*_):
+        watchdog.begin(0, 0)
+        watchdog.interrupt_if_late()
+        watchdog.end()
+
+    shared.be_late = be_late
+    (tmp_path / "slow_library.py").write_text("import shared\nshared.be_late()")
+    monkeypatch.syspath_prepend(tmp_path)
+    logger.addFilter(be_late)
+    function = {"import": importlib.import_module, "logging": logger.error, "elsewhere": be_late}[place]
+    result = outcome.capture(function, "slow_library")
+    sys.modules.pop("slow_library", None)
+    assert isinstance(result, outcome.Error) == (place == "elsewhere")
