@@ -14,6 +14,7 @@ import re
 import signal
 import sys
 import threading
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
 from io import BytesIO
 from pathlib import Path
@@ -53,7 +54,7 @@ TESTS = Path(__file__).parent
 EXAMPLES = f"{TESTS.parent / 'examples'}{os.sep}"
 
 # Modules that `make test-slow` and `make test-long` need: some import the marks of another module.
-SOME_SLOW = re.compile(r"mark\.(slow|long)\b|import .*\bpytestmark\b")
+SOME_SLOW = re.compile(r"mark\.(slow|long|sample)\b|import .*\bpytestmark\b")
 # Modules that `make test` does not need.
 ALL_SLOW = re.compile(r"^pytestmark = (\[[^\]]*)?pytest\.mark\.(slow|long)\b", re.MULTILINE)
 
@@ -181,7 +182,21 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     return Scheduling(config, log)
 
 
+def outside_samples(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """The cases that the mark ``sample`` leaves to ``make test-long``."""
+    sampled = (item for item in items if item.get_closest_marker("sample") and not item.get_closest_marker("long"))
+    tables = defaultdict(list)
+    for item in sampled:
+        tables[item.nodeid.partition("[")[0]].append(item)
+    for cases in tables.values():
+        (count,) = cases[0].get_closest_marker("sample").args
+        kept = {len(cases) * number // count for number in range(count)}
+        yield from (case for index, case in enumerate(cases) if index not in kept)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in outside_samples(items):
+        item.add_marker(pytest.mark.long)
     for item in items:
         # They are for readers, whom a mark would only puzzle; the fast suite plays the same stories in tests/journeys.
         if str(item.path).startswith(EXAMPLES):

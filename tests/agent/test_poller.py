@@ -87,6 +87,7 @@ GARBAGE = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", GARBAGE)
+@pytest.mark.sample(5)
 async def test_garbage_is_refused_as_a_whole(
     what: str, control: RunningControl, caplog: pytest.LogCaptureFixture, sidecar: RunningAgent
 ) -> None:

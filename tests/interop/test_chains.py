@@ -41,6 +41,7 @@ def test_some_scripts_in_memory():
 
 @pytest.mark.parametrize("hops", ALL_HOPS)
 @pytest.mark.parametrize("rounds", [pytest.param(1, marks=pytest.mark.slow), pytest.param(30, marks=LONG)])
+@pytest.mark.sample(4)
 def test_scripts_in_memory(hops, rounds):
     check_in_memory(hops, rounds)
 

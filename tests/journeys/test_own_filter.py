@@ -88,6 +88,7 @@ async def open_stage(mesh: Mesh, monkeypatch: pytest.MonkeyPatch, *, refuse: boo
 
 @pytest.mark.parametrize("size", [0, 10, 250_000])
 @pytest.mark.parametrize("protocol", ["http", "h2"])
+@pytest.mark.sample(2)
 async def test_a_held_body_goes_on_untouched(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch, size: int, protocol: str
 ) -> None:

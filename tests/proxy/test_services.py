@@ -263,6 +263,7 @@ def web_routes(rule: str) -> str:
     ],
     ids=["action", "filter", "condition"],
 )
+@pytest.mark.sample(3)
 async def test_an_invalid_route_affects_only_its_requests(
     nursery, autojump_clock, sender, packs, in_use, rule, later_route
 ):

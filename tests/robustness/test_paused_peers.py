@@ -123,6 +123,7 @@ SIDES = ["client-reader", "client-writer", "server-reader", "server-writer"]
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("path", PATHS, ids="-".join)
+@pytest.mark.sample(6)
 async def test_paused_peers_leave_other_calls_at_full_speed(nursery, autojump_clock, path, side) -> None:
     network, application = slow_network(), Application()
     target = APPLICATION

@@ -62,6 +62,7 @@ def test_what_the_demo_applies_refers_to_what_is_there() -> None:
 
 @pytest.mark.parametrize("folder", ["istio/samples", "istio-1.4.0", "istio/pkg", "gateway-api", "api"])
 @pytest.mark.slow
+@pytest.mark.sample(2)
 def test_whatever_else_there_is_gives_no_traceback(folder: str) -> None:
     loader = Loader()
     root: Path = corpus_path(folder)

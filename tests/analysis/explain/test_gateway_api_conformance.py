@@ -107,6 +107,7 @@ def judged(decision: Decision, row: dict[str, Any]) -> str:
 
 
 @corpus_cases("case, row", rows)
+@pytest.mark.sample(57)
 def test_conformance(case: dict[str, Any], row: dict[str, Any]) -> None:
     manifests = tuple(case["manifests"])
     answers = {way: ask(manifests, way, row) for way in ways_in(manifests)}

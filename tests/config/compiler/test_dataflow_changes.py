@@ -33,6 +33,7 @@ def each_mesh(*quick: str) -> list[Any]:
 @pytest.mark.parametrize(
     ("name", "at_once"), each_mesh(*(name for name in MESHES if not (GOLDEN_SNAPSHOTS / f"{name}.yaml").exists()))
 )
+@pytest.mark.sample(9)
 def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
     """Each document goes, comes back, and says for a while what another one of its kind does."""
     every = documents(MESHES[name])
@@ -73,6 +74,7 @@ def edited(document: Document) -> Iterator[Document]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "at_once"), each_mesh("near"))
+@pytest.mark.sample(9)
 def test_other_routes_and_endpoints_are_everybody_s(name: str, at_once: int) -> None:
     every = list(documents(MESHES[name]))
     scopes = scopes_for(name, 4)

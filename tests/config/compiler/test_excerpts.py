@@ -24,6 +24,7 @@ from tests.support.mesh.nginx import SETTING
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 300))])
+@pytest.mark.sample(2)
 def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
     makers = (random_resource, random_published) if seed % 2 else (random_resource,)
@@ -92,6 +93,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [each for each in LAYOUTS if each != "sidecars"])
+@pytest.mark.sample(2)
 def test_other_kinds_of_routes_need_few_calls_for_each_service(name, monkeypatch):
     monkeypatch.setattr(endpoint_updates, "MAX_SELECTED_CLUSTERS", 2)
     layout = LAYOUTS[name]

@@ -99,6 +99,7 @@ POSITIONS = {
 
 
 @pytest.mark.parametrize("case", POSITIONS)
+@pytest.mark.sample(3)
 async def test_positions(mesh: Mesh, case: str) -> None:
     patches, expected = POSITIONS[case]
     text = TWO_SITES + NO_ADMIN + at_gateway(*(within("GATEWAY", {"match": {}, **each}) for each in patches))

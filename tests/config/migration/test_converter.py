@@ -72,6 +72,7 @@ CALLS: Sequence[tuple[str, str, dict[str, str]]] = (
         listed('source.ip | ip("0.0.0.0")', "[10.0.1.2/32]", refuses=True, type="IP_ADDRESSES"),
     ],
 )
+@pytest.mark.sample(3)
 async def test_the_same_requests_get_the_same_statuses(mesh: Mesh, document: str) -> None:
     for name in ("productpage", "reviews", "ratings"):
         mesh.service(name)

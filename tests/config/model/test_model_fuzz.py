@@ -212,5 +212,6 @@ def test_what_somebody_wrote_with_mistakes_in_it(originals: Callable[[], list[An
     ids=range(14),
 )
 @pytest.mark.slow
+@pytest.mark.sample(4)
 def test_what_is_made_to_hurt(text: str) -> None:
     judged(text)

@@ -97,6 +97,7 @@ class RandomReplicas:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sample(2)
 async def test_whatever_happens(tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, seed: int) -> None:
     context = RandomReplicas(tmp_path, seed)
     for number in range(3):

@@ -246,6 +246,7 @@ def check(nursery, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("pool", POOLS)
+@pytest.mark.sample(5)
 async def test_a_quota_counts_what_was_used(autojump_clock, check, pool, seed):
     await check(POOLS[pool](), seed)
 

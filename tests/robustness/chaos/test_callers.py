@@ -89,6 +89,7 @@ async def test_a_machine_that_vanishes_keeps_nobody_waiting_for_ever(nursery, au
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("fault", "protocol"), each_once(NO_CALLER_NOTICES))
+@pytest.mark.sample(2)
 async def test_no_caller_notices(nursery, autojump_clock, fault, protocol) -> None:
     fleet = Fleet(nursery, protocol, seed=len(fault))
     fleet.outliers = AS_PEOPLE_WRITE
@@ -98,6 +99,7 @@ async def test_no_caller_notices(nursery, autojump_clock, fault, protocol) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("fault", "protocol"), each_once(WITH_A_RULE))
+@pytest.mark.sample(2)
 async def test_no_caller_notices_where_a_rule_says_when_to_try_again(nursery, autojump_clock, fault, protocol) -> None:
     fleet = Fleet(nursery, protocol, seed=len(fault))
     fleet.outliers, fleet.retry = AS_PEOPLE_WRITE, RULE

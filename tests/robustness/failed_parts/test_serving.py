@@ -317,6 +317,7 @@ async def host_without_an_address(site: Site) -> None:
 
 
 @pytest.mark.parametrize("case", BREAKAGES, ids=lambda each: each.apply.__name__)
+@pytest.mark.sample(7)
 async def test_each_breakage_is_named(case: Breakage, tmp_path: Path, autojump_clock) -> None:
     async with open_site(tmp_path) as site:
         await case.apply(site)

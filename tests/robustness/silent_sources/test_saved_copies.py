@@ -91,6 +91,7 @@ async def test_the_roots_of_another_trust_domain(sources, damage, autojump_clock
 
 
 @pytest.mark.parametrize("damage", [*DAMAGES, "none", "other objects"])
+@pytest.mark.sample(2)
 async def test_the_objects_of_another_cluster(sources, damage, autojump_clock):
     copy = await start_copy(Kubernetes, sources)
     file = sources.directory / "cluster.json"

@@ -43,6 +43,7 @@ async def test_a_quiet_source_is_no_failure_and_its_changes_arrive(copy, autojum
 
 
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.sample(12)
 async def test_a_silent_server_is_replaced(copy, sources, fault, autojump_clock):
     FAULTS[fault](sources)
     copy.change()
@@ -50,6 +51,7 @@ async def test_a_silent_server_is_replaced(copy, sources, fault, autojump_clock)
 
 
 @pytest.mark.parametrize("fault", ["all servers hang", "the responses are damaged"])
+@pytest.mark.sample(8)
 async def test_a_failed_source_is_reported_and_its_copy_stays(copy, sources, fault, autojump_clock):
     if fault == "all servers hang":
         sources.hang(*SERVERS)
