@@ -184,10 +184,14 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 def outside_samples(items: list[pytest.Item]) -> Iterator[pytest.Item]:
     """The cases that the mark ``sample`` leaves to ``make test-long``."""
-    sampled = (item for item in items if item.get_closest_marker("sample") and not item.get_closest_marker("long"))
     tables = defaultdict(list)
-    for item in sampled:
-        tables[item.nodeid.partition("[")[0]].append(item)
+    for item in items:
+        if (
+            item.get_closest_marker("sample")
+            and item.get_closest_marker("slow")
+            and not item.get_closest_marker("long")
+        ):
+            tables[item.nodeid.partition("[")[0]].append(item)
     for cases in tables.values():
         (count,) = cases[0].get_closest_marker("sample").args
         kept = {len(cases) * number // count for number in range(count)}

@@ -87,6 +87,7 @@ def test_the_version_names_the_internals_that_need_linux(mac):
     assert internals["accept"]["reason"] == internals["clock"]["reason"] == "this system is not Linux"
 
 
+@pytest.mark.long
 def test_the_tour_of_the_demo_passes(mac):
     demo = mac.start("demo", "--check", "--port", "127.0.0.1:0")
     for step in ("the first page", "a sidecar is killed", "All steps passed"):

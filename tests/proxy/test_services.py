@@ -310,7 +310,7 @@ async def test_loaded_listeners_have_the_limits_and_the_overload_of_the_proxy(nu
     snapshot = attrs.evolve(sender.send(mesh_text()), process=ProcessSettings(limits=HttpOverrides(max_headers=7)))
     sidecar = await Sidecar.start(nursery, snapshot)
     overload = sidecar.engine.config.overload
-    overload.active, overload.refused = True, None
+    overload.active, overload.refused = True, frozenset({(WEB, "")})
     assert await sidecar.reached("10.96.0.1:80", request("web")) == "overloaded"
     assert (
         sidecar.engine.config.listeners["web.default.svc.cluster.local:80"].listener.chains[0].http.limits.max_headers

@@ -257,13 +257,14 @@ class Bridge:
 
 
 class _RequestCopy(Request):
-    __slots__ = ("_bridge", "_original")
+    __slots__ = ("_bridge", "_headers", "_original")
 
     def __init__(self, exchange: Exchange, bridge: Bridge) -> None:
         copy = Exchange(exchange.connection, exchange.request.copy(), exchange.started)
         copy.remote_host, copy.request_id = exchange.remote_host, exchange.request_id
         super().__init__(copy, bridge)
         self._bridge = bridge
+        self._headers = copy.request.headers
         self._original = exchange
 
     async def body(self, most: int = DEFAULT_MAX_BODY_SIZE) -> bytes | None:
@@ -315,7 +316,7 @@ class ThreadedFilter:
         version, code = acquired
         try:
             request = _RequestCopy(exchange, Bridge(self.services))
-            with _applying_changes(request._exchange.request.headers, exchange.request.headers):
+            with _applying_changes(request._headers, exchange.request.headers):
                 result = await self._call(version, partial(code.request, request), request, waits=code.request_waits)
             reply = self.results.of_request(result)
             if code.response is not None and reply is None:

@@ -57,6 +57,7 @@ def seeds() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("seed", list(seeds()))
+@pytest.mark.sample(2)
 def test_random_changes_give_the_results_of_full_computations(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

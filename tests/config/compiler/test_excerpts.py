@@ -49,6 +49,7 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
+@pytest.mark.sample(2)
 def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
     ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), documents_by_key(SETTING)
