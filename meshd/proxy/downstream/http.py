@@ -398,6 +398,7 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     body = response.body
     data = b"" if body.ended else body.receive_nowait()
     if exchange.request_body.sender is not None or not body.ended:
+        exchange.request_body.commit()
         if is_upload_wanted(exchange):
             return finish_upload(exchange, partial(_send_pieces, exchange, response, data))
         return _send_pieces(exchange, response, data)

@@ -8,7 +8,7 @@ state     meaning                                                               
 WHOLE     ``unsent`` is everything, without trailers. It stays there for every attempt     the start, ``settle``
 ARRIVING  no attempt has the body, so filters can hold or change it                       ``open``, ``rewind``
 KEPT      an attempt sends it, and the sent bytes are kept for another attempt            ``start_sender``
-STREAMED  the beginning is no longer kept, so no other attempt is possible                ``add``, above the limit
+STREAMED  the beginning is no longer kept, so no other attempt is possible                ``add``, ``commit``
 FAILED    reading has failed, so no attempt may send an end                               ``fail``
 CLOSED    the exchange has ended                                                          ``close``
 ========  ==============================================================================  ==========================
@@ -136,8 +136,13 @@ class RequestBody:
         if self.state is not KEPT or sender is None or sender.confirmed is not None:
             return
         if data and sender.size + len(self.unsent) > sender.max_kept_size:
-            self.state = STREAMED
-            sender.kept = bytearray()
+            self.commit()
+
+    def commit(self) -> None:
+        """No other attempt follows, so the sent bytes are no longer kept."""
+        if self.state is KEPT and self.sender is not None:
+            self.state, self.sender.kept = STREAMED, bytearray()
+            self.sender.confirm()
 
     def fail(self, error: Exception) -> None:
         """``source`` has raised an error."""

@@ -330,3 +330,16 @@ async def test_a_filter_gets_a_part_only_on_request(exchange, nursery, autojump_
     assert exchange.has_whole_body() == (exchange.uploaded == reads) == (reads == 3)
     assert_waited(exchange, monitor.wait, reads)
     assert exchange.discard_response() == (exchange.idle is None) == (exchange.body == b"") == (reads == 3)
+
+
+@pytest.mark.parametrize("http2", [False, True])
+async def test_a_stream_keeps_no_message_after_its_response_has_begun(nursery, autojump_clock, http2):
+    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=http2))
+    await proxy.upstream(A, "app", echo())
+    stream = await proxy.begin(RequestHead(b"POST", b"/", b"a", length=None), b"first", end=False, http2=http2)
+    await stream.receive_head()
+    await stream.send(bytes(30_000))
+    await trio.sleep(1)
+    (exchange,) = proxy.engine.acceptors[0]._context.deps.backlog.running
+    body = exchange.request_body
+    assert (body.sender.size, body.sender.kept, body.unsent) == (30_005, b"", b"")
