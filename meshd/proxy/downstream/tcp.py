@@ -176,14 +176,16 @@ class TcpConnection:
         self.idle_timeout = tcp.idle_timeout or (limits.tcp_idle_timeout if has_timeout else math.inf)
         if instance is None and config.limits.endpoint_wait:
             return await self._connect_or_wait(upstream)
-        return await self._connect(upstream, instance)
+        return await self._connect(upstream, instance, [])
 
     async def _connect_or_wait(self, upstream: Upstream) -> _ServerConnection:
         wait = EndpointWait(upstream)
+        tried: list[Host] = []
+        standby: Host | None = None
         try:
             while True:
                 try:
-                    return await self._connect(upstream, None)
+                    return await self._connect(upstream, standby, tried)
                 except UpstreamError as error:
                     if not (is_unreachable(error, upstream) and wait.enter(upstream)):
                         raise
@@ -191,6 +193,9 @@ class TcpConnection:
                 if isinstance(self._connection, AcknowledgedConnection) and self._connection.peer_closed():
                     raise ConnectionLost("the client left while the service had no instance")
                 upstream, self._exchange.attempts = upstream.current(), 0
+                # As in ``UpstreamAttempts._choose``.
+                if (standby := upstream.pick_elsewhere(tried, is_retry=False)) is None:
+                    tried.clear()
         finally:
             wait.leave()
 
@@ -217,9 +222,9 @@ class TcpConnection:
             series.closed.inc()
             config.observers.running.pop(exchange, None)
 
-    async def _connect(self, upstream: Upstream, instance: Host | None) -> _ServerConnection:
+    async def _connect(self, upstream: Upstream, instance: Host | None, tried: list[Host]) -> _ServerConnection:
         """A connection to the instance that the client has called, or else to one of the hosts."""
-        exchange, tried = self._exchange, list[Host]()
+        exchange = self._exchange
         await upstream.wait_ready()
 
         async def pick() -> Host:

@@ -87,13 +87,11 @@ class UpstreamAttempts:
         """Whether the previous proxy repeats the request if the server may have seen it."""
         if self._caller_retries:
             headers.remove(_CALLER_RETRIES)
-        is_exclusive = (
-            plan.retry is not None and plan.retry.policy.is_exclusive and exchange.request.method in IDEMPOTENT
-        )
+        is_exclusive = plan.retry is not None and plan.retry.is_exclusive and exchange.request.method in IDEMPOTENT
         if is_exclusive and exchange.connection.direction is not Direction.INBOUND:
             headers.put(_CALLER_RETRIES, _CALLER_RETRIES + b": 1")
         self._wait: EndpointWait | None = None
-        self._is_probe = False
+        self._is_probe = self._is_switch = False
         self.is_pinned = False
         """Whether only one instance may serve the request."""
         self.is_repeatable = False
@@ -159,7 +157,7 @@ class UpstreamAttempts:
         """The client gets this response."""
         if self.flags:
             self.exchange.flags.extend(self.flags)
-            if self.retry is not None and self.retry.policy.is_exclusive:
+            if self.retry is not None and self.retry.is_exclusive:
                 add_reason_flags(head, self.flags)
         if not self.is_simple:
             self._set_cookies(head)
@@ -203,6 +201,10 @@ class UpstreamAttempts:
             return host
         if self.earlier_hosts and (host := upstream.pick_elsewhere(self.earlier_hosts)) is not None:
             return host
+        # The attempts of a wait eject no host, so the balancer would never leave a locality that has failed.
+        may_leave = self._is_switch and (self._is_probe or upstream.only is not None)
+        if may_leave and (host := upstream.pick_elsewhere(self.avoid, is_retry=False)) is not None:
+            return host
         if not self.avoid:
             return upstream.only or upstream.pick(self._request_source())
         tries = 1 if self.retry is None else self.retry.policy.host_selection_attempts
@@ -239,8 +241,8 @@ class UpstreamAttempts:
 
     # Between two attempts.
 
-    def decide(self, outcome: ResponseHead | Exception) -> tuple[ResponseHead | Exception, Decision]:
-        """The classified outcome, and what follows. A wait or a retry that gets no place is decided again."""
+    def decide(self, outcome: ResponseHead | Exception) -> tuple[Facts, Decision]:
+        """The facts of an attempt, and what follows. A wait or a retry that gets no place is decided again."""
         facts = self._facts(outcome)
         is_aborted = facts.outcome is self.exchange.failure
         decision = Decision(Step.FAIL) if is_aborted else next_step(facts, self.retry)
@@ -254,8 +256,8 @@ class UpstreamAttempts:
             self.upstream.end_outage()
         if decision.step is Step.RETRY and not self.upstream.usage.may_retry(counted=self.retrying):
             decision = next_step(attrs.evolve(facts, has_retry_budget=False), self.retry)
-        self.flags, self._is_probe = decision.flags, decision.is_probe
-        return facts.outcome, decision
+        self.flags, self._is_probe, self._is_switch = decision.flags, decision.is_probe, decision.step is Step.SWITCH
+        return facts, decision
 
     def _facts(self, outcome: ResponseHead | Exception) -> Facts:
         exchange, upstream, host, lease = self.exchange, self.upstream, self.host, self.exchange.lease
@@ -267,8 +269,9 @@ class UpstreamAttempts:
             unreachable = unexecuted and is_unreachable(outcome, upstream)
             is_empty = is_missing_endpoint(outcome, upstream)
             is_refused = unexecuted and isinstance(outcome.__cause__, ConnectionRefused)
+        failed = (host.base or host) if unreachable and host is not None else None
         is_reused = lease is not None and lease.pooled.client.requests > 1
-        may_switch = unreachable and len(self.avoid) < MAX_REPEATS + exchange.attempts - self.repeated - 1
+        may_switch = len(self.avoid) < MAX_REPEATS + exchange.attempts - self.repeated - 1
         return Facts(
             outcome,
             exchange.request.method,
@@ -283,9 +286,8 @@ class UpstreamAttempts:
             can_resend=exchange.request_body.can_rewind(),
             can_wait=self.can_wait(),
             has_waited=self._wait is not None,
-            has_other_host=may_switch
-            and host is not None
-            and upstream.has_other_host([*self.avoid, host.base or host]),
+            is_host_awaited=failed is not None and upstream.is_awaited(failed),
+            has_other_host=failed is not None and may_switch and upstream.has_other_host([*self.avoid, failed]),
             retries=exchange.attempts - self.repeated - 1,
             repeats=self.repeated,
         )

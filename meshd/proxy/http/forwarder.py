@@ -36,7 +36,7 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
-from meshd.proxy.http.steps import Decision, Step
+from meshd.proxy.http.steps import Decision, Facts, Step, counts_for_host
 from meshd.proxy.http.upload import fits_replay_buffer, start_upload
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import (
@@ -193,10 +193,10 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
                 attempts.try_timer = None
         if isinstance(outcome, ResponseHead) and _accept_ordinary(attempts, outcome):
             return outcome
-        outcome, decision = attempts.decide(outcome)
-        if (response := _conclude(attempts, outcome, decision)) is not None:
+        facts, decision = attempts.decide(outcome)
+        if (response := _conclude(attempts, facts, decision)) is not None:
             return response
-        await attempts.prepare_next(outcome, decision)
+        await attempts.prepare_next(facts.outcome, decision)
 
 
 def _accept_ordinary(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
@@ -216,16 +216,17 @@ def _accept_ordinary(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
     return True
 
 
-def _conclude(attempts: UpstreamAttempts, outcome: ResponseHead | Exception, decision: Decision) -> ResponseHead | None:
+def _conclude(attempts: UpstreamAttempts, facts: Facts, decision: Decision) -> ResponseHead | None:
     """Count the outcome for its host. If it is the last one, return or raise it."""
-    if decision.is_probe or decision.step is Step.REPEAT:
-        return None
+    outcome, is_counted = facts.outcome, counts_for_host(facts, decision)
     if isinstance(outcome, Exception):
-        attempts.record_failure(outcome)
+        if is_counted:
+            attempts.record_failure(outcome)
         if decision.step is Step.FAIL:
             raise add_protocol_hint(outcome, attempts.exchange, attempts.upstream.cluster)
         return None
-    _record_response(attempts, outcome)
+    if is_counted:
+        _record_response(attempts, outcome)
     if decision.step is not Step.RESPOND:
         return None
     outcome.headers.remove(WAIT_HEADER)

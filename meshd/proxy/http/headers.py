@@ -220,7 +220,7 @@ class ForwardingHeaders:
         if _LOGIN in values:
             headers.remove(LOGIN_HEADER)
         self.wait = values.get(_WAIT, b"")
-        if self.wait:
+        if _WAIT in values:
             headers.remove(WAIT_HEADER)
         if _ATTEMPTS in values:
             headers.remove(ATTEMPT_COUNT)

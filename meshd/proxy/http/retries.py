@@ -26,6 +26,7 @@ IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b
 """RFC 9110 section 9.2.2."""
 RATE_LIMITED: Final = b"x-envoy-ratelimited"
 
+_DEFAULT_CONDITIONS: Final = RetryPolicy().on
 _GRPC_CONDITIONS: Final = {
     "cancelled": 1,
     "deadline-exceeded": 4,
@@ -52,6 +53,8 @@ class RetryPlan:
     """Responses with one of these headers are retried."""
     reads_heads: bool
     """Whether the headers of a response, and not only its status, decide about a retry."""
+    is_exclusive: bool
+    """That of the policy, which is too slow to compute for each request."""
 
     @classmethod
     def of(cls, policy: RetryPolicy, header_names: Iterable[bytes] = ()) -> RetryPlan:
@@ -78,6 +81,7 @@ class RetryPlan:
             rate_limited="envoy-ratelimited" in on,
             header_names=names,
             reads_heads="envoy-ratelimited" in on or bool(names),
+            is_exclusive=policy.is_exclusive,
         )
 
     def wants_status(self, status: int) -> bool:
@@ -96,7 +100,7 @@ class RetryPlan:
         if not grpc or read_grpc_status(head.headers) not in self.grpc_statuses:
             return False
         # A status with flags is that of a proxy, whose application may have received the call.
-        return unexecuted or not (self.policy.is_default and reason_flags(head))
+        return unexecuted or self.policy.on != _DEFAULT_CONDITIONS or not reason_flags(head)
 
     def _wants_reason(self, head: ResponseHead) -> bool:
         """Whether the sidecar of the server reports a failure that would be retried without that sidecar.

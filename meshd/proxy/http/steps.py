@@ -45,6 +45,7 @@ class Facts:
     can_resend: bool = True
     can_wait: bool = False
     has_waited: bool = False
+    is_host_awaited: bool = False
     has_other_host: bool = False
     has_retry_budget: bool = True
     retries: int = 0
@@ -85,6 +86,11 @@ def next_step(facts: Facts, retry: RetryPlan | None) -> Decision:
     return Decision(last, flags=() if facts.is_cluster_empty else flags)
 
 
+def counts_for_host(facts: Facts, decision: Decision) -> bool:
+    """Whether outlier detection and the figures of the host get the outcome."""
+    return not (decision.is_probe or decision.step is Step.REPEAT or facts.is_host_awaited)
+
+
 def _repeat(facts: Facts, retry: RetryPlan | None) -> Decision | None:
     """A server may close an idle connection while a request is on its way (RFC 9112 section 9.3.1)."""
     if not isinstance(facts.outcome, NoResponseError) or facts.repeats >= MAX_REPEATS:
@@ -92,7 +98,7 @@ def _repeat(facts: Facts, retry: RetryPlan | None) -> Decision | None:
     if facts.is_unexecuted:
         return Decision(Step.REPEAT)
     is_safe = facts.may_be_close_race and (facts.is_repeatable or facts.method in IDEMPOTENT)
-    if not is_safe or facts.caller_retries or (retry is not None and retry.policy.is_exclusive):
+    if not is_safe or facts.caller_retries or (retry is not None and retry.is_exclusive):
         return None
     # The server may have seen the request, so this counts as a retry, except for nginx.
     if retry is None or retry.policy.read_timeout or not retry.policy.attempts:

@@ -172,6 +172,10 @@ class Upstream(Members):
             return False
         return self.outage is None or trio.current_time() < self.outage.deadline or not self._has_outage()
 
+    def is_awaited(self, host: Host) -> bool:
+        """Whether calls wait for this unreachable host. Its ejection would help none of them, and end their wait."""
+        return self.allows_waiting() and (self._has_outage() or not self.has_other_host([host.base or host]))
+
     def note_outage(self) -> None:
         """The last instance leaves, or a call has reached none."""
         if self.outage is not None and self._has_outage():
@@ -333,8 +337,7 @@ class Upstream(Members):
             connection = await self.connector.open_tcp(self.cluster, host, alpn)
         except BaseException as error:
             self.closed_tcp(host)
-            is_probe = self.allows_waiting() and (self._has_outage() or not self.has_other_host([host.base or host]))
-            if isinstance(error, UpstreamError) and not is_probe:
+            if isinstance(error, UpstreamError) and not self.is_awaited(host):
                 host.outcomes.refused()
             raise
         host.outcomes.opened()

@@ -281,13 +281,13 @@ class Members:
                 return min(others, key=_active_requests, default=host)
         return host
 
-    def pick_elsewhere(self, past: Sequence[Host]) -> Host | None:
+    def pick_elsewhere(self, past: Sequence[Host], *, is_retry: bool = True) -> Host | None:
         """A host of another priority than those that have failed. None when ``pick`` should select as usual.
 
-        As Istio configures Envoy, this begins with every second attempt.
+        As Istio configures Envoy, retries change the priority with every second attempt, and never with a hash.
         """
-        tried = frozenset(host.endpoint.priority for host in past[: len(past) // 2 * 2])
-        if not tried or not self._has_levels or self.cluster.hashing is not None:
+        tried = frozenset(host.endpoint.priority for host in (past[: len(past) // 2 * 2] if is_retry else past))
+        if not tried or not self._has_levels or (is_retry and self.cluster.hashing is not None):
             return None
         if tried not in self._retry_balancers:
             self._retry_balancers[tried] = self._by_level(tried)

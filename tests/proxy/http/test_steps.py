@@ -64,8 +64,10 @@ def test_next_step(facts, changes, retry, expected):
     assert " ".join(words) == expected
 
 
-def test_no_flag_lets_a_grpc_call_run_twice():
-    assert {next_step(unavailable(flag), DEFAULT).step for flag in ResponseFlag} == {Step.RESPOND}
+@pytest.mark.parametrize("attempts", [2, 3])
+def test_no_flag_lets_a_grpc_call_run_twice(attempts):
+    retry = RetryPlan.of(RetryPolicy(attempts=attempts))
+    assert {next_step(unavailable(flag), retry).step for flag in ResponseFlag} == {Step.RESPOND}
 
 
 def test_nothing_is_sent_again_without_the_whole_body():

@@ -7,6 +7,7 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.cluster import Hashing, OutlierDetection
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, B, cluster, endpoint, forward, gateway, route, tcp
@@ -16,6 +17,7 @@ from tests.support.mesh.sidecars import APP, SidecarPair
 
 WAIT = 4.0
 LIMITS = ProxyLimits(endpoint_wait=WAIT, waiting_calls=2)
+EJECTING = OutlierDetection(max_ejection_percent=100)
 UNREACHABLE = (b"x-meshd-reason", b"UF")
 
 
@@ -148,6 +150,40 @@ async def test_a_call_that_waits_in_vain_counts_once_and_a_later_outage_gets_its
         assert ((await proxy.get()).status, trio.current_time() - started) == (503, pytest.approx(WAIT))
         assert proxy.engine.upstreams["c"].only.outcomes.failures == calls
         await trio.sleep(WAIT + 1)
+
+
+@pytest.mark.parametrize("retry", [None, RetryPolicy()], ids=["no retries", "default retries"])
+@pytest.mark.parametrize("endpoints", [(A,), (A, B)], ids=["one instance", "two instances"])
+async def test_calls_that_cannot_wait_eject_no_instance_during_an_outage(nursery, autojump_clock, retry, endpoints):
+    clusters = [cluster("c", outlier_detection=EJECTING)]
+    snapshot = gateway(route(forward("c", retry=retry)), clusters=clusters, endpoints={"c": endpoints})
+    proxy = await RunningProxy.start(nursery, snapshot, limits=LIMITS)
+    first = proxy.get_soon(nursery)
+    for _ in range(14):
+        await trio.sleep(0.1)
+        proxy.get_soon(nursery)
+    for each in endpoints:
+        await proxy.upstream(each)
+    await trio.sleep(1)
+    assert [each.status for each in first] == [200]
+    assert not any(each.ejection for each in proxy.engine.upstreams["c"].hosts.values())
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+@pytest.mark.parametrize("hashing", [None, Hashing(source=True)], ids=["balanced", "hashed"])
+@pytest.mark.parametrize("near", [1, 8])
+async def test_no_call_waits_long_while_another_locality_works(nursery, autojump_clock, protocol, hashing, near):
+    clusters = [cluster("c", outlier_detection=EJECTING, hashing=hashing)]
+    endpoints = {"c": [*(f"10.9.0.{each + 1}:9080" for each in range(near)), endpoint(B, priority=1)]}
+    snapshot = tcp(("c", 1), endpoints=endpoints, more=clusters)
+    if protocol == "http":
+        snapshot = gateway(route(forward("c")), clusters=clusters, endpoints=endpoints)
+    proxy = await RunningProxy.start(nursery, snapshot, limits=LIMITS)
+    await proxy.upstream(B)
+    connection = await proxy.connect(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+    assert (await connection.receive()).startswith(b"HTTP/1.1 200")
+    assert trio.current_time() < 0.3
+    assert max(each.outcomes.failures for each in proxy.engine.upstreams["c"].hosts.values()) == 1
 
 
 async def test_an_older_sidecar_gets_one_probe_a_second(nursery, autojump_clock):
