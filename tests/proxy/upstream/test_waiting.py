@@ -11,7 +11,7 @@ from meshd.protocol.snapshot.cluster import Hashing, OutlierDetection
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, B, cluster, endpoint, forward, gateway, route, tcp
-from tests.support.fakes.backends import answer, read_answer, reset, upper_case
+from tests.support.fakes.backends import answer, hang, read_answer, reset, upper_case
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import APP, SidecarPair
 
@@ -219,3 +219,29 @@ async def test_a_large_upload_counts_once_at_a_sidecar(nursery, autojump_clock, 
         assert [
             line.split()[-1] for line in proxy.metrics().splitlines() if line.startswith("istio_requests_total")
         ] == ["1"]
+
+
+async def test_the_other_calls_continue_after_a_cancelled_probe(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, serving(endpoint(A, mtls=True)), limits=LIMITS)
+    sidecar = await proxy.upstream(A)
+    refusal = answer(503, b"", [UNREACHABLE, (b"x-meshd-wait", b"1")])
+    sidecar.script(refusal, refusal, hang())
+    probe = await proxy.connect(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+    await trio.sleep(0.1)
+    others = proxy.get_soon(nursery)
+    await trio.sleep(0.2)
+    probe.abort(ConnectionLost("cancelled"))
+    await trio.sleep(0.3)
+    assert ([each.status for each in others], proxy.engine.upstreams["c"].connector.waiting_calls.used) == ([200], 0)
+
+
+@pytest.mark.parametrize("value", [b"1", b"upload", b""])
+async def test_an_application_cannot_send_the_header_of_a_probe(nursery, autojump_clock, value):
+    pair = await SidecarPair().start(nursery)
+    headers = [(b"x-meshd-wait", value)]
+    assert (await pair.call(headers=headers)).status == 200
+    assert b"x-meshd-wait" not in pair.app.requests[0].headers
+    pair.app.stop()
+    await trio.sleep(1)
+    assert (await pair.call(headers=headers)).status == 503
+    assert 'response_code="503"' in pair.server_side.metrics()
