@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 
-import attrs
 import h11
 import pytest
 import trio
@@ -13,7 +12,6 @@ from meshd.errors import ProtocolError
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryConnection, memory_pair
-from meshd.proxy.http.steps import next_step
 from tests.robustness.chaos.simulation.checks import has_succeeded
 from tests.robustness.chaos.simulation.protocols import Http1Stream
 from tests.robustness.chaos.simulation.runner import repeat_command, simulate
@@ -106,7 +104,7 @@ def test_a_reset_that_looks_like_an_end_is_found(monkeypatch):
     [
         (71, "forwarder._announce_wait", lambda _attempts, head: head, "RL"),
         (3, "forwarder._announce_wait", lambda _attempts, head: head, "RL"),
-        (176, "attempts.next_step", lambda *args: attrs.evolve(next_step(*args), is_probe=False), "UH"),
+        (176, "forwarder.counts_for_host", lambda _facts, _decision: True, "UH"),
         (357, "forwarder.fits_replay_buffer", lambda _exchange: True, "UF"),
     ],
     ids=["rate limit", "quota", "ejection", "large upload"],
