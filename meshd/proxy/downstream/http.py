@@ -222,7 +222,8 @@ class HttpConnection:
                 response = self._prepare_request(exchange)
                 if failure is not None:
                     raise failure
-                _admit(exchange)
+                if exchange.config.overload.active:
+                    _admit(exchange)
                 if self._peer_trusted and self._forwarding.wait and response is None:
                     response = await check_application(exchange, self._forwarding.wait)
                     is_counted = response is None
@@ -338,7 +339,7 @@ class HttpConnection:
 def _admit(exchange: ProxyExchange) -> None:
     """Raise ``Overloaded`` if the destination of a request gets no new work."""
     overload = exchange.config.overload
-    if overload.active and overload.refuses(exchange.destination(), exchange.connection.listener):
+    if overload.refuses(exchange.destination(), exchange.connection.listener):
         overload.on_refused(exchange.connection.listener)
         exchange.stream.close_after()
         raise Overloaded

@@ -178,7 +178,7 @@ class UpstreamAttempts:
             host = application_host(upstream, exchange.connection, exchange.config)
         else:
             host = upstream.only or upstream.pick()
-        return caller_view(upstream, host, exchange.connection)
+        return host if upstream.callers is None else caller_view(upstream, host, exchange.connection)
 
     async def pick(self) -> Host:
         """The host of any attempt."""
