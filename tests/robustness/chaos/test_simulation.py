@@ -32,11 +32,11 @@ def check_seeds(first, count, *, sockets=False):
 
 
 def test_fixed_seeds():
-    check_seeds(0, 48)
+    check_seeds(0, 8)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(48, 168, 40))
+@pytest.mark.parametrize("first", range(8, 168, 40))
 def test_more_fixed_seeds(first):
     check_seeds(first, 40)
 
@@ -60,6 +60,7 @@ def test_new_seeds_on_sockets(part):
     check_seeds(secrets.randbelow(10**9), 200, sockets=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 26, 73])
 def test_a_seed_fixes_all_events(seed):
     assert simulate(seed).events == simulate(seed).events != []
