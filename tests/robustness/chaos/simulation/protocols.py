@@ -31,6 +31,7 @@ ERRORS = (ConnectionLost, OSError, trio.ClosedResourceError, h11.ProtocolError, 
 """The ways in which a peer sees a failure."""
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEADER_SIZE = 9
+EMPTY_LAST_DATA = b"\0\0\0\0\1"
 GARBAGE = b"\0garbage\r\n\r\n"
 
 
@@ -255,6 +256,9 @@ class Http2Connection:
                 if self._on_stream is None and number > int.from_bytes(frame[9:13]):
                     stream.error = "GOAWAY"
             return
+        if frame.startswith(EMPTY_LAST_DATA) and (ended := self.h2.streams.get(int.from_bytes(frame[5:9]))):
+            # h2 rejects this frame in a negative window, although RFC 9113, section 6.9.1, allows it.
+            ended._inbound_window_manager.current_window_size = 0
         for event in self.h2.receive_data(frame):
             if isinstance(event, h2.events.SettingsAcknowledged) and self._window is not None:
                 # h2 would apply an earlier change with this acknowledgement, which is too early.
