@@ -111,10 +111,11 @@ test-compiled: $(VENV)/.dev ## the fast tests that send requests, with the modul
 	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS="$(abspath $(MESHD_CORPUS))" && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
 		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(WITHOUT_REQUESTS:%=--ignore=%) $(ARGS)
 
-# All modules would take ten seconds, so later runs check only the changed ones.
+# All modules would take ten seconds, so later runs check only those that have changed since the start of the last run.
 $(VENV)/.async-rules: $(VENV)/.dev tools/async_rules.py $(shell find meshd -name '*.py')
+	@touch $@.started
 	@$(BIN)/python -m tools.async_rules $(if $(filter-out meshd/%,$?),meshd,$?)
-	@touch $@
+	@mv $@.started $@
 
 lint: $(VENV)/.async-rules ## ruff, and flake8-async's rules
 	$(BIN)/ruff check .

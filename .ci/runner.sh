@@ -7,7 +7,7 @@ has_passed() { grep -qs '^passed' "$SCRATCH/$1.result"; }
 
 run_stage() {
     local STAGE=$1 started status=0 result=passed
-    rm -f "$REPORTS/$STAGE".xml "$REPORTS/$STAGE"-*.xml
+    rm -f "$REPORTS/$STAGE".{log,xml} "$REPORTS/$STAGE"-*.xml
     if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}"; then
         until [ -s "$SCRATCH/release.result" ]; do sleep 1; done
         has_passed release || { echo "omitted 0" >"$SCRATCH/$STAGE.result" && return; }
@@ -62,6 +62,17 @@ select_stages() {
     done
 }
 
+# These stages test a clone or a release. They would pass without the changes that are not committed.
+require_commit() {
+    local stage
+    for stage in "${SELECTED[@]}"; do
+        if is_one_of "$stage" fast release "$NEED_RELEASE" && [ -n "$(git status --porcelain 2>/dev/null)" ]; then
+            echo "$0: the stage $stage tests only the last commit; commit or stash what \`git status\` shows" >&2
+            exit 2
+        fi
+    done
+}
+
 descendants() {
     local child
     for child in $(pgrep --parent "$1"); do echo "$child" && descendants "$child"; done
@@ -77,6 +88,7 @@ clean_up() {
 run_stages() {
     local lane
     select_stages "$@"
+    require_commit
     SCRATCH=$(mktemp -d)
     trap clean_up EXIT
     mkdir -p "$REPORTS"

@@ -1,11 +1,12 @@
 """Prints the test files that are nearest to a change, for ``make test-changed``: ``python -m tools.changes [BASE]``.
 
 Nearly every test imports nearly all of meshd in the end, so the distance decides. The first step reaches the tests of
-a changed file, and all files that import or name it. Further steps follow while the selection stays small.
+a changed file, and all files that import or name it. Further steps follow until the selection is full.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -21,9 +22,12 @@ PROJECT_CHECKS = {
     r".*\.py": ("tests/test_layers.py",),
     r"meshd/.*\.py": ("tests/project/test_complexity.py", "tests/project/test_owners.py"),
     r"meshd/.*|.*\.md": ("tests/project/test_pages.py", "tests/project/test_metrics_page.py"),
-    r"meshd/config/.*|deploy/chart/crds/.*": ("tests/project/test_crds.py",),
+    r"meshd/config/.*|deploy/chart/definitions/.*": ("tests/project/test_crds.py",),
+    r"\.ci/.*": ("tests/project/test_stages.py",),
 }
 """Tests that read or generate whole directories, by the pattern of the paths that they depend on."""
+ALL_SLOW = re.compile(r"^pytestmark = (\[[^\]]*)?pytest\.mark\.(slow|long)\b", re.MULTILINE)
+"""Finds the mark of a module that `make test` does not need."""
 IMPORT = re.compile(r"\n *+(?:from ([\w.]+) import (\([^)]*\)|.*)|import ([\w.]+))")
 
 
@@ -39,8 +43,9 @@ def module_name(path: str) -> str:
 
 
 def is_test(path: str) -> bool:
-    """Whether pytest collects this file."""
-    return PurePosixPath(path).match("test_*.py") and path.startswith(("tests/", "benchmarks/", "examples/testing/"))
+    """Whether `make test` collects this file. The tutorials have no mark, but they start a real node."""
+    is_in_suite = path.startswith(("tests/", "benchmarks/")) and not path.startswith("tests/tutorials/")
+    return is_in_suite and PurePosixPath(path).match("test_*.py")
 
 
 def find_importers(sources: Mapping[str, str]) -> dict[str, set[str]]:
@@ -78,9 +83,19 @@ def readers(path: str, sources: Mapping[str, str]) -> set[str]:
     return set()
 
 
+def nearest_first(tests: Iterable[str], changed: set[str]) -> list[str]:
+    """Sort tests: those with the name of a changed file, and then by the folders that they share with one."""
+    files = [PurePosixPath(re.sub(r"^meshd/", "tests/", path)) for path in changed]
+
+    def nearness(test: str) -> tuple[bool, int]:
+        return max((file.stem in test, len(os.path.commonpath([file, test]).split("/"))) for file in files)
+
+    return sorted(sorted(tests), key=nearness, reverse=True)
+
+
 def select_tests(changed: set[str], sources: Mapping[str, str]) -> set[str]:
     """The test files for these changed or deleted paths. ``sources`` has the texts of all Python files."""
-    tests = set(filter(is_test, sources))
+    tests = {path for path, source in sources.items() if is_test(path) and not ALL_SLOW.search(source)}
     if changed & AFFECT_ALL:
         return tests
     importers = find_importers(sources)
@@ -92,6 +107,8 @@ def select_tests(changed: set[str], sources: Mapping[str, str]) -> set[str]:
     reached = add_dependents(changed.union(*(readers(path, sources) for path in changed if not path.endswith(".py"))))
     while (further := add_dependents(reached)) != reached and len(further & tests) <= MAX_TEST_FILES:
         reached = further
+    room = max(0, MAX_TEST_FILES - len(reached & tests))
+    reached.update(nearest_first((further - reached) & tests, changed)[:room])
     for pattern, checks in PROJECT_CHECKS.items():
         if any(re.fullmatch(pattern, path) for path in changed):
             reached.update(checks)

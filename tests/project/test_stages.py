@@ -63,6 +63,14 @@ def test_an_unknown_stage_is_refused(tmp_path):
     assert "there is no stage solw; use some of: install release" in done.stderr
 
 
+@pytest.mark.parametrize(("stage", "status"), [("fast", 2), ("node", 2), ("slow", 0)])
+def test_a_stage_that_tests_the_commit_refuses_other_changes(tmp_path, stage, status):
+    run_command(["git", "init", tmp_path])
+    (tmp_path / "built").touch()
+    done, _ = run_ci(tmp_path, stage)
+    assert (done.returncode, "tests only the last commit" in done.stderr) == (status, bool(status))
+
+
 def test_each_stage_has_a_lane_a_job_and_a_row_in_the_manual():
     script = (ROOT / ".ci/stages.sh").read_text()
     stages = set(re.findall(r"^stage_(\w+)\(", script, re.MULTILINE))
