@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import attrs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.config.compiler.policies.authz import path_match, string_match
-from meshd.net.http.headers import RequestHead
+from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz.rules import compile_rule, compile_scope
+from meshd.policy.lists.filter import WaitingAccessCheck
+from meshd.policy.scopes import merge_checks, scoped_filter
 from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule, Operation
+from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule, Operation, Scoped
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.spellings import canonical_path, with_all_spellings
-from meshd.request.exchange import Exchange
+from meshd.request.exchange import Exchange, NamedFilter
 from tests.support.builders.compiled import compiled
+from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.scopes import USERS, resource, to
 from tests.support.mesh.proxies import CLIENT, UNDECLARED, start_proxy
 
@@ -27,8 +32,8 @@ def selectors(field, value):
     rules = compile_scope(rule, "", 0), compile_rule(with_all_spellings(rule), "", 0, http=True, denies=True)
 
     def decide(text):
-        exchange = Exchange(None, RequestHead(b"GET", text.encode(), text.encode()), 0.0)
-        return [bool(each.test(exchange)) for each in rules]
+        request = Exchange(None, RequestHead(b"GET", text.encode(), text.encode()), 0.0)
+        return [bool(each.test(request)) for each in rules]
 
     return decide
 
@@ -84,6 +89,49 @@ def test_a_long_path_is_not_decoded():
 
 def test_the_path_for_filters():
     assert {canonical_path(each) for each in (b"//A;x/b/", b"/x/..%2Fa%5C./b", b"/../a/b")} == {b"/a/b"}
+
+
+def scoped(item, **fields):
+    return scoped_filter(Scoped(("a",), AuthorizationRule(operations=(Operation(**fields),)), None), item)
+
+
+def test_a_response_passes_each_filter_that_its_request_has_passed():
+    seen, request = [], exchange()
+    filters = [
+        scoped(SimpleNamespace(request=lambda _: None, response=lambda *_, name=name: seen.append(name)), ports=(port,))
+        for name, port in (("first", 9080), ("other", 1), ("last", 9080))
+    ]
+    for each in filters:
+        each.request(request)
+    for each in filters:
+        each.response(request, ResponseHead(200))
+    assert seen == ["first", "last"]
+
+
+@pytest.mark.parametrize("traffic", [exchange(target="/a"), connection()], ids=["request", "connection"])
+def test_an_explanation_follows_the_scope(traffic):
+    item, steps = SimpleNamespace(explain=lambda *_: "denied"), []
+    assert scoped(item, ports=(9080,)).explain(traffic, steps.append) == "denied"
+    assert scoped(item, paths=(path_match("/b", lax=True),)).explain(traffic, steps.append) is None
+    assert [(each.resource, each.matched) for each in steps] == [("a", False)]
+
+
+def test_only_neighbouring_scoped_checks_are_merged():
+    check, other = SimpleNamespace(check=None), SimpleNamespace()
+    items = [scoped(check), scoped(check), check, check, scoped(check), scoped(other), scoped(other)]
+    merged = merge_checks(NamedFilter("a", each) for each in items)
+    assert [each.item for each in merged][1:] == items[2:]
+
+
+async def test_a_merged_list_is_loaded_before_its_decision():
+    calls = []
+
+    async def wait_loaded():
+        calls.append("wait")
+
+    lists = SimpleNamespace(wait_loaded=wait_loaded, decide=lambda _: calls.append("decide"))
+    assert await WaitingAccessCheck(lists).check(exchange()) is None
+    assert calls == ["wait", "decide"]
 
 
 KEYS = "action: ALLOW, by: 'request.headers[key]'"
