@@ -26,13 +26,12 @@ stage_install() {
 
 # Tests do not need the optimizations of the C compiler.
 stage_release() {
+    rm -f "$RELEASE.commit"
     .venv/bin/python -m tools.release --quick --output "$RELEASE"
+    git rev-parse HEAD >"$RELEASE.commit"
 }
 
-# A release gives its files the time of its commit.
-has_release() {
-    [ -e "$RELEASE/SHA256SUMS" ] && [ "$(stat --format=%Y "$RELEASE"/*-any.whl)" = "$(git log -1 --format=%ct)" ]
-}
+has_release() { [ -e "$RELEASE/SHA256SUMS" ] && grep -qsx "$(git rev-parse HEAD)" "$RELEASE.commit"; }
 
 # The README's commands, as a newcomer runs them: without root rights, in a shallow clone with nothing beside it.
 stage_fast() {
@@ -65,7 +64,7 @@ stage_files() { .ci/install-artefacts "$RELEASE" --quick; }
 
 # The tests of the compiled modules themselves. The nightly job runs all that send requests.
 stage_compiled() {
-    SELECTION=$(echo tests/{net,proxy,request,telemetry,protocol/snapshot,policy/authz,robustness/chaos,internals}) \
+    SELECTION=$(echo tests/{net,proxy,request,telemetry,protocol/snapshot,policy/authz,security,robustness/chaos,internals}) \
         tests test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)" JOBS=0
 }
 

@@ -38,6 +38,7 @@ from tests.support import recompilation
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
+from tools.changes import ALL_SLOW
 
 pytest_plugins = [
     "tests.support.builders.corpus",
@@ -55,8 +56,6 @@ EXAMPLES = f"{TESTS.parent / 'examples'}{os.sep}"
 
 # Modules that `make test-slow` and `make test-long` need: some import the marks of another module.
 SOME_SLOW = re.compile(r"mark\.(slow|long|sample)\b|import .*\bpytestmark\b")
-# Modules that `make test` does not need.
-ALL_SLOW = re.compile(r"^pytestmark = (\[[^\]]*)?pytest\.mark\.(slow|long)\b", re.MULTILINE)
 
 # As it is, but every property has all of its examples: `pytest -m hypothesis --hypothesis-profile=thorough`.
 # How long an example takes says more of the machine than of the property.

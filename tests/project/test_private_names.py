@@ -13,8 +13,8 @@ from meshd.internals.switch import NAMES
 from tests.support.system.paths import ROOT
 
 INTERNALS = ROOT / "meshd" / "internals"
-# The methods of named tuples, and os._exit.
-DOCUMENTED = {"_asdict", "_field_defaults", "_fields", "_make", "_replace", "_exit"}
+# The methods of named tuples, os._exit and sys._current_frames.
+DOCUMENTED = {"_asdict", "_field_defaults", "_fields", "_make", "_replace", "_exit", "_current_frames"}
 # Attributes of meshd that have the same name as one of a library.
 OWN = {"meshd/proxy/http/slow_clients.py: _deadline"}
 LOOKUPS = {"getattr", "hasattr", "setattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
