@@ -3,7 +3,8 @@
 
 # The stages of a lane run in turn, and the lanes run side by side: real nodes and engines often wait.
 LANES=(
-    "release node docker applications nodes"
+    "release node nodes"
+    "docker applications"
     "fast slow files compiled libraries static"
 )
 LAST_STAGE=skips
