@@ -62,6 +62,7 @@ def kept(cache: Path) -> Path:
     return file
 
 
+@pytest.mark.slow
 def test_a_second_start_compiles_nothing(tmp_path: Path) -> None:
     assert start(tmp_path) == ["True True Point(x=1, y='') Later(z=0.5)", "Last(x=1)"]
     written = kept(tmp_path).stat().st_mtime_ns
@@ -97,6 +98,7 @@ def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
     assert done.stdout.split() == ["True", "0"]
 
 
+@pytest.mark.slow
 def test_where_nothing_can_be_written_nothing_is_missing(tmp_path: Path) -> None:
     tmp_path.joinpath("file").write_text("")
     assert start(tmp_path / "file") == ["True True Point(x=1, y='') Later(z=0.5)", "Last(x=1)"]

@@ -112,6 +112,7 @@ def test_slots_stay_as_long_as_their_names() -> None:
     assert TOTAL_SLOT not in second.values()
 
 
+@pytest.mark.slow
 def test_more_clusters_than_slots() -> None:
     clusters = (attrs.evolve(LIMITED, name=str(number)) for number in range(SLOTS))
     found = dict(Slots().assign(snapshot_of(*clusters)))
