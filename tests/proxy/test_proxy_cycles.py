@@ -96,7 +96,6 @@ CASES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
-@pytest.mark.sample(4)
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
     proxy = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))

@@ -194,9 +194,11 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
         if isinstance(outcome, ResponseHead) and _accept_ordinary(attempts, outcome):
             return outcome
         facts, decision = attempts.decide(outcome)
+        # The original error and this frame would form a reference cycle.
+        outcome = facts.outcome
         if (response := _conclude(attempts, facts, decision)) is not None:
             return response
-        await attempts.prepare_next(facts.outcome, decision)
+        await attempts.prepare_next(outcome, decision)
 
 
 def _accept_ordinary(attempts: UpstreamAttempts, head: ResponseHead) -> bool:
