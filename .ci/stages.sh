@@ -59,7 +59,11 @@ stage_fast() {
     .venv/bin/pytest -q -m "not slow" --junit-xml="$REPORTS/fast.xml" "${files[@]}"
 }
 
-stage_slow() { tests test-slow; }
+# Its many processes would delay the commands for the real nodes and engines, which have time limits.
+stage_slow() {
+    renice --priority 5 --pid "$BASHPID" >/dev/null
+    tests test-slow
+}
 
 stage_files() { .ci/install-artefacts "$RELEASE" --quick; }
 
