@@ -47,7 +47,9 @@ TLS: Final = 6
 CLIENT_TLS: Final = 7
 CLIENT_PLAINTEXT: Final = 8
 """Requests of a gateway by how its clients sent them. Older gateways report neither."""
-FIRST_BUCKET: Final = 9
+REJECTED: Final = 9
+"""Requests with another 4xx status than those of ``REFUSED``, such as 404. Older proxies report none."""
+FIRST_BUCKET: Final = 10
 """The first bucket of durations. The others follow in the order of ``DURATION_BUCKETS``, and one for longer durations."""
 _PROTECTION: Final = (ARRIVED, SECURE, TLS, CLIENT_TLS, CLIENT_PLAINTEXT)
 
@@ -90,6 +92,7 @@ def counters_of(row: TrafficRow) -> Counters:
         TLS: min(row.tls, row.requests),
         CLIENT_TLS: row.client_tls,
         CLIENT_PLAINTEXT: row.client_plaintext,
+        REJECTED: min(row.rejected, row.requests),
     }
     for bucket_bound, count in zip(row.times, row.counts, strict=True):
         bucket = FIRST_BUCKET + bisect_left(DURATION_BUCKETS, bucket_bound)

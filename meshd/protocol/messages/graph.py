@@ -55,7 +55,7 @@ WAYS: Final = (SERVER, CLIENT, LOST, HELD)
 PROTOCOLS: Final = ("http", "grpc", "tcp")
 
 TLS_FORMAT: Final = 9
-"""The first format in which a row counts TLS other than the mesh's."""
+"""The first format in which a row counts TLS other than the mesh's, and rejected requests."""
 MAX_REPORT_ROWS = 512
 """The maximum number of rows in one report; a proxy with more rows sends several reports."""
 MAX_NAME_LENGTH = 253
@@ -130,13 +130,15 @@ class TrafficRow:
     """At a gateway, the number of requests that its clients sent with TLS."""
     client_plaintext: int = attrs.field(default=0, validator=check_count)
     """At a gateway, the number of plaintext requests that it forwarded."""
+    rejected: int = attrs.field(default=0, validator=check_count)
+    """The number of requests with another 4xx status than those of ``refused``, or its gRPC equivalent."""
 
     def __attrs_post_init__(self) -> None:
         check_durations(self.times, self.counts)
 
     def for_format(self, reader: int) -> TrafficRow:
         """The row for a control plane of this format. Older ones reject a report with unknown fields."""
-        return self if reader >= TLS_FORMAT else attrs.evolve(self, tls=0, client_tls=0, client_plaintext=0)
+        return self if reader >= TLS_FORMAT else attrs.evolve(self, tls=0, client_tls=0, client_plaintext=0, rejected=0)
 
 
 @attrs.frozen

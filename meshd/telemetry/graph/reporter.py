@@ -51,6 +51,8 @@ _SERVER_FAILURES: Final = frozenset(("2", "4", "12", "13", "14", "15"))
 _REFUSALS: Final = frozenset(map(str, REFUSALS))
 _GRPC_REFUSALS: Final = frozenset(("7", "8", "16"))
 """``REFUSALS`` for gRPC: PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED."""
+_GRPC_REJECTIONS: Final = frozenset(("3", "5", "6", "9", "11"))
+"""The other gRPC statuses that stand for a 4xx status. Source: google/rpc/code.proto."""
 
 _METRICS: Final = (
     ("istio_requests_total", REQUEST_LABELS, "requests"),
@@ -86,6 +88,7 @@ class _Sum:
     transports: dict[tuple[str, str], int] = attrs.field(factory=dict)
     """The requests by the label ``transport`` and the outcome."""
     values: Reported = attrs.field(factory=dict)
+    rejected: int = 0
 
     def add(self, field: str, increase: Sequence[int], outcome: str, transport: str) -> None:
         if field == "transports":
@@ -100,6 +103,8 @@ class _Sum:
                 self.errors += increase[0]
             elif outcome == "refused":
                 self.refused += increase[0]
+            elif outcome == "rejected":
+                self.rejected += increase[0]
 
     def to_rows(self, key: CallKey) -> Iterator[TrafficRow]:
         """Yield the row of these calls, and a row ``LOST`` for those that the proxy did not send."""
@@ -120,7 +125,7 @@ class _Sum:
         errors, refused = (self.transports.get((UNSENT, outcome), 0) for outcome in ("failed", "refused"))
         lost = _Sum(unsent, min(errors, self.errors), min(refused, self.refused), 0, times)
         sent = _Sum(self.requests - unsent, self.errors - lost.errors, self.refused - lost.refused, self.bytes)
-        sent.times = list(map(sub, self.times, times))
+        sent.times, sent.rejected = list(map(sub, self.times, times)), self.rejected
         yield sent._row(key, transports)
         yield lost._row(lost_key)
 
@@ -128,10 +133,11 @@ class _Sum:
         return sum(count for (each, _), count in self.transports.items() if each == transport)
 
     def _row(self, key: CallKey, transports: tuple[int, int, int] = (0, 0, 0)) -> TrafficRow:
-        """``transports``: the last fields of the row."""
+        """``transports``: the fields of the row about TLS."""
         times = tuple(bound for bound, count in zip(BOUNDS, self.times, strict=True) if count)
         counts = tuple(filter(None, self.times))
-        return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, self.refused, *transports)
+        numbers = (self.refused, *transports, self.rejected)
+        return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, *numbers)
 
 
 class ServiceGraphReporter:
@@ -200,7 +206,7 @@ def _known_labels(labels: Labels, names: tuple[str, ...]) -> Mapping[str, str]:
 
 
 def _classify(labels: Mapping[str, str]) -> tuple[CallKey, str]:
-    """The calls of a series, and whether they were ``failed``, ``refused`` or successful ("")."""
+    """The calls of a series, and whether they were ``failed``, ``refused``, ``rejected`` or successful ("")."""
     get = labels.get
     protocol, flags = get("request_protocol", "http"), get("response_flags", "-").split(",")
     inbound = get("reporter") == "destination"
@@ -230,4 +236,6 @@ def _outcome(labels: Mapping[str, str], flags: list[str]) -> str:
         return "failed"
     # A stream that its client cancels has no status, so Istio reports UNKNOWN. It is a usual end of a stream.
     is_cancelled = grpc == _GRPC_UNKNOWN and _CLIENT_LEFT in flags
-    return "failed" if grpc in _SERVER_FAILURES and not is_cancelled else ""
+    if grpc in _SERVER_FAILURES and not is_cancelled:
+        return "failed"
+    return "rejected" if grpc in _GRPC_REJECTIONS or status[:1] == "4" else ""
