@@ -61,7 +61,7 @@ stage_fast() {
 
 # Its many processes would delay the commands for the real nodes and engines, which have time limits.
 stage_slow() {
-    renice --priority 5 --pid "$BASHPID" >/dev/null
+    renice --priority 2 --pid "$BASHPID" >/dev/null
     tests test-slow
 }
 

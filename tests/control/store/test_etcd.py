@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -80,11 +80,14 @@ async def planes(
 ) -> AsyncIterator[list[StoreReader]]:
     is_fake = isinstance(servers[0], FakeEtcd)
     at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers if not is_fake), **access)
-    async with open_dependencies() as context, trio.open_nursery() as nursery:
+    async with open_dependencies() as context, AsyncExitStack() as clients, trio.open_nursery() as nursery:
         outside = client_context(context)
 
         def connect() -> EtcdClient:
-            return FakeClient(servers[0]) if is_fake else EtcdClient(services_of(at), at.login, outside)
+            if is_fake:
+                return FakeClient(servers[0])
+            # After a timeout the store takes a new client. A write that still uses the old one leaves an idle connection.
+            return clients.enter_context(closing(EtcdClient(services_of(at), at.login, outside)))
 
         found = [StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
         for reader in found:
@@ -246,7 +249,8 @@ async def test_a_large_change_is_one(clock, server):
         texts = {f"s{number}": SERVICE.replace(b"web", b"s%d" % number) for number in range(count)}
         await one.store.replace(dict(texts), dict.fromkeys(texts, ABSENT_DIGEST))
         await eventually(lambda: len(other.names) == count)
-        assert [len(found.entries) for found in other.sets] == [0, count]
+        # A store that connects again publishes again.
+        assert {len(found.entries) for found in other.sets} == {0, count}
         await other.store.replace(dict.fromkeys(texts), {name: digest_of(text) for name, text in texts.items()})
         await eventually(lambda: one.names == [])
         assert one.store.text(digest_of(texts["s7"])) == texts["s7"]

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 import threading
@@ -18,6 +19,17 @@ def shared(monkeypatch):
     monkeypatch.setitem(sys.modules, "shared", module)
     yield module
     module.release.set()
+
+
+@pytest.fixture(autouse=True)
+def _no_collections():
+    """An interruption that hits a callback of the garbage collector is lost, and pytest fails the test for that.
+
+    The watchdog repeats it. Hypothesis has such a callback, and earlier tests leave objects with finalizers.
+    """
+    gc.disable()
+    yield
+    gc.enable()
 
 
 @pytest.fixture
