@@ -54,6 +54,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "history": Entry("config.command:history", "Show who changed what, and when"),
         "rollback": Entry("config.command:rollback", "Roll back to an earlier version"),
         "wait": Entry("config.command:wait", "Wait until the proxies run a version"),
+        "rollout": Entry("rollout:app", "Show and control automatic canary releases"),
         "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),
         "propose": Entry("propose.command:app", "Generate policies from recorded traffic"),
         "test": Entry("test:run_tests", "Test a configuration with simulated requests"),

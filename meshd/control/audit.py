@@ -30,6 +30,7 @@ SHARED_EVENTS = frozenset(
     {
         "certificate_used",
         "configuration_changed",
+        "rollout",
         "configuration_not_changed",
         "quota_reset",
         "service_forgotten",

@@ -178,6 +178,8 @@ class Decision:
     """The response of the route if its destination does not exist."""
     missing: tuple[tuple[str, str], ...] = ()
     """The reasons for missing destinations, by cluster (``Forward.missing``)."""
+    rollout: str = ""
+    """The state of the Rollout that decides about the destination's versions."""
 
     def reset_at_handshake(self, reason: str, steps: tuple[DecisionStep, ...]) -> Decision:
         """The decision if the TLS handshake fails. Only the listener and the filter chain remain."""
@@ -198,6 +200,7 @@ class Decision:
             "route": None if self.route is None else self.route.to_json(),
             "cluster": self.cluster,
             "destinations": [{"cluster": each.cluster, "percent": each.percent} for each in self.shares],
+            "rollout": self.rollout,
             "endpoints": list(self.endpoints),
             "limits": self.limits.breakers(),
             "preferences": [{**attrs.asdict(each), "endpoints": list(each.endpoints)} for each in self.preferences],

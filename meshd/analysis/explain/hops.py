@@ -46,7 +46,12 @@ from meshd.analysis.explain.first_hop import (
     map_gateway_service_port,
 )
 from meshd.analysis.explain.hosts import resolve_call_address, unknown_host_reason
-from meshd.analysis.explain.live_state import reject_banned_client, unlisted_ejections_text, with_ejections
+from meshd.analysis.explain.live_state import (
+    reject_banned_client,
+    unlisted_ejections_text,
+    with_ejections,
+    with_rollout,
+)
 from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import MESH_OFFERS, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
 from meshd.analysis.explain.routing import accept_connection, decide_http_request
@@ -164,7 +169,7 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     decision = decide(config.snapshot(scope), proxy.mode, call, lambda cluster: config.endpoints_known(cluster, scope))
     decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
     decision = with_endpoint_networks(config, decision)
-    decision = with_ejections(config, proxy.mode, scope, decision)
+    decision = with_rollout(config, proxy.mode, scope, with_ejections(config, proxy.mode, scope, decision))
     missing = unknown_host_reason(config, proxy, call, decision)
     assumed = assumed_certificate(config, scope, decision)
     notes = (*proxy.notes, *filter(None, (missing, assumed, unlisted_ejections_text(config, scope))))

@@ -1,6 +1,6 @@
-"""Current state that is not in the configuration: banned identities, and endpoints that running proxies have ejected. Pure.
+"""Current state that is not in the configuration: bans, ejected endpoints, and the progress of Rollouts. Pure.
 
-Configuration files contain neither of them. A control plane has the bans, and gets the ejected endpoints from its
+Configuration files contain none of them. A control plane has the bans, and gets the ejected endpoints from its
 proxies. Ejected endpoints do not change the verdict, because an ejection is temporary.
 """
 
@@ -39,6 +39,17 @@ def reject_banned_client(config: MeshConfiguration, proxy: DecidingProxy, call: 
         reason, (*earlier_steps, DecisionStep("tls", -1, matched=False, because=reason))
     )
     return attrs.evolve(reset, mtls=decision.mtls) if proxy.mode is Direction.INBOUND else reset
+
+
+def with_rollout(config: MeshConfiguration, mode: Direction, scope: ProxyAttributes, decision: Decision) -> Decision:
+    """A decision with the state of the Rollout that applies to its cluster."""
+    if mode is Direction.INBOUND or decision.cluster.count("|") != 3:
+        return decision
+    _, _, subset, host = decision.cluster.split("|")
+    service = config.mesh.service(host, scope.namespace)
+    if service is None or service.split is None or subset not in ("", *service.split.subsets):
+        return decision
+    return attrs.evolve(decision, rollout=service.split.summary)
 
 
 MAX_LISTED_PROXIES: Final = 10

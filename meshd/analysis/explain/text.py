@@ -246,6 +246,8 @@ def _step_line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
 
 
 def _upstream_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]:
+    if decision.rollout:
+        yield Line("rollout", printable(decision.rollout))
     if len(decision.shares) > 1:
         yield from (Line("weight", f"{each.percent:g} % {each.cluster}") for each in decision.shares)
     if decision.endpoints and not decision.preferences:

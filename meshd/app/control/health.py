@@ -17,6 +17,7 @@ from meshd.app.check.proxies import check_nodes
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import SCHEME as KUBERNETES
 from meshd.app.control.kubernetes.store import is_kubernetes, pod_namespace, server_for_url
+from meshd.app.control.rollouts import RolloutMetrics
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import EtcdSettings, etcd_client, etcd_of, is_etcd
 from meshd.app.process.resources import resident_bytes
@@ -137,12 +138,14 @@ class CheckMetrics:
         )
         self._members = gauge("meshd_control_etcd_member_up", "1 while a member of etcd works, else 0.", ("member",))
         self._proxies = gauge("meshd_control_proxies", "Proxies and node agents of this control plane.", ("status",))
+        self._rollouts = RolloutMetrics(components.registry)
         components.registry.counter("process_cpu_seconds_total", "CPU time.").labels().follow(time.process_time)
         if resident_bytes():
             gauge("process_resident_memory_bytes", "Resident memory.").labels().follow(resident_bytes)
 
     async def update(self) -> None:
         """Run the checks, unless their last results are recent."""
+        self._rollouts.update(self._components.api_context.rollouts.rows())
         async with self._lock:
             if trio.current_time() < self._updated_at + METRICS_MAX_AGE:
                 return

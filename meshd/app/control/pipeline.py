@@ -45,6 +45,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.registry.proxies import ProxySource
 from meshd.control.registry.status import deviation_findings, duplicate_name_findings, named_problems, problem_findings
+from meshd.control.releases.rollouts import Rollouts
 from meshd.control.sources.files import wait_until
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
@@ -97,15 +98,16 @@ class ConfigPipeline:
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
     delayed: DelayedFindings = attrs.field(init=False)
+    _rollouts: Rollouts = attrs.field(init=False)
     _components: Components = attrs.field(init=False)
     _merger: SourceMerger = attrs.field(init=False)
     _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
     _analysis: BackgroundAnalysis = attrs.field(init=False)
     _trust_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
-    def attach(self, components: Components, deps: ProcessDependencies) -> None:
+    def attach(self, components: Components, rollouts: Rollouts, deps: ProcessDependencies) -> None:
         """Connect the sources with the components, which have loaded their files."""
-        self._components = components
+        self._components, self._rollouts = components, rollouts
         components.on_trust.append(self._on_trust_changed)
         self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
         self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
@@ -130,6 +132,7 @@ class ConfigPipeline:
             self.delayed.run,
             self._watch_proxies,
             self._watch_keys,
+            self._rollouts.run,
         )
 
     def _on_sources(self, merged: MergeResult, change: Change) -> None:
@@ -139,6 +142,10 @@ class ConfigPipeline:
     def on_forgotten(self) -> None:
         """Publish again, because an operator has removed a remembered service."""
         self._update(self._merged, Change.CONTENT)
+
+    def on_rollout(self) -> None:
+        """Publish again, because the state of a Rollout has changed."""
+        self._publish(Change.CONTENT)
 
     def on_certificates(self, certificates: OrderedCertificates) -> None:
         """Publish these automatic certificates from now on. The resources and their findings stay the same."""
@@ -159,7 +166,8 @@ class ConfigPipeline:
         components, remotes, services = self._components, self.remotes, self._components.services
         before, quarantine = self._analysis.merged.documents, self._quarantine
         if change:
-            quarantine.follow(self.flags(services.complete(self._declared.documents, remotes.listed())))
+            complete = services.complete(self._declared.documents, remotes.listed())
+            quarantine.follow(self._rollouts.with_status(self.flags(complete)))
         documents = quarantine.documents
         if change is Change.CONTENT:
             build = partial(self.mesh_builder.build, jwks=components.node_agents.tokens.jwks, home=remotes.home)

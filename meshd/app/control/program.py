@@ -39,6 +39,7 @@ from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
+from meshd.app.control.rollouts import open_rollouts
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import etcd_of, is_etcd, open_store
 from meshd.app.process import runtime
@@ -232,7 +233,8 @@ class ControlPlane:
 
     async def _serve(self, listeners: Listeners) -> None:
         components, pipeline, deps = self.components, self.pipeline, self._deps
-        pipeline.attach(components, deps)
+        rollouts = open_rollouts(self.settings, components, pipeline.on_rollout, self._shared_state_problem)
+        pipeline.attach(components, rollouts, deps)
         members = open_etcd_members(etcd_of(self.settings.store), deps) if is_etcd(self.settings.store) else None
         health = self._health = self._create_health(listeners.console, members)
         self._check_metrics = CheckMetrics(health, components)

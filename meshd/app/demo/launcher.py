@@ -235,6 +235,7 @@ Then try this in another terminal:
 
   cp {plan.examples}/reviews-v3.yaml {store}/       # red stars for all users
   cp {plan.examples}/ratings-deny.yaml {store}/     # reviews may no longer call ratings
+  cp {plan.examples}/details-rollout.yaml {store}/  # release details v2; see `meshd rollout status`
   {_meshd_command()} top       # busy, slow and failing services; `tap` shows requests, `graph` all connections
 
 To undo a change, remove its file from the store. Ctrl-C ends the demo."""

@@ -29,6 +29,8 @@ from meshd.net.address import Address
 from meshd.net.http.client import HttpClient
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.tls.connection import wrap_client
+from meshd.protocol.messages.proxy import read
+from meshd.protocol.messages.rollouts import FAILED, PROMOTED, RolloutsResponse
 
 MAX_BODY_SIZE = 4 * 1024 * 1024
 """Maximum bytes of a page or a configuration dump."""
@@ -46,8 +48,11 @@ STEP_TIMEOUT = 60.0
 """Time limit in seconds for most steps. It is far above what a step needs, because the machine may be busy."""
 ROTATION_TIMEOUT = 90.0
 """Seconds. Certificates of the tour are valid for 40 s and are renewed after half of it."""
+ROLLOUT_TIMEOUT = 120.0
+"""Seconds. Each of the two steps needs a report, which comes every 5 s."""
+REQUESTS_PER_STATUS = 10
 TOUR_TIMEOUT = 300.0
-"""Time limit in seconds for all steps. They take half a minute on an idle machine."""
+"""Time limit in seconds for all steps. They take under a minute on an idle machine."""
 POLL_INTERVAL = 0.02
 MIN_CORRECT_PAGES = 8
 """Number of correct pages in a row after which a change counts as complete."""
@@ -231,6 +236,7 @@ class Tour:
             ("the versions take turns", self.turns),
             ("a route changes", self.route),
             ("a route by weight", self.weights),
+            ("a new version is released", self.rollout),
             ("an injected abort", self.abort),
             ("an injected delay", self.delay),
             ("a policy refuses", self.deny),
@@ -286,6 +292,21 @@ class Tour:
         if set(seen) != {"reviews-v1", "reviews-v2"} or not MIN_SPLIT_PERCENT <= percent <= MAX_SPLIT_PERCENT:
             raise FeatureCheckFailed(f"of {SAMPLE_PAGES} pages: {dict(seen)}")
         return f"{percent} % of {SAMPLE_PAGES} pages come from version 2; the route sends it 20 %"
+
+    async def rollout(self) -> str:
+        productpage, console = self.plan.workload("productpage-v1"), Address(HOST, self.plan.console)
+        with self._in_store("details-rollout.yaml"), trio.move_on_after(ROLLOUT_TIMEOUT):
+            while True:
+                for _ in range(REQUESTS_PER_STATUS):
+                    await self.visitor.get_as(productpage, "details:9080", "/details/0")
+                    await trio.sleep(TRAFFIC_INTERVAL)
+                _, body = await self.visitor.get(console, "/debug/rollouts")
+                for row in read(RolloutsResponse, body.encode()).rollouts:
+                    if row.phase == FAILED:
+                        raise FeatureCheckFailed(row.message)
+                    if row.phase == PROMOTED:
+                        return f"details {row.message}"
+        raise FeatureCheckFailed(f"details v2 was not promoted within {ROLLOUT_TIMEOUT:.0f} s")
 
     async def abort(self) -> str:
         async with self._stable_start():

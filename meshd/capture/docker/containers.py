@@ -27,6 +27,8 @@ from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_SITES, Regist
 INJECT: Final = "sidecar.istio.io/inject"
 HOST: Final = "meshd.dev/host"
 PASSWORD: Final = "meshd.dev/password"  # noqa: S105 - the name of a label
+ROLLOUT: Final = "meshd.dev/rollout"
+"""The control plane reads it among the labels of the workload."""
 SERVICE: Final = "meshd.dev/service"
 NAMESPACE: Final = "meshd.dev/namespace"
 SERVICE_ACCOUNT: Final = "meshd.dev/service-account"
@@ -35,7 +37,8 @@ EXCLUDED_INBOUND: Final = "traffic.sidecar.istio.io/excludeInboundPorts"
 EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
-KNOWN_LABELS: Final = PORT_LABELS | {INTERCEPTION_MODE, INJECT, HOST, PASSWORD, SERVICE, NAMESPACE, SERVICE_ACCOUNT}
+_SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
+KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""

@@ -33,6 +33,7 @@ from meshd.config.kinds.networking.destination_rule import (
     TunnelSettings,
 )
 from meshd.config.model.discovery.services import Port, Protocol, Service, Source
+from meshd.config.model.discovery.split import CANARY_SUBSET, STABLE_SUBSET
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation.destination_rule import MIN_WEIGHT_UPDATE_PERIOD
@@ -242,6 +243,7 @@ def compile_clusters(
         tls_defaults=client.tls_defaults,
     )
     versions = {subset.name: dict(subset.labels).get("version", "") for subset in merged.subsets}
+    versions |= service.split.subsets if service.split is not None else {}
     builder = _ClusterBuilder(service, client, tls_client, rules, versions)
     return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
 
@@ -279,6 +281,22 @@ def hashed_clusters(service: Service, rules: tuple[NamedResource[DestinationRule
     )
 
 
+def split_clusters(service: Service, rules: tuple[NamedResource[DestinationRule], ...]) -> tuple[tuple[str, int], ...]:
+    """The clusters that routes replace with the subsets of a Rollout, each with the percentage of its canary."""
+    if service.split is None or service.split.canary is None:
+        return ()
+    kept = {*hashed_clusters(service, rules), *passthrough_clusters(service, rules)}
+    clusters = (names.outbound_cluster(port.number, "", service.host) for port in service.ports)
+    return tuple((name, service.split.percent) for name in clusters if name not in kept)
+
+
+def passthrough_clusters(service: Service, rules: tuple[NamedResource[DestinationRule], ...]) -> tuple[str, ...]:
+    """The clusters of a service that connect to the address which the client has chosen."""
+    return tuple(
+        name for name, each in balancers(service, rules) if each is not None and each.simple is SimpleLB.PASSTHROUGH
+    )
+
+
 def balancers(
     service: Service, rules: tuple[NamedResource[DestinationRule], ...]
 ) -> tuple[tuple[str, LoadBalancerSettings | None], ...]:
@@ -296,6 +314,8 @@ def _cluster_policies(service: Service, rules: MergedRules) -> Iterator[tuple[Po
         yield port, "", base
         for subset in rules.subsets:
             yield port, subset.name, _subset_policy(base, subset.trafficPolicy, port.number)
+        if service.split is not None:
+            yield from ((port, name, base) for name in service.split.subsets)
 
 
 def connection_pool(rules: tuple[NamedResource[DestinationRule], ...], port: int) -> ConnectionPoolSettings | None:
@@ -345,7 +365,8 @@ class _ClusterBuilder:
         # With the original destination as endpoint, there is nothing to balance.
         balances = discovery is not Discovery.ORIGINAL_DESTINATION
         outliers = policy.outlierDetection or self.client.outliers if balances else None
-        tls, reason = self._tls(port.number, subset, policy)
+        # The server name has the subset, and the gateway of another network may not know those of a Rollout.
+        tls, reason = self._tls(port.number, "" if subset in (STABLE_SUBSET, CANARY_SUBSET) else subset, policy)
         http2 = port.http2 or self._upgrades_to_http2(port, pool)
         client_protocol = keeps_protocol(pool) or (self._uses_client_version(port) and not http2)
         return Cluster(

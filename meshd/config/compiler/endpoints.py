@@ -22,6 +22,7 @@ from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_c
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Locality, format_locality, split_locality
 from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.services import Service, Source
+from meshd.config.model.discovery.split import CANARY_SUBSET, STABLE_SUBSET, Split, version_of
 from meshd.config.model.discovery.workloads import Backend, Backends, selects
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
@@ -34,6 +35,8 @@ from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
 UNREADY_ENDPOINTS_SINCE: Final = 6
 """The snapshot format. An older proxy would send balanced requests to them."""
+WEIGHT_PER_PERCENT: Final = 100
+"""The weight that the endpoints of a version share for each percent of its traffic."""
 
 
 def knows_unready_endpoints(scope: ProxyAttributes) -> bool:
@@ -178,6 +181,8 @@ class Caller:
     node: str = ""
     """Set if only endpoints on the caller's node may be used."""
     knows_unready: bool = False
+    passthrough: tuple[str, ...] = ()
+    """The clusters that need all endpoints in spite of a Rollout, because the client chooses one."""
 
 
 def compile_endpoints(
@@ -198,7 +203,8 @@ def compile_endpoints(
     """
     # One service alone can exceed the limit many times.
     groups, usage = [], Usage()
-    localities = dict(caller.localities)
+    localities, split = dict(caller.localities), service.split
+    of_rollout = {} if split is None else split.subsets
     for number, listed in backends:
         if service.port(number) is None:
             # A Sidecar may import only some of a service's ports.
@@ -211,15 +217,17 @@ def compile_endpoints(
         # Endpoints outside of the mesh are reachable from all networks.
         network_access = caller.network_access if service.source is Source.WORKLOADS and not service.external else None
         by_label = grouped((pair, each) for each in endpoints for pair in each[0].labels.items()) if subsets else {}
-        for subset, labels in (("", ()), *subsets):
+        for subset, labels in (("", ()), *subsets, *((each, ()) for each in of_rollout)):
             candidates = min((by_label.get(pair, []) for pair in labels), key=len) if labels else endpoints
             chosen = [each for each in candidates if selects(labels, each[0].labels)]
             unready = [each for each in chosen if each[0].unready and caller.knows_unready]
             chosen = [each for each in chosen if not each[0].unready]
             chosen = [each for each in chosen if not each[0].last_choice] or chosen
+            name = names.outbound_cluster(number, subset, service.host)
+            if split is not None and (not subset or subset in of_rollout) and name not in caller.passthrough:
+                chosen = _split_endpoints(chosen, split, subset)
             if network_access is not None:
                 chosen = replace_remote_endpoints(chosen, network_access, headless=service.headless)
-            name = names.outbound_cluster(number, subset, service.host)
             locality = localities.get(name)
             ordered = prioritize_endpoints(chosen, locality) if locality else tuple(each for _, each in chosen)
             if network_access is not None:
@@ -228,6 +236,27 @@ def compile_endpoints(
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
             usage.add(name, groups[-1], len(ordered))
     return tuple(groups)
+
+
+def _split_endpoints(
+    endpoints: list[tuple[Backend, Endpoint]], split: Split, subset: str
+) -> list[tuple[Backend, Endpoint]]:
+    """The endpoints of a Rollout's subset, or those of both versions with their shares as weights."""
+
+    def select(name: str) -> list[tuple[Backend, Endpoint]]:
+        return split.select(endpoints, lambda each: version_of(each[0]), name)
+
+    if subset or split.canary is None:
+        return select(subset)
+    stable, canary = select(STABLE_SUBSET), select(CANARY_SUBSET)
+    if stable == canary:
+        return stable
+    return [*_with_share(stable, 100 - split.percent), *_with_share(canary, split.percent)]
+
+
+def _with_share(endpoints: list[tuple[Backend, Endpoint]], percent: int) -> Iterable[tuple[Backend, Endpoint]]:
+    scale = percent * WEIGHT_PER_PERCENT / sum(endpoint.weight for _, endpoint in endpoints)
+    return ((backend, attrs.evolve(each, weight=max(1, round(each.weight * scale)))) for backend, each in endpoints)
 
 
 def _is_unresolved(service: Service, backend: Backend) -> bool:

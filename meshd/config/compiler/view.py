@@ -21,8 +21,10 @@ from meshd.config.compiler.clusters import (
     compile_clusters,
     hashed_clusters,
     mentions_hash,
+    passthrough_clusters,
     policies_of,
     rules_of,
+    split_clusters,
     uses_locality,
 )
 from meshd.config.compiler.copies import (
@@ -404,6 +406,7 @@ class ProxyView:
         ports: list[tuple[str, int]] = []
         aliases: list[tuple[str, str]] = []
         hashed: list[str] = []
+        splits: list[tuple[str, int]] = []
         sessions: list[tuple[str, Session]] = []
         services: list[KnownService] = []
         for host, routed in self.flow.call(destinations_by_host, rule):
@@ -416,6 +419,7 @@ class ProxyView:
             if service is None:
                 continue
             hashed += self.hashed(service)
+            splits += self.splits(service)
             if service.session is not None:
                 sessions.append((service.host, service.session))
             numbers = (port.number for port in service.ports)
@@ -424,7 +428,14 @@ class ProxyView:
                 services.append(entry)
         unusable = tuple(self._unusable_authorizers(rule))
         return Destinations(
-            tuple(ports), tuple(aliases), tuple(hashed), self.retries, tuple(sessions), tuple(services), unusable
+            tuple(ports),
+            tuple(aliases),
+            tuple(hashed),
+            self.retries,
+            tuple(sessions),
+            tuple(services),
+            unusable,
+            tuple(splits),
         )
 
     def _unusable_authorizers(self, rule: NamedResource[VirtualService]) -> Iterator[tuple[str, str]]:
@@ -471,6 +482,10 @@ class ProxyView:
         """The clusters of a service that select endpoints by a hash of the request."""
         rules = self.destination_rules(service)
         return self.flow.call(hashed_clusters, service, rules) if mentions_hash(rules) else ()
+
+    def splits(self, service: Service) -> tuple[tuple[str, int], ...]:
+        """The clusters of a service that routes divide between two versions."""
+        return () if service.split is None else split_clusters(service, self.destination_rules(service))
 
     @cached_property
     def client(self) -> Client:
@@ -590,6 +605,8 @@ class ProxyView:
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
         knows_unready = knows_unready_endpoints(self.scope)
         caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
+        if service.split is not None:
+            caller = attrs.evolve(caller, passthrough=passthrough_clusters(service, self.destination_rules(service)))
         labels = (pair for _, group in backends for backend in group for pair in backend.labels.items())
         policies = self._policies_of_others(service.namespace, labels)
         groups = self.flow.call(compile_endpoints, service, backends, subsets, policies, caller)

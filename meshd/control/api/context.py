@@ -28,6 +28,7 @@ from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodeStatus
 from meshd.protocol.messages.reports import ProblemReport
+from meshd.protocol.messages.rollouts import RolloutRequest, RolloutRow
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
 
@@ -75,6 +76,19 @@ class CertificateOrders:
 
     rows: Callable[[], Sequence[Mapping[str, str]]] = tuple
     """Returns one row for each host, for operators."""
+
+
+async def _no_rollouts(_request: RolloutRequest, _operator: str) -> RolloutRow:
+    raise Refusal(503, "not_ready", "the control plane is starting", retry_after=1.0)
+
+
+@attrs.define(eq=False)
+class RolloutControl:
+    """The functions behind `meshd rollout`."""
+
+    rows: Callable[[], tuple[RolloutRow, ...]] = tuple
+    command: Callable[[RolloutRequest, str], Awaitable[RolloutRow]] = _no_rollouts
+    """Also gets the name of the operator."""
 
 
 @attrs.frozen
@@ -129,6 +143,7 @@ class ApiContext:
     calls: RecordedCallsApi | None = None
     """The record of the kinds of calls. None: proxies report none."""
     health: HealthChecks = attrs.field(factory=HealthChecks)
+    rollouts: RolloutControl = attrs.field(factory=RolloutControl)
     peers: Peers = attrs.field(factory=Peers)
     """The other control planes."""
 

@@ -39,11 +39,14 @@ export function service({ names: [id] }) {
     const titles = new Map(graph.boxes.map((each) => [each.id, each.name]));
     const callers = graph.calls.filter((call) => call.target === id);
     const callees = graph.calls.filter((call) => call.source === id);
-    const [nodes, settings, findings] = await Promise.all([ask("debug/nodes", { signal }), set(box, signal), ask("debug/findings", { signal })]);
+    const [nodes, settings, findings, { rollouts = [] }] = await Promise.all([
+      ask("debug/nodes", { signal }), set(box, signal), ask("debug/findings", { signal }), ask("debug/rollouts", { signal }),
+    ]);
     const tcp = callers.length > 0 && callers.every((call) => call.protocol === "tcp");
     return [
       h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(box.host || box.namespace))),
       h("section.card", {}, h("h2", {}, "Now and in the last hour"), figures(box), lastHour(box.minutes, now, { tcp })),
+      rollouts.filter((each) => each.service === box.host).map((each) => rolloutCard(each, now)),
       box.versions.length > 1 && table("Versions", ["Version", ...TRAFFIC], box.versions.map((version) => [named(version.name), ...traffic(version)])),
       settings && warningsCard(settings),
       settings && findingsCard(settings, findings),
@@ -66,6 +69,15 @@ async function set(box, signal) {
     if (error instanceof ApiError && error.status === 404) return null;
     throw error;
   }
+}
+
+/** The state of its Rollout, with the reason for the last verdict. */
+function rolloutCard({ phase, message, since, warning, hint }, now) {
+  return h(warning || phase === "failed" ? "section.card.finding.fair" : "section.card", {},
+    h("h2", {}, `Rollout: ${phase}`),
+    h("p", {}, named(message)),
+    since > 0 && h("p.hint", {}, `for ${format.duration(Math.max(0, now - since))}`),
+    warning && h("p", {}, named(`Warning: ${warning}; ${hint}`)));
 }
 
 /** Surprising effects of several resources together. */

@@ -328,6 +328,8 @@ class CallReports:
         self._reported_at: dict[object, float] = {}
         self._left_out: dict[CallReportKey, float] = {}
         self._due = 0.0
+        self.listeners: list[Callable[[Signals, float], None]] = []
+        """They get each report with its time."""
 
     def __len__(self) -> int:
         return len(self._accounts)
@@ -355,6 +357,8 @@ class CallReports:
         begin = now - min(signals.seconds, HOUR)
         for row in signals.seen:
             self._add_calls(reporter.id, row, begin, now)
+        for listener in self.listeners:
+            listener(signals, now)
 
     def count_reporting(self, keys: Iterable[object], moment: float) -> int:
         """Return how many of these proxies have reported since then."""

@@ -66,6 +66,7 @@ SHARED_DIRECTORIES: Final = (
     "control-planes",
     "acme",
     "sites",
+    "rollouts",
 )
 """The shared directories within the state directory. All other files belong to one control plane."""
 OPTIONAL_DIRECTORIES: Final = frozenset({"ca", "next-ca"})

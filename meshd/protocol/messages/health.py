@@ -58,6 +58,7 @@ class Check(StrEnum):
     SERVED_CERTIFICATES = "served_certificates"
     REQUESTS = "requests"
     PROCESSES = "processes"
+    ROLLOUTS = "rollouts"
 
 
 REPAIR_SERVICE: Final = "check that it runs, its address, and the network between it and the proxies"

@@ -20,6 +20,7 @@ import attrs
 
 from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.routes import http
+from meshd.config.compiler.routes.split import split_route
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
 from meshd.config.model.discovery.services import Service
@@ -242,6 +243,8 @@ def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[
         cluster = names.outbound_cluster(number, "", service.host)
         hashed = cluster in view.hashed(service)
         routes = (view.flow.call(default_route, cluster, view.retries, hashed),)
+        if service.session is None and (splits := view.splits(service)):
+            routes = (view.flow.call(split_route, routes[0], splits),)
     if service.session is not None:
         routes = view.flow.call(with_session_affinity, routes, service.session)
     host = view.flow.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)

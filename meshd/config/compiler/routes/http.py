@@ -25,6 +25,7 @@ from meshd.config.compiler.routes.matches import (
     string_match,
 )
 from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
+from meshd.config.compiler.routes.split import Splits, split_route
 from meshd.config.kinds.fields import Percent as ApiPercent
 from meshd.config.kinds.networking.virtual_service import (
     Abort,
@@ -263,6 +264,7 @@ class Destinations:
     """The services of destinations that may not exist."""
     unusable_authorizers: tuple[tuple[str, str], ...] = ()
     """The hosts of authorizers that the proxy cannot call, each with the reason."""
+    splits: Splits = ()
 
 
 @attrs.frozen
@@ -342,6 +344,8 @@ def compile_routes(
                 route = _with_missing_cluster_status(route)
             if rule.http_additions:
                 route = _with_additions(route, rule.http_additions[index])
+            elif destinations.splits:
+                route = split_route(route, destinations.splits)
             prefix = match.statPrefix if match is not None else ""
             routes.append(attrs.evolve(route, origin=Origin(resource, number, origin_match), stat_prefix=prefix))
             if catches_all(route.match):

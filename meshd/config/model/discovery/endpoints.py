@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
 from meshd.config.kinds.fields import Map, UntypedResource, grouped
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.entries import ServiceEntry
@@ -40,6 +41,7 @@ from meshd.config.model.discovery.services import (
     merge_services_by_visibility,
     precedence,
 )
+from meshd.config.model.discovery.split import split_of
 from meshd.config.model.discovery.workloads import (
     EXCLUDED_FROM,
     SERVICE_NAME,
@@ -63,7 +65,7 @@ ENDPOINT_KINDS: Final = frozenset({"WorkloadEntry", "Endpoints", "EndpointSlice"
 """The kinds of documents that only describe endpoints."""
 _SETTINGS_KINDS: Final = frozenset({"Service", "WorkloadGroup", "ConfigMap", "Namespace", "Node", "Gateway"})
 """The kinds of documents that may affect all services."""
-_SERVICE_KINDS: Final = ENDPOINT_KINDS | _SETTINGS_KINDS | {"ServiceEntry"}
+_SERVICE_KINDS: Final = ENDPOINT_KINDS | _SETTINGS_KINDS | {"ServiceEntry", "Rollout"}
 
 MAX_REASONS: Final = 3
 """The maximum number of reasons why a service has no endpoints."""
@@ -93,6 +95,8 @@ def _affects_services(document: Document) -> bool:
         return False
     if document.kind in ("Pod", "Node"):
         return document.key.group == CORE
+    if document.kind == "Rollout":
+        return isinstance(document.resource, Rollout)
     # The Gateways of the Gateway API may be entries into networks.
     is_typed = not isinstance(document.resource, UntypedResource)
     return is_typed and (document.kind == "Gateway") == (document.key.group == GATEWAY_API)
@@ -223,6 +227,7 @@ class _Steps:
         self._slices: Index[tuple[str, str], Document] = Index(flow)
         """The EndpointSlices and Endpoints by the namespace and name of their Service."""
         self._declared: Index[ServiceKey, tuple[Document, Service]] = Index(flow, discover)
+        self._rollouts: Index[ServiceKey, Document] = Index(flow)
         self._discovered: dict[ServiceKey, _HostServices] = {}
         self._before: dict[ServiceKey, _HostServices] = {}
         self._registry = ServiceRegistry(settings.networks, settings.groups)
@@ -268,6 +273,8 @@ class _Steps:
             case "ServiceEntry":
                 for service in from_service_entry(document, settings.export_to, defaults):
                     self._declared.put((service.host, key.namespace), (document, service))
+            case "Rollout":
+                self._rollouts.put(service_key(document), document)
             case "EndpointSlice":
                 self._slices.put((key.namespace, document.labels.get(SERVICE_NAME, "")), document)
             case "Endpoints":
@@ -345,6 +352,9 @@ class _Steps:
         if excluded := self._select(namespace, ((EXCLUDED_FROM, host),)):
             backends = without_excluded(backends, excluded)
         services = merge_services_by_visibility(service for _, service in declared)
+        if (rollout := deciding_rollout(self._rollouts.get(key))) is not None:
+            split = split_of(rollout)
+            services = tuple(attrs.evolve(each, split=split) if each.is_balanced else each for each in services)
         problem = None
         is_served = any(not each.unready for _, listed in backends for each in listed)
         for service in () if is_served else sorted(services, key=_AGE):

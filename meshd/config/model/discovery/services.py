@@ -34,6 +34,7 @@ from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.kubernetes import ServicePort as KubernetesPort
 from meshd.config.kinds.networking.entries import Location, Resolution, ServiceEntry
 from meshd.config.model.discovery.localities import TrafficDistribution, traffic_distribution
+from meshd.config.model.discovery.split import Split
 from meshd.config.model.hosts import is_visible, namespace_of, service_host
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.route import Session
@@ -253,6 +254,8 @@ class Service:
     """The addresses of each port; () if all ports have all addresses."""
     entry_hosts: tuple[str, ...] = ()
     """All hosts of its ServiceEntry, if there are several."""
+    split: Split | None = None
+    """How a Rollout divides its traffic."""
 
     def addresses_in(self, cluster: str) -> tuple[str, ...]:
         """The addresses that a cluster has assigned."""
@@ -267,6 +270,11 @@ class Service:
     def port(self, number: int) -> Port | None:
         """The port of this number."""
         return next((port for port in self.ports if port.number == number), None)
+
+    @property
+    def is_balanced(self) -> bool:
+        """Whether proxies choose its endpoint. Otherwise the client or a DNS server does."""
+        return not (self.source is Source.CLIENT or self.headless or self.alias or self.dynamic)
 
     @property
     def only_port(self) -> int:

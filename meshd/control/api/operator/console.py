@@ -23,6 +23,7 @@ from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.handlers import (
     handle_explain_request,
     list_findings,
+    list_rollouts,
     ordered_certificates,
     show_configuration,
 )
@@ -231,6 +232,9 @@ class OperatorApi:
                 return await self._for_mesh(stream, partial(show_configuration, self._context))
             case "explain" | "describe":
                 return await handle_explain_request(self._context, await read_body(stream, limits))
+            case "rollouts":
+                message = "the console cannot promote, abort or retry releases"
+                raise Refusal(403, "not_admin", message, hint="use the API at port 15012, with the role editor")
             case "quotas":
                 return await self._for_mesh(stream, handlers.quotas.show)
             case "wait" if (changes := handlers.changes) is not None:
@@ -270,6 +274,8 @@ class OperatorApi:
                 return await ordered_certificates(self._context)
             case "/debug/quotas":
                 return await self._for_mesh(stream, self._api.operator_handlers.quotas.show)
+            case "/debug/rollouts":
+                return await list_rollouts(self._context)
             case "/debug/statistics":
                 return Response(200, json.dumps(self.statistics()).encode())
             case "/debug/authority":
@@ -282,7 +288,7 @@ class OperatorApi:
                 "not_found",
                 "the available paths are / (the console), /ready, /metrics, /debug/nodes, /debug/graph, "
                 "/debug/calls, /debug/health, /debug/findings, /debug/certificates, /debug/sources, "
-                f"/debug/authority, /debug/quotas, /debug/statistics, {', '.join((*self._others, ''))}"
+                f"/debug/authority, /debug/quotas, /debug/rollouts, /debug/statistics, {', '.join((*self._others, ''))}"
                 "and (POST) /debug/explain, /debug/describe, /debug/configuration, /debug/requests, "
                 "/debug/traffic",
             )

@@ -54,6 +54,7 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
+from meshd.protocol.messages.rollouts import RolloutRequest, RolloutsResponse
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.root import Snapshot
@@ -84,6 +85,17 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
         ) from error
     dump = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
     return uncached_response(write(ConfigurationResponse(json.dumps(dump))))
+
+
+async def list_rollouts(context: ApiContext) -> Response:
+    """``GET /v1/rollouts``.
+
+    Raises:
+        Refusal: there is no configuration yet, and an empty list would be wrong.
+    """
+    if context.publisher.mesh is None:
+        raise Refusal(503, "not_ready", "the control plane has no configuration yet", retry_after=1.0)
+    return uncached_response(write(RolloutsResponse(context.rollouts.rows())))
 
 
 def find_connected_proxy(context: ApiContext, wanted: str) -> Node:
@@ -159,6 +171,8 @@ class OperatorApiHandlers:
             (b"GET", "/v1/certificates"): for_viewers("see the certificates", lambda _: ordered_certificates(context)),
             (b"GET", "/v1/registrations"): self._restrict(Role.VIEWER, "list registrations", self._registrations),
             (b"POST", "/v1/forget"): self._restrict(Role.EDITOR, "remove services", self._forget),
+            (b"GET", "/v1/rollouts"): for_viewers("see the Rollouts", lambda _: list_rollouts(context)),
+            (b"POST", "/v1/rollouts"): self._restrict(Role.EDITOR, "promote, abort or retry releases", self._rollout),
             (b"GET", "/v1/tokens"): self._restrict(Role.ADMIN, "list join tokens", self._tokens),
             (b"POST", "/v1/tokens"): self._restrict(Role.ADMIN, "create join tokens", self._create_token),
             (b"POST", "/v1/tokens/revoke"): self._restrict(Role.ADMIN, "revoke join tokens", self._revoke_token),
@@ -176,6 +190,10 @@ class OperatorApiHandlers:
 
     async def _operator(self, _: Request, operator: Operator) -> Response:
         return Response(200, write(OperatorResponse(operator.name, operator.role.word)))
+
+    async def _rollout(self, request: Request, operator: Operator) -> Response:
+        row = await self._context.rollouts.command(read(RolloutRequest, request.body), operator.name)
+        return uncached_response(write(RolloutsResponse((row,))))
 
     async def _nodes(self, _: Request, __: Operator) -> Response:
         return Response(200, write(await self.current_nodes()))

@@ -37,6 +37,7 @@ from meshd.control.graph.builder import build_graph_edges, report_interval
 from meshd.control.graph.failures import recent_requests
 from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
+from meshd.control.releases.rollout_status import check_rollouts
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address, is_loopback
 from meshd.net.disk import DISKS, DiskStalled
@@ -309,6 +310,7 @@ class Health:
                 *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
                 *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
                 *traffic,
+                *label(Check.ROLLOUTS, check_rollouts(context.rollouts.rows())),
             )
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
             if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:

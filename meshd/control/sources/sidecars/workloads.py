@@ -21,6 +21,8 @@ from typing import Any
 import attrs
 
 from meshd.config.documents.source import Entry, GeneratedEntries
+from meshd.config.extensions.rollout import LABEL as ROLLOUT_LABEL
+from meshd.config.extensions.rollout import Rollout, rollout_of_label
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
@@ -44,6 +46,7 @@ from meshd.config.model.replacement import (
     with_default_labels,
 )
 from meshd.config.yaml.document import Document, Origin
+from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.docker import service_address
@@ -206,7 +209,22 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
     registrations = (member.registration for member in connected)
     if connected and all(each.ports and each.problem not in {"", HEALTH_PENDING} for each in registrations):
         annotations[UNREADY] = "true"
-    return (*entries, _generated_service(namespace, service, ports, address, Map(annotations)))
+    generated = _generated_service(namespace, service, ports, address, Map(annotations))
+    return (*entries, generated, *_labelled_rollout(namespace, service, serving))
+
+
+def _labelled_rollout(namespace: str, service: str, members: Sequence[Workload]) -> Iterable[Document]:
+    """Return the Rollout that a label asks for. Its name differs from that of a written one, which has priority."""
+    values = {value for member in members for name, value in member.registration.labels if name == ROLLOUT_LABEL}
+    for value in sorted(values):
+        try:
+            rollout = rollout_of_label(value, service)
+        except ConfigError:
+            # An older agent does not check the label. A typing error must not release a version without a check.
+            rollout = Rollout(service)
+        if rollout is not None:
+            return (Document.of(rollout, f"{service}.label", namespace=namespace, origin=ORIGIN, derived=True),)
+    return ()
 
 
 def _has_container(members: Sequence[Workload]) -> bool:

@@ -1,0 +1,84 @@
+"""Traffic that a Rollout cannot shift or measure. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Final
+
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.problems import Level, Problem, with_paths
+from meshd.config.model.codes import Code
+from meshd.config.model.hosts import resolve
+from meshd.config.yaml.document import Document, Path
+
+CANNOT_SHIFT: Final = Code(
+    "MD0211",
+    "RolloutCannotShift",
+    Level.WARNING,
+    "A Rollout has no effect: its service is headless or of another namespace, or an older Rollout names the service.",
+    "Create one Rollout in the namespace of the service, and name a service whose endpoints the proxies choose.",
+)
+CANNOT_MEASURE: Final = Code(
+    "MD0212",
+    "RolloutCannotMeasure",
+    Level.WARNING,
+    "A Rollout judges only HTTP and gRPC requests, and its service has no port for them.",
+    "Declare the protocol of the port, or end each release with `meshd rollout promote` or `meshd rollout abort`.",
+)
+BYPASSED: Final = Code(
+    "MD0213",
+    "RouteBypassesRollout",
+    Level.WARNING,
+    "A route names a subset, so the Rollout of its service does not shift these requests, and does not roll them back.",
+    "Remove `subset` from the destination. Only a rule with a `match`, such as for testers, should name a version.",
+)
+
+
+def _by_host(document: Document) -> Iterable[Hashable]:
+    return (service_key(document)[0],)
+
+
+@analyzer("meshd.Rollouts", "Rollouts can shift and measure their services", CANNOT_SHIFT, CANNOT_MEASURE, BYPASSED)
+@for_each(Rollout, VirtualService)
+def check_rollouts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds services and routes to which a Rollout does not apply."""
+    return (
+        _check_service(context, document)
+        if isinstance(document.resource, Rollout)
+        else _check_routes(context, document)
+    )
+
+
+def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    host, namespace = service_key(document)
+    path: Path = ("spec", "service")
+    first = deciding_rollout(each for each in context.by(_by_host, Rollout).get(host) if each.namespace == namespace)
+    services = [each for each in context.hosts.services(host) if each.host == host]
+    local = [each for each in services if each.namespace == namespace]
+    if first is not None and first.key != document.key:
+        if not document.derived:
+            yield CANNOT_SHIFT.problem(path, f"{first} already decides about {host}: remove one of them")
+    elif services and not local:
+        yield CANNOT_SHIFT.problem(path, f"{host} is in the namespace {services[0].namespace}: move the Rollout there")
+    elif not all(each.is_balanced for each in local):
+        reason = f"the clients of {host} choose its endpoint, not their proxies: name a service with an address"
+        yield CANNOT_SHIFT.problem(path, reason)
+    elif local and not any(port.protocol.may_be_http for each in local for port in each.ports):
+        reason = (
+            f"{host} has no HTTP or gRPC port, so each release stays at its first step until `meshd rollout promote`"
+        )
+        yield CANNOT_MEASURE.problem(path, reason)
+
+
+def _check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    for rule_path, rule in with_paths(document.resource.http, "spec", "http"):
+        for path, each in with_paths(rule.route, *rule_path, "route"):
+            host, subset = resolve(each.destination.host, document.namespace), each.destination.subset
+            rollouts = context.by(_by_host, Rollout).get(host) if subset else ()
+            if rollouts and not (rule.match and "version" in (context.hosts.subset_labels(host, subset) or {})):
+                reason = (
+                    f"{rollouts[0]} does not shift these requests, because they go to the subset {subset}: remove it"
+                )
+                yield BYPASSED.problem((*path, "destination", "subset"), reason)

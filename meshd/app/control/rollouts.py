@@ -1,0 +1,67 @@
+"""Connects the Rollouts with the other parts of a control plane, and shows them as metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from meshd.app.control.components import Components
+from meshd.app.control.kubernetes.store import is_kubernetes
+from meshd.app.control.settings import ControlSettings
+from meshd.app.control.stores import is_etcd
+from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
+from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.protocol.messages.rollouts import RolloutRow
+from meshd.telemetry.metrics.prometheus import Registry
+
+
+def open_rollouts(
+    settings: ControlSettings, components: Components, publish: Callable[[], None], shared_problem: Callable[[], str]
+) -> Rollouts:
+    """Create the Rollouts. ``shared_problem`` returns why the shared state cannot be used."""
+    context = components.api_context
+    # Control planes with a directory as their store know each other only through a common state directory.
+    shares_state = settings.shares_state or not (is_etcd(settings.store) or is_kubernetes(settings.store))
+
+    def may_decide() -> bool:
+        # Without the shared state, nothing is stored, and each control plane rolls back for its own proxies.
+        if not shares_state or shared_problem():
+            return True
+        peers = context.peers
+        return peers.is_read and all(peers.local().name < each.name for each in peers.running)
+
+    deps = RolloutDependencies(
+        files=ProgressFiles(components.state / DIRECTORY),
+        agreement=components.authority.agreement,
+        audit=components.audit.write,
+        wall_clock=context.wall_clock,
+        mesh=lambda: components.publisher.mesh,
+        publish=publish,
+        may_decide=may_decide,
+    )
+    rollouts = Rollouts(deps)
+    context.graph.listeners.append(rollouts.add_report)
+    context.rollouts.rows, context.rollouts.command = rollouts.rows, rollouts.command
+    return rollouts
+
+
+class RolloutMetrics:
+    """Two series for each Rollout."""
+
+    def __init__(self, registry: Registry) -> None:
+        names = ("service", "service_namespace")
+        self._percent = registry.gauge(
+            "meshd_rollout_canary_percent", "The share of the requests that the new version gets.", names
+        )
+        self._phase = registry.gauge(
+            "meshd_rollout_phase_timestamp_seconds",
+            "When the phase or step of a Rollout began.",
+            (*names, "phase", "stable", "canary", "cause"),
+        )
+
+    def update(self, rows: Iterable[RolloutRow]) -> None:
+        self._percent.clear()
+        self._phase.clear()
+        for row in rows:
+            service = (row.service, row.namespace)
+            self._percent.labels(*service).set(row.percent)
+            self._phase.labels(*service, row.phase, row.stable or "", row.canary or "", row.cause).set(row.since)

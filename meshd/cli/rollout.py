@@ -1,0 +1,200 @@
+"""``meshd rollout``: shows automatic canary releases, and overrides their decisions."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from meshd.cli.options import parsers, shared
+from meshd.cli.output import OutputOption, emit, emit_data, print_message
+from meshd.errors import MeshdError, StartError
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.rollouts import RolloutRow
+
+app = typer.Typer(help="Show and control automatic canary releases.")
+
+COLUMNS: Final = ("namespace", "name", "phase", "stable", "canary", "percent", "message")
+POLL_INTERVAL: Final = 1.0
+PRINT_INTERVAL: Final = 15.0
+"""Seconds between two lines about the same step."""
+START_TIMEOUT: Final = 30.0
+"""Seconds for which ``--wait`` without ``--version`` expects a release to begin."""
+RESTART_TIMEOUT: Final = 60.0
+"""Seconds for which ``--wait`` continues without the control plane or the Rollout. Containers may be starting."""
+
+NameArgument = Annotated[str, typer.Argument(metavar="SERVICE", help="The service, or the name of its Rollout.")]
+
+
+def _version_option(help: str) -> object:
+    return typer.Option("--version", metavar="VERSION", help=help, show_default=False)
+
+
+@app.command("status")
+def status(
+    name: Annotated[
+        str, typer.Argument(metavar="[SERVICE]", help="The service, or the name of its Rollout. Without it: all.")
+    ] = "",
+    *,
+    wait: Annotated[bool, typer.Option("--wait", help="Show the progress until the release has ended.")] = False,
+    version: Annotated[str | None, _version_option("With --wait: the version, also if it has not started yet.")] = None,
+    timeout: Annotated[
+        float, parsers.duration_option("--timeout", help="How long to wait; 0 means no limit.", show_default="0")
+    ] = 0.0,
+    namespace: shared.NamespaceOption = "default",
+    control: shared.ControlOrConsoleOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Show the state of Rollouts, and the reason for their last verdict.
+
+    With --wait, exit code 0 means that the version is the stable one. Exit code 1 means that it was rolled back or
+    replaced, or that the time is over. Without --version, the command follows the release that is in progress or
+    begins within 30 seconds. Otherwise it reports the last one.
+    """
+    if (wait and not name) or (not wait and (version is not None or timeout)):
+        raise typer.BadParameter(
+            "it needs a service" if wait else "it needs --wait",
+            param_hint="--wait" if wait else "--version or --timeout",
+        )
+    if wait:
+        row, problem = wait_for_verdict(lambda: _find(_fetch(control), name, namespace), version, timeout or math.inf)
+        if output != "table":
+            emit_data(output, _plain(row))
+        if problem:
+            raise MeshdError(problem)
+        return
+    rows = _fetch(control)
+    if name:
+        _print_row(_find(rows, name, namespace), output)
+        return
+    empty = "meshd: there is no Rollout; docs/traffic/canary.md explains how to write one"
+    emit(output, COLUMNS, [_plain(each) for each in rows], empty=empty)
+    for row in rows:
+        _print_warning(row)
+
+
+@app.command("promote")
+def promote(
+    name: NameArgument,
+    version: Annotated[str | None, _version_option("Any running version, such as the previous one.")] = None,
+    namespace: shared.NamespaceOption = "default",
+    control: shared.ControlOrConsoleOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Make the new version the stable one now, without further checks. You must be an editor."""
+    _print_row(_send("promote", name, namespace, version, control), output)
+
+
+@app.command("abort")
+def abort(
+    name: NameArgument,
+    version: Annotated[str | None, _version_option("Abort only a release of this version.")] = None,
+    namespace: shared.NamespaceOption = "default",
+    control: shared.ControlOrConsoleOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Roll back the release that is in progress. You must be an editor."""
+    _print_row(_send("abort", name, namespace, version, control), output)
+
+
+@app.command("retry")
+def retry(
+    name: NameArgument,
+    version: Annotated[str | None, _version_option("Any running version that gets no requests.")] = None,
+    namespace: shared.NamespaceOption = "default",
+    control: shared.ControlOrConsoleOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Release the version that has failed last again, from the first step. You must be an editor."""
+    _print_row(_send("retry", name, namespace, version, control), output)
+
+
+def _fetch(control: str, request: object = None) -> tuple[RolloutRow, ...]:
+    from meshd.cli.clients.control import send_operator_request
+    from meshd.protocol.messages.rollouts import RolloutsResponse
+
+    return send_operator_request(control, RolloutsResponse, "rollouts", request).rollouts
+
+
+def _send(action: str, name: str, namespace: str, version: str | None, control: str) -> RolloutRow:
+    from meshd.protocol.messages.rollouts import RolloutRequest
+
+    return _fetch(control, RolloutRequest(action, name, namespace, version))[0]
+
+
+def _find(rows: tuple[RolloutRow, ...], name: str, namespace: str) -> RolloutRow:
+    from meshd.config.model.hosts import resolve
+
+    local = [each for each in rows if each.namespace == namespace]
+    found = [each for each in local if each.name == name] or [e for e in local if e.service == resolve(name, namespace)]
+    if not found:
+        raise MeshdError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists all")
+    return found[0]
+
+
+def _plain(row: RolloutRow) -> dict[str, object]:
+    import attrs
+
+    return {**attrs.asdict(row), "inactive": [attrs.asdict(each) for each in row.inactive]}
+
+
+def _print_row(row: RolloutRow, output: str) -> None:
+    if output != "table":
+        emit_data(output, _plain(row))
+        return
+    print(f"{row.name}: {row.message}")
+    _print_warning(row)
+
+
+def _print_warning(row: RolloutRow) -> None:
+    if row.warning:
+        print_message(f"warning: {row.name}: {row.warning}; {row.hint}")
+
+
+def wait_for_verdict(
+    fetch: Callable[[], RolloutRow],
+    version: str | None,
+    timeout: float,
+    clock: Callable[[], float] = time.monotonic,  # noqa: TID251 - a command without Trio
+    sleep: Callable[[float], None] = time.sleep,  # noqa: TID251 - a command without Trio
+) -> tuple[RolloutRow, str]:
+    """Print the progress of a release until its end. Return its last state and the problem, "" after a promotion.
+
+    Raises:
+        MeshdError: there is no such Rollout, or the control plane does not respond.
+    """
+    started = answered = printed_at = clock()
+    printed: object = None
+    while True:
+        now = clock()
+        try:
+            row, answered = fetch(), now
+        except MeshdError as error:
+            if now - answered >= min(RESTART_TIMEOUT, timeout) or (printed is None and isinstance(error, StartError)):
+                raise
+        else:
+            if printed != (state := (row.since, row.warning)) or now - printed_at >= PRINT_INTERVAL:
+                print_message(f"{row.name}: {row.message}")
+                _print_warning(row)
+                printed, printed_at = state, now
+            if version is None and (row.percent or now - started >= min(START_TIMEOUT, timeout)):
+                version = row.stable if row.canary is None else row.canary
+            if (problem := _problem(row, version)) is not None:
+                return row, problem
+            if now - started >= timeout:
+                return row, f"the release has not ended within {timeout:g} s: {row.message}"
+        sleep(POLL_INTERVAL)
+
+
+def _problem(row: RolloutRow, version: str | None) -> str | None:
+    """Return why a version was not promoted; "" if it was, and None if this is open."""
+    from meshd.protocol.messages.rollouts import version_name
+
+    if version is not None and version == row.stable:
+        return ""
+    reasons = (each.reason for each in row.inactive if each.version == version)
+    return next((f"{version_name(version)} gets no requests: {reason}" for reason in reasons), None)

@@ -1,0 +1,41 @@
+"""Divides the destinations of routes between the stable and the new version of a Rollout. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.model.discovery.split import CANARY_SUBSET, STABLE_SUBSET
+from meshd.protocol.snapshot.route import Forward, Route, WeightedCluster
+
+MAX_TOTAL_WEIGHT: Final = 2**32 - 1
+"""Of the destinations of a route (Envoy)."""
+
+Splits = tuple[tuple[str, int], ...]
+"""Clusters, each with the percentage of its canary."""
+
+
+def split_route(route: Route, splits: Splits) -> Route:
+    """The route with two subsets for each of these clusters. Where it stays as it is, the weights of endpoints apply."""
+    forward, percentages = route.action, dict(splits)
+    if not isinstance(forward, Forward) or forward.session is not None:
+        return route
+    if not any(each.cluster in percentages for each in forward.clusters):
+        return route
+    parts = [part for each in forward.clusters for part in _parts(each, percentages)]
+    divisor = math.gcd(*(each.weight for each in parts))
+    clusters = tuple(attrs.evolve(each, weight=each.weight // divisor) for each in parts)
+    if sum(each.weight for each in clusters) > MAX_TOTAL_WEIGHT:
+        return route
+    return attrs.evolve(route, action=attrs.evolve(forward, clusters=clusters))
+
+
+def _parts(destination: WeightedCluster, percentages: Mapping[str, int]) -> Iterator[WeightedCluster]:
+    percent = percentages.get(destination.cluster)
+    shares = {"": 100} if percent is None else {STABLE_SUBSET: 100 - percent, CANARY_SUBSET: percent}
+    for subset, share in shares.items():
+        cluster = destination.cluster.replace("||", f"|{subset}|")
+        yield attrs.evolve(destination, cluster=cluster, weight=destination.weight * share)

@@ -1,0 +1,104 @@
+"""Rollout: automatic canary releases of a service. Pure.
+
+``control/releases/`` decides about the releases, and ``model/discovery/split.py`` has what the compiler needs of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.abc import Extension
+from meshd.config.kinds.fields import Duration, UInt32
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.model.hosts import resolve
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Document, Path
+from meshd.durations import parse_duration
+from meshd.errors import ConfigError
+
+LABEL: Final = "meshd.dev/rollout"
+"""The label with which a container or a sidecar asks for a Rollout of its service."""
+MAX_STEPS: Final = 20
+MIN_STEP_DURATION: Final = 1.0
+
+
+@attrs.frozen
+class Rollout:
+    """Releases each new ``version`` of a service in steps, and promotes it or rolls it back.
+
+    ``service`` is a service of the same namespace. By default, it is the name of the Rollout.
+
+    ``stable`` is the version that keeps the traffic when the Rollout is created. It is needed only if several versions
+    run at that time. Afterwards, the control plane remembers the stable version.
+
+    ``steps`` are the percentages of requests that the new version gets, each for at least ``stepDuration``. The first
+    step warms it up, so its latency counts only afterwards.
+
+    A new version is rolled back if its error rate is more than ``maxErrorIncrease`` percentage points above that of
+    the stable version, or if its latency is more than ``maxLatencyFactor`` times as high.
+    """
+
+    service: str = ""
+    stable: str = ""
+    steps: tuple[UInt32, ...] = (10, 25, 50)
+    stepDuration: Duration = Duration(120.0)
+    maxErrorIncrease: float = 1.0
+    maxLatencyFactor: float = 2.0
+
+    @property
+    def percentages(self) -> tuple[int, ...]:
+        """The steps without a final 100, which stands for the promotion."""
+        return tuple(each for each in self.steps if each < 100)
+
+
+def service_key(document: Document) -> tuple[str, str]:
+    """The host and the namespace of a Rollout's service."""
+    return resolve(document.resource.service or document.name, document.namespace), document.namespace
+
+
+def deciding_rollout(documents: Iterable[Document]) -> Document | None:
+    """The one that counts among the Rollouts of a service: the oldest, but rather a written one than that of a label."""
+    return min(documents, key=lambda each: (each.derived, each.age_key), default=None)
+
+
+def rollout_of_label(value: str, service: str) -> Rollout | None:
+    """The Rollout that a value of ``LABEL`` asks for.
+
+    Raises:
+        ConfigError: the value is not valid.
+    """
+    if value.lower() in ("false", "no", "off"):
+        return None
+    if value.lower() in ("true", "yes", "on"):
+        return Rollout(service)
+    try:
+        seconds = parse_duration(value)
+    except ValueError:
+        seconds = 0.0
+    if seconds < MIN_STEP_DURATION:
+        raise ConfigError(f'{LABEL}: {value[:40]!r} is not valid: write "true", or the duration of a step, such as 30s')
+    return Rollout(service, stepDuration=Duration(seconds))
+
+
+def _validate(document: Document) -> Iterator[Problem]:
+    rollout: Rollout = document.resource
+    path: Path = ("spec",)
+    if rollout.service:
+        yield from fields.check_fqdn(rollout.service, (*path, "service"))
+    yield from fields.check_count(rollout.steps, MAX_STEPS, (*path, "steps"), "steps")
+    rises = all(before < after for before, after in pairwise((0, *rollout.steps, 101)))
+    if not (rises and rollout.percentages):
+        reason = "the steps must be rising percentages, of which the first is from 1 to 99, such as [10, 25, 50]"
+        yield error((*path, "steps"), reason)
+    yield from fields.check_duration(rollout.stepDuration, (*path, "stepDuration"), minimum=MIN_STEP_DURATION)
+    yield from fields.check_percent(rollout.maxErrorIncrease, (*path, "maxErrorIncrease"))
+    if not rollout.maxLatencyFactor > 1:
+        reason = "the factor must be above 1: with 2, the new version may take twice as long"
+        yield error((*path, "maxLatencyFactor"), reason)
+
+
+EXTENSION: Final = Extension(Rollout, _validate)

@@ -1,0 +1,79 @@
+"""How a Rollout divides the traffic of a service between its versions. Pure.
+
+The service's own clusters get the split as weights of their endpoints, so it applies to all traffic, and a sticky
+session stays with its endpoint. Other HTTP routes get it as weights of two subsets. A retry then stays with its
+version, and cannot hide the errors of the new one.
+
+The control plane passes its decision to the model as the status of the Rollout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.yaml.document import Document
+
+if TYPE_CHECKING:
+    from meshd.config.model.discovery.workloads import Backend, Backends
+
+T = TypeVar("T")
+
+STABLE_SUBSET: Final = "rollout_stable"
+CANARY_SUBSET: Final = "rollout_canary"
+"""No DestinationRule can have a subset with an underscore."""
+
+
+@attrs.frozen
+class Split:
+    """The versions are values of the label ``version``; "" stands for instances without it."""
+
+    stable: str
+    canary: str | None = None
+    percent: int = 0
+    """The share of the canary."""
+    failed: tuple[str, ...] = ()
+    summary: str = ""
+    """The state of the Rollout, for people."""
+
+    @property
+    def subsets(self) -> dict[str, str]:
+        """The version of each subset that routes use."""
+        return {} if self.canary is None else {STABLE_SUBSET: self.stable, CANARY_SUBSET: self.canary}
+
+    def to_status(self) -> Map[str, Any]:
+        return Map(attrs.asdict(self, recurse=False))
+
+    def select(self, instances: Sequence[T], version_of: Callable[[T], str], subset: str = STABLE_SUBSET) -> list[T]:
+        """The instances of a subset. If its version has none, others serve, and those that have failed come last."""
+        preferred = (self.canary, self.stable) if subset == CANARY_SUBSET else (self.stable, self.canary)
+
+        def rank(instance: T) -> int:
+            version = version_of(instance)
+            return preferred.index(version) if version in preferred else len(preferred) + (version in self.failed)
+
+        best = min(map(rank, instances), default=0)
+        return [each for each in instances if rank(each) == best]
+
+
+def split_of(document: Document) -> Split | None:
+    """The split of a Rollout; None while its stable version is unknown."""
+    if document.status:
+        return Split(**document.status)
+    stable = document.resource.stable
+    return Split(stable, summary=f"{stable} is stable") if stable else None
+
+
+def version_of(backend: Backend) -> str:
+    """Its version; "" without the label."""
+    return backend.labels.get("version", "")
+
+
+def ready_versions(backends: Backends) -> frozenset[str]:
+    """The versions of the instances that callers would use without a split."""
+    ready = [each for _, listed in backends for each in listed if not each.unready]
+    preferred: Iterable[Backend] = [each for each in ready if not each.last_choice] or ready
+    return frozenset(map(version_of, preferred))

@@ -1,0 +1,63 @@
+"""The state of Rollouts for people: rows for commands and the console, and lines for ``meshd check``. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from meshd.config.yaml.document import Document
+from meshd.control.releases.rollout import Decision
+from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
+from meshd.protocol.messages.rollouts import RolloutRow, version_name
+from meshd.text import first_names
+
+
+def rollout_row(
+    document: Document, decision: Decision, ready: Collection[str], *, problem: str, exists: bool
+) -> RolloutRow:
+    """Return the row of a Rollout. ``problem``: why its state cannot be stored. ``exists``: whether its service does."""
+    progress = decision.progress
+    name = document.resource.service if document.derived else document.name
+    promote = f"`meshd rollout promote {name} -n {document.namespace} --version VERSION`"
+    stable, warning, hint = version_name(progress.stable), "", ""
+    if problem:
+        warning, hint = f"its state cannot be stored: {problem}", "repair the state directory, or its server"
+    elif not exists:
+        warning = f"the namespace has no service {progress.host}"
+        hint = "start the service, or correct the field `service`"
+    elif progress.stable is None and len(ready) > 1:
+        warning = f"{_names(ready)} all get requests, because the stable version is unknown"
+        hint = f"name it in the field `stable`, or with {promote}"
+    elif (split := progress.split) is not None and ready and progress.stable not in ready:
+        serving = _names(split.select(sorted(ready), str))
+        warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
+        hint = f"start {stable} again, or accept another version with {promote}"
+    message = f"{progress.summary}; {decision.waiting}" if decision.waiting else progress.summary
+    return RolloutRow(
+        name,
+        document.namespace,
+        progress.host,
+        progress.phase,
+        message,
+        progress.stable,
+        progress.canary,
+        progress.percent,
+        progress.cause,
+        progress.since,
+        warning,
+        hint,
+        progress.inactive,
+    )
+
+
+def _names(versions: Iterable[str]) -> str:
+    return first_names(map(version_name, sorted(versions)))
+
+
+def check_rollouts(rows: Iterable[RolloutRow]) -> Iterator[Line]:
+    """Yield the warnings, and the releases that are in progress or have failed. After a rollback, the mesh is healthy."""
+    for row in rows:
+        name = f"Rollout {row.namespace}/{row.name}"
+        if row.warning:
+            yield Line(TRAFFIC, WARNING, f"{name}: {row.warning}", hint=row.hint)
+        elif row.canary is not None:
+            yield Line(TRAFFIC, OK, f"{name}: {row.message}")

@@ -1,0 +1,286 @@
+"""Runs the Rollouts of a mesh: collects the facts, stores the decisions, and publishes them.
+
+Every control plane gets the reports of all proxies and keeps its own facts, so another one can continue at once. Only
+one of them decides. The others read its decisions from the shared state.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
+from meshd.config.kinds.fields import grouped
+from meshd.config.model.discovery.endpoints import ServiceKey
+from meshd.config.model.discovery.split import Split, ready_versions
+from meshd.config.model.hosts import resolve
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.control.audit import AuditWriteError
+from meshd.control.graph.builder import counters_of
+from meshd.control.releases.evidence import Samples
+from meshd.control.releases.progress import Progress, apply_request
+from meshd.control.releases.rollout import Decision, Facts, decide
+from meshd.control.releases.rollout_files import ProgressFiles
+from meshd.control.releases.rollout_status import rollout_row
+from meshd.control.releases.verdict import Sample
+from meshd.control.replicas.agreement import Agreement
+from meshd.errors import ConfigError
+from meshd.incremental.persistent import ChunkCache, concatenate
+from meshd.protocol.messages.graph import SERVER, Signals, TrafficRow
+from meshd.protocol.messages.health import RESTART_PERIOD
+from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, RolloutRequest, RolloutRow
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL: Final = 1.0
+"""Seconds between two decisions, and between two reads of the shared state."""
+MIN_CHECK_INTERVAL: Final = 0.05
+"""The same when reports or changes arrive."""
+REMOVAL_DELAY: Final = 10.0
+"""Seconds for which the state of a deleted Rollout stays. A tool may replace its file in two steps."""
+WRITE_TIMEOUT: Final = 2.0
+"""Seconds for which a rollback waits for the shared state."""
+
+
+@attrs.define(eq=False)
+class _Watch:
+    """One Rollout in this control plane."""
+
+    document: Document
+    progress: Progress
+    """The state in force."""
+    facts: Facts
+    stored: Progress
+    """Differs from ``progress`` after a rollback that could not be stored."""
+    problem: str = ""
+    published: tuple[Document, Split | None, Document] | None = None
+    """The last document and split, and the document with this status. The model recognizes it by its identity."""
+
+    def follow(self, progress: Progress) -> None:
+        self.progress, self.facts = progress, self.facts.after(self.progress, progress)
+
+    def with_status(self) -> Document:
+        document, split = self.document, self.progress.split
+        if self.published is None or self.published[0] is not document or self.published[1] != split:
+            self.published = document, split, attrs.evolve(document, status=split.to_status()) if split else document
+        return self.published[2]
+
+
+@attrs.frozen(kw_only=True)
+class RolloutDependencies:
+    """The other parts of the control plane."""
+
+    files: ProgressFiles
+    agreement: Agreement
+    audit: Callable[..., None]
+    """Raises AuditWriteError."""
+    wall_clock: Callable[[], float]
+    mesh: Callable[[], Mesh | None]
+    publish: Callable[[], None]
+    """Builds the mesh again, with ``Rollouts.with_status``."""
+    may_decide: Callable[[], bool]
+
+
+def _selection(*, is_rollout: bool) -> ChunkCache[Document, Document]:
+    return ChunkCache(lambda some: [each for each in some if _is_rollout(each) == is_rollout])
+
+
+def _is_rollout(document: Document) -> bool:
+    """Argo Rollouts has a kind of the same name."""
+    return isinstance(document.resource, Rollout)
+
+
+@attrs.define(eq=False)
+class Rollouts:
+    """The Rollouts of one control plane."""
+
+    _deps: RolloutDependencies
+    _watches: dict[ServiceKey, _Watch] = attrs.field(factory=dict, init=False)
+    _stored: dict[ServiceKey, Progress] = attrs.field(factory=dict, init=False)
+    _deleted: dict[ServiceKey, float] = attrs.field(factory=dict, init=False)
+    """When the written Rollouts were deleted whose state is still stored."""
+    _rollouts: ChunkCache[Document, Document] = attrs.field(factory=lambda: _selection(is_rollout=True), init=False)
+    _others: ChunkCache[Document, Document] = attrs.field(factory=lambda: _selection(is_rollout=False), init=False)
+    _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _complete_at: float = attrs.field(factory=lambda: trio.current_time() + RESTART_PERIOD, init=False)
+    """Until then, instances may be missing because their proxies have not connected again."""
+
+    def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
+        """Note the Rollouts among the resources, and return the resources with the decisions about them."""
+        found = grouped((service_key(each), each) for each in self._rollouts(documents))
+        if not (found or self._watches):
+            return documents
+        before, self._watches, now = self._watches, {}, trio.current_time()
+        if found.keys() - before.keys():
+            self._read_files()
+        replaced = {}
+        for key, candidates in found.items():
+            document, stored = deciding_rollout(candidates), self._stored.get(key, Progress(*key))
+            assert document is not None
+            facts = Facts(now=now, step_start=now, stable_seen=now, canary_seen=now)
+            watch = self._watches[key] = before.get(key) or _Watch(document, stored, facts, stored)
+            watch.document = document
+            replaced[id(document)] = watch.with_status()
+        deleted = self._deleted | {key: now for key, watch in before.items() if not watch.document.derived}
+        self._deleted = {key: at for key, at in deleted.items() if key in self._stored and key not in found}
+        self._wake.set()
+        rollouts = tuple(replaced.get(id(each), each) for candidates in found.values() for each in candidates)
+        return concatenate(self._others(documents), rollouts)
+
+    def add_report(self, signals: Signals, at: float) -> None:
+        """Count the calls in the report of a proxy. ``at``: when it arrived, in seconds since the epoch."""
+        watches = [each for each in self._watches.values() if each.progress.phase == PROGRESSING]
+        rows = grouped((row.service, row) for row in signals.seen if _is_of_a_version(row)) if watches else {}
+        for watch in watches:
+            progress = watch.progress
+            if progress.host in rows and at - signals.seconds >= progress.counts_from:
+                report = Samples(*(_sample(rows[progress.host], each) for each in (progress.stable, progress.canary)))
+                watch.facts = watch.facts.with_report(report, watch.document.resource, progress)
+                self._wake.set()
+
+    async def run(self) -> None:
+        """Decide about all Rollouts, until cancelled."""
+        self._read_files()
+        while True:
+            with trio.move_on_after(CHECK_INTERVAL if self._watches or self._stored else math.inf):
+                await self._wake.wait()
+            self._wake = trio.Event()
+            self._refresh()
+            if self._deps.mesh() is not None and self._deps.may_decide():
+                for key, watch in tuple(self._watches.items()):
+                    await self._advance(key, watch)
+                await self._remove_unused()
+            await trio.sleep(MIN_CHECK_INTERVAL)
+
+    def _read_files(self) -> None:
+        try:
+            self._stored = self._deps.files.read_all()
+        except OSError as error:
+            log.debug("the states of the Rollouts cannot be read: %s", error)
+
+    def _refresh(self) -> None:
+        """Follow the stored states and the instances."""
+        self._read_files()
+        now, is_changed = trio.current_time(), False
+        for key, watch in self._watches.items():
+            facts = watch.facts.at(now, self._ready(key), watch.progress)
+            watch.facts = attrs.evolve(facts, canary_seen=now) if now < self._complete_at else facts
+            if (stored := self._stored.get(key, Progress(*key))) != watch.stored:
+                watch.stored, watch.problem, is_changed = stored, "", True
+                watch.follow(stored)
+        if is_changed:
+            self._deps.publish()
+
+    def _ready(self, key: ServiceKey) -> frozenset[str]:
+        mesh = self._deps.mesh()
+        return ready_versions(mesh.backends.get(key, ()) if mesh is not None else ())
+
+    def _decide(self, watch: _Watch) -> Decision:
+        return decide(watch.document.resource, watch.progress, watch.facts, self._deps.wall_clock())
+
+    async def _advance(self, key: ServiceKey, watch: _Watch) -> None:
+        expected, progress = watch.stored, self._decide(watch).progress
+        if progress == expected:
+            return
+        problem = f"no response within {WRITE_TIMEOUT:g} s"
+        with trio.move_on_after(WRITE_TIMEOUT):
+            try:
+                # An operator or another control plane may have been faster.
+                await self._change(key, lambda stored: progress if stored == expected else stored, "")
+            except (AuditWriteError, ConfigError, OSError) as error:
+                problem = str(error)
+            else:
+                return
+        if not watch.problem:
+            log.warning("the state of a Rollout cannot be stored", extra={"service": key[0], "error": problem})
+        watch.problem = problem
+        if progress.phase == FAILED and progress != watch.progress and watch.stored == expected:
+            # A bad version must not keep its traffic because of a full disk.
+            watch.follow(progress)
+            self._deps.publish()
+
+    async def _change(self, key: ServiceKey, change: Callable[[Progress], Progress], operator: str) -> None:
+        """Store and publish a change. Raises as ``change``, ``Agreement.settle`` and the files do."""
+
+        def write() -> Progress | None:
+            stored = self._deps.files.read(key)
+            progress = change(stored)
+            if progress == stored:
+                return None
+            fields = {"service": progress.host, "namespace": progress.namespace, "phase": progress.phase}
+            self._deps.audit(
+                "rollout", **fields, message=progress.summary, **({"operator": operator} if operator else {})
+            )
+            self._deps.files.write(progress)
+            return progress
+
+        if (progress := await self._deps.agreement.settle(write)) is not None:
+            level = logging.WARNING if progress.phase == FAILED else logging.INFO
+            log.log(level, "rollout of %s: %s", progress.host, progress.summary)
+        self._refresh()
+
+    async def _remove_unused(self) -> None:
+        """Remove the state of a deleted Rollout. That of a label stays while the containers are stopped."""
+        mesh, now = self._deps.mesh(), trio.current_time()
+        assert mesh is not None
+        for key, progress in tuple(self._stored.items()):
+            if key in self._watches or now < self._deleted.get(key, self._complete_at) + REMOVAL_DELAY:
+                continue
+            if key in self._deleted or key not in mesh.backends or progress.stable in self._ready(key):
+                with trio.move_on_after(WRITE_TIMEOUT), suppress(AuditWriteError, OSError):
+                    await self._deps.agreement.settle(partial(self._deps.files.remove, key))
+
+    def rows(self) -> tuple[RolloutRow, ...]:
+        """Return the state of each Rollout."""
+        return tuple(self._row(key, watch) for key, watch in sorted(self._watches.items()))
+
+    def _row(self, key: ServiceKey, watch: _Watch) -> RolloutRow:
+        decision = Decision(watch.progress, self._decide(watch).waiting)
+        mesh = self._deps.mesh()
+        exists = mesh is None or key in mesh.backends
+        return rollout_row(watch.document, decision, self._ready(key), problem=watch.problem, exists=exists)
+
+    async def command(self, request: RolloutRequest, operator: str) -> RolloutRow:
+        """Promote, abort or retry a release.
+
+        Raises:
+            ConfigError: there is no such Rollout, or the command does not fit its state.
+            AuditWriteError: the change cannot be stored.
+        """
+        key = _find(self._watches, request)
+        watch, now = self._watches[key], self._deps.wall_clock()
+        first_step = watch.document.resource.percentages[0]
+        change = partial(
+            apply_request, request=request, operator=operator, ready=self._ready(key), percent=first_step, now=now
+        )
+        try:
+            await self._change(key, change, operator)
+        except OSError as error:
+            raise AuditWriteError(f"the state of the Rollout cannot be stored: {error}") from error
+        return self._row(key, watch)
+
+
+def _is_of_a_version(row: TrafficRow) -> bool:
+    """Whether a caller reports requests, and knows for which version they were meant."""
+    return row.way != SERVER and row.protocol != "tcp" and bool(row.version or row.workload)
+
+
+def _sample(rows: Sequence[TrafficRow], version: str | None) -> Sample:
+    return sum((Sample.of(counters_of(row)) for row in rows if row.version == version), Sample())
+
+
+def _find(watches: Mapping[ServiceKey, _Watch], request: RolloutRequest) -> ServiceKey:
+    name, namespace = request.name, request.namespace
+    named = (key for key, each in watches.items() if (each.document.name, each.document.namespace) == (name, namespace))
+    key = next(named, (resolve(name, namespace), namespace))
+    if key not in watches:
+        raise ConfigError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists all")
+    return key

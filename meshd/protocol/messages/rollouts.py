@@ -1,0 +1,76 @@
+"""The messages about Rollouts between a control plane and its operators. Pure values."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from meshd.protocol.messages.graph import MAX_NAME_LENGTH, printable
+from meshd.protocol.messages.validators import one_of
+
+UNDECIDED: Final = "undecided"
+"""The stable version is unknown, so all versions get requests."""
+STABLE: Final = "stable"
+PROGRESSING: Final = "progressing"
+PROMOTED: Final = "promoted"
+FAILED: Final = "failed"
+
+PROMOTE: Final = "promote"
+ABORT: Final = "abort"
+RETRY: Final = "retry"
+
+
+def version_name(version: str | None) -> str:
+    """A value of the label ``version`` in a message."""
+    return version or "the version without a label"
+
+
+@attrs.frozen
+class InactiveVersion:
+    """A version that gets no requests although it may run."""
+
+    version: str
+    reason: str
+    failed: bool = False
+
+
+@attrs.frozen
+class RolloutRow:
+    """The state of one Rollout. The version "" stands for instances without the label."""
+
+    name: str
+    namespace: str
+    service: str
+    """The host."""
+    phase: str
+    message: str
+    stable: str | None = None
+    canary: str | None = None
+    """The version that is being released, or that has failed last."""
+    percent: int = 0
+    cause: str = ""
+    """The reason for the last verdict, as one word."""
+    since: float = 0.0
+    """The start of the phase or step, in seconds since the epoch."""
+    warning: str = ""
+    hint: str = ""
+    """What to do about the warning."""
+    inactive: tuple[InactiveVersion, ...] = ()
+
+
+@attrs.frozen
+class RolloutsResponse:
+    """``GET /v1/rollouts``, and the response to a ``RolloutRequest``."""
+
+    rollouts: tuple[RolloutRow, ...] = ()
+
+
+@attrs.frozen
+class RolloutRequest:
+    """``POST /v1/rollouts``. ``name``: the Rollout or its service."""
+
+    action: str = attrs.field(validator=one_of(PROMOTE, ABORT, RETRY))
+    name: str = attrs.field(validator=printable(MAX_NAME_LENGTH))
+    namespace: str = attrs.field(default="default", validator=printable(MAX_NAME_LENGTH))
+    version: str | None = None
