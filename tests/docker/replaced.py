@@ -16,7 +16,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         body = self.rfile.read(int(self.headers.get("content-length", "0")))
         time.sleep(0.05)
-        self.send_response(200)
+        self.send_response(500 if os.environ["VERSION"] == "broken" else 200)
         self.end_headers()
         self.wfile.write(os.environ["VERSION"].encode() + body)
 

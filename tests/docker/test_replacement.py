@@ -1,4 +1,7 @@
-"""``docker compose up`` replaces the only instance of a service under load, and no request fails."""
+"""``docker compose up`` replaces the only instance of a service under load, and no request fails.
+
+A Rollout then releases new versions beside it.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import resource
 from tests.support.servers.docker import reason_against, started
 from tests.support.servers.node import RELEASE
 
@@ -23,7 +27,17 @@ services:
   web:
     <<: *python
     image: web:local
-    labels: {sidecar.istio.io/inject: "true", meshd.dev/host: web.localhost}
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/host: web.localhost, meshd.dev/rollout: "true"}
+  broken:
+    <<: *python
+    profiles: [later]
+    environment: {VERSION: broken}
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/service: web, version: broken}
+  next:
+    <<: *python
+    profiles: [later]
+    environment: {VERSION: v100}
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/service: web, version: v100}
   caller:
     <<: *python
     command: [web, "8080", "web:8080"]
@@ -56,3 +70,17 @@ def test_a_new_image_of_the_only_instance_loses_no_request(tmp_path, updates):
             engine.until(f"{LOGS} | grep ': 200 v{version}' | sort -u | wc -l", f"^{CLIENTS}$")
         failed = [each for each in engine.run(LOGS).splitlines() if ": 200 v" not in each]
         assert not failed, "\n".join(failed)
+        release_versions(engine)
+
+
+def release_versions(engine):
+    status = "docker compose exec -T mesh meshd rollout status"
+    engine.run("docker compose up --detach broken")
+    engine.until(status, "broken was rolled back")
+    # A busy machine delays one container more than another.
+    spec = "{steps: [50], stepDuration: 2s, maxLatencyFactor: 1000}"
+    engine.run("docker compose exec -T mesh meshd apply -f -", resource("Rollout", "web", spec, namespace="store"))
+    engine.run("docker compose up --detach next")
+    engine.until(status, "v100 was promoted")
+    engine.run("docker compose stop web")
+    assert {engine.run(VISIT) for _ in range(5)} == {"v100"}

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
 import textwrap
 from datetime import UTC, datetime
 from pathlib import Path
@@ -77,23 +74,6 @@ def test_canary(environ: dict[str, str], tmp_path: Path) -> None:
         + command(VERSIONS, "v1")
     )
     play_in_example_mesh(text, environ, tmp_path)
-
-
-@pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")
-@pytest.mark.parametrize(("errors", "code", "weights"), [(0, 0, (0, 100)), (0.02, 1, (100, 0))])
-@pytest.mark.undisturbed(reason="no mesh runs")
-def test_canary_script_changes_the_weights(errors: float, code: int, weights: tuple[int, int], tmp_path: Path) -> None:
-    file = tmp_path / "shop-canary.yaml"
-    file.write_text(example("traffic/canary.md", "weight: 100"))
-    top = f'{{"workloads": [{{"id": "default/shop-v2", "errors": {errors}}}]}}'
-    for name, body in {"sleep": "", "meshd": f"echo '{top}'"}.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
-        (tmp_path / name).chmod(0o755)
-    environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    script = ["bash", str(EXAMPLES / "traffic/canary.sh")]
-    assert subprocess.run(script, cwd=tmp_path, env=environment, check=False).returncode == code
-    assert f"subset: v1}}, weight: {weights[0]}}}" in file.read_text()
-    assert f"subset: v2}}, weight: {weights[1]}}}" in file.read_text()
 
 
 def test_timeouts_and_retries(environ: dict[str, str], tmp_path: Path) -> None:

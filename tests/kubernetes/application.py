@@ -31,7 +31,7 @@ class Handler(BaseHTTPRequestHandler):
             "certificate": self.headers.get("x-forwarded-client-cert", ""),
         }
         body = json.dumps(answer).encode()
-        self.send_response(200)
+        self.send_response(500 if self.command == "POST" and answer["version"] == "broken" else 200)
         self.send_header("content-length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -26,6 +26,7 @@ from tests.kubernetes.workloads import (
     wait_replaced,
     workload,
 )
+from tests.support.builders.resources import resource
 from tests.support.servers.node import REASON, blocks, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -247,6 +248,25 @@ def test_a_canary_gets_its_share(node):
         node.until(call("http://reviews/"), f'"version": "{version}"')
     node.until(call("http://meshd-gateway.meshd-system/"), "sa/meshd-gateway")
     assert {answer(node, "http://reviews/new")["version"] for _ in range(5)} == {"v2"}
+
+
+def test_a_good_version_is_promoted_and_a_bad_one_is_rolled_back(node):
+    # A busy machine delays one pod more than another.
+    spec = "{stable: v1, steps: [50], stepDuration: 2s, maxErrorIncrease: 30, maxLatencyFactor: 1000}"
+    requests = f"STOP=/tmp/released {' '.join(PROGRAM)} load http://meshd-gateway.meshd-system/"
+    status = f"{CONTROL} meshd rollout status reviews -n shop"
+    node.apply(resource("Rollout", "reviews", spec, namespace="shop"))
+    node.run(f"kubectl -n shop exec client -- sh -c '{requests} >/dev/null 2>&1 &'")
+    try:
+        node.until(status, "v2 was promoted")
+        node.apply(workload("Deployment", "broken", template({"app": "reviews", "version": "v3"}, server("broken"))))
+        node.until(status, "v3 was rolled back to v2")
+        assert {answer(node, "http://meshd-gateway.meshd-system/")["version"] for _ in range(3)} == {"v2"}
+    finally:
+        node.run("kubectl -n shop exec client -- touch /tmp/released")
+    node.run("kubectl -n shop delete deployment broken")
+    node.until("kubectl -n shop get pods -l version=v3 -o name", r"\A\Z")
+    node.run("kubectl -n shop delete rollouts.meshd.dev reviews")
 
 
 def test_a_stateful_set_has_its_names_and_follows_later_labels(node):

@@ -62,8 +62,8 @@ def install():
     """Check all control planes that this process starts from now on."""
     attach = ConfigPipeline.attach
 
-    def attach_with_check(pipeline, components, deps):
-        attach(pipeline, components, deps)
+    def attach_with_check(pipeline, components, *others):
+        attach(pipeline, components, *others)
         Recompilation(pipeline, components.publisher)
 
     ConfigPipeline.attach = attach_with_check

@@ -79,7 +79,7 @@ class CertificateOrders:
 
 
 async def _no_rollouts(_request: RolloutRequest, _operator: str) -> RolloutRow:
-    raise Refusal(503, "not_ready", "the control plane is starting", retry_after=1.0)
+    raise Refusal(400, "bad_request", "this control plane has no Rollouts")
 
 
 @attrs.define(eq=False)

@@ -16,10 +16,10 @@ MIN_PERIOD_REQUESTS: Final = 10
 """The calls of each version after which a period ends. Scaling loses more of a shorter one."""
 OUTAGE_ERROR_RATE: Final = 0.5
 """If both versions fail more often, the period says nothing about their difference."""
-DEAD_ERROR_INCREASE: Final = 0.5
+DEAD_ERROR_INCREASE: Final = 0.4
 """A version that fails this much more often than the stable one is dead, whatever it has served before."""
 DEAD_THRESHOLD: Final = 4.5
-"""The failed calls above that rate after which this is no chance: nine failures in a row."""
+"""The failed calls above that rate after which this is no chance: eight failures in a row."""
 
 
 @attrs.frozen
@@ -79,7 +79,8 @@ class Evidence:
     earlier_requests: float = 0.0
     """The matched calls of the earlier steps."""
     stable_error_rate: float = 0.0
-    """In the last report with calls of the stable version."""
+    canary_error_rate: float = 0.0
+    """Each from the last report with calls of that version."""
     excess_failures: float = 0.0
     """The sum that ``DEAD_THRESHOLD`` limits. Successful calls reduce it."""
     recent: Sample = Sample()
@@ -96,6 +97,7 @@ class Evidence:
             self.warm_calls.add(report) if is_warm else self.warm_calls,
             self.earlier_requests,
             error_rate,
+            canary.error_rate if canary.requests else self.canary_error_rate,
             excess,
             self.recent + canary if excess else Sample(),
         )
@@ -104,6 +106,11 @@ class Evidence:
         """Return the same evidence for another share of the calls."""
         all_calls, warm_calls = self.all_calls.end_period(), self.warm_calls.end_period()
         return attrs.evolve(self, all_calls=all_calls, warm_calls=warm_calls, earlier_requests=all_calls.ended.requests)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether most of the last calls of the new version failed. The cause may be an outage of both versions."""
+        return self.canary_error_rate > OUTAGE_ERROR_RATE
 
     @property
     def is_dead(self) -> bool:

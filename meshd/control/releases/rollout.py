@@ -136,13 +136,13 @@ def _judge(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> De
 def _end_step(rollout: Rollout, progress: Progress, evidence: Evidence, comparison: Comparison, now: float) -> Decision:
     assert progress.canary is not None
     calls, step = evidence.all_calls.total, progress.step + 1
+    if evidence.is_failing:
+        return Decision(progress, "waiting, because its last requests failed")
     if calls.requests - evidence.earlier_requests >= MIN_STEP_REQUESTS:
         if step < len(rollout.percentages) and comparison.verdict < Verdict.SUSPECT:
             return Decision(attrs.evolve(progress, step=step, percent=rollout.percentages[step], since=now))
         if comparison.verdict is Verdict.GOOD:
             return Decision(progress.promote(progress.canary, "passed", _figures(calls), now))
-    if evidence.stable_error_rate == 1:
-        return Decision(progress, f"waiting, because the last requests of {version_name(progress.stable)} failed, too")
     return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
 
 

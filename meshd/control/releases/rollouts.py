@@ -216,9 +216,7 @@ class Rollouts:
             if progress == stored:
                 return None
             fields = {"service": progress.host, "namespace": progress.namespace, "phase": progress.phase}
-            self._deps.audit(
-                "rollout", **fields, message=progress.summary, **({"operator": operator} if operator else {})
-            )
+            self._deps.audit("rollout", **fields, message=progress.summary, **({"by": operator} if operator else {}))
             self._deps.files.write(progress)
             return progress
 

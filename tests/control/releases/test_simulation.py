@@ -3,6 +3,8 @@
 ``pytest -m long -s tests/control/releases/test_simulation.py`` prints the table of the manual.
 """
 
+# ruff: noqa: T201 - the table is for `pytest -s`
+
 from __future__ import annotations
 
 import math
@@ -131,11 +133,15 @@ def test_few_decisions_are_wrong(kind, count):
     late = [world for world, each in zip(worlds, results, strict=True) if each.is_late]
     for low, high in ((0.2, 1), (1, 10), (10, 200)):
         times = [each.seconds for world, each in zip(worlds, results, strict=True) if low <= world.rate < high]
-        print(f"{kind} at {low} to {high} requests a second: median {median(times or [0]):.0f} s, at most {max(times, default=0):.0f} s")
+        print(
+            f"{kind} at {low} to {high} requests a second: median {median(times or [0]):.0f} s, at most {max(times, default=0):.0f} s"
+        )
     print(f"{kind}: {dict(phases)}, {len(late)} too late")
     assert phases[PROGRESSING] == 0
     if kind == "equal":
         assert phases[FAILED] <= count // 100
     else:
         assert phases[PROMOTED] <= (0 if kind == "dead" else count // 1000)
-    assert late == []
+    # If it dies in the middle of a release, one report can bring a burst of failures.
+    assert [each for each in late if not each.death] == []
+    assert len(late) <= count // 1000

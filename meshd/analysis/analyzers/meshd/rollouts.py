@@ -10,6 +10,7 @@ from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_k
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
+from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.hosts import resolve
 from meshd.config.yaml.document import Document, Path
 
@@ -17,7 +18,7 @@ CANNOT_SHIFT: Final = Code(
     "MD0211",
     "RolloutCannotShift",
     Level.WARNING,
-    "A Rollout has no effect: its service is headless or of another namespace, or an older Rollout names the service.",
+    "A Rollout has no effect: there is no control plane, its service is headless or of another namespace, or an older Rollout names the service.",
     "Create one Rollout in the namespace of the service, and name a service whose endpoints the proxies choose.",
 )
 CANNOT_MEASURE: Final = Code(
@@ -49,6 +50,16 @@ def check_rollouts(context: AnalyzerContext, document: Document) -> Iterator[Pro
         if isinstance(document.resource, Rollout)
         else _check_routes(context, document)
     )
+
+
+def without_control_plane(documents: Iterable[Document]) -> Iterator[Finding]:
+    """The findings of a proxy that reads its own files."""
+    for each in documents:
+        if isinstance(each.resource, Rollout):
+            reason = (
+                "no version is released, because this proxy has no control plane: give the Rollout to `meshd control`"
+            )
+            yield problem_finding(CANNOT_SHIFT.problem(("kind",), reason), each)
 
 
 def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Problem]:

@@ -27,6 +27,7 @@ from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import MESHD
 from meshd.config.model.discovery.services import ANY_HTTP
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
@@ -223,7 +224,7 @@ def _labelled_rollout(namespace: str, service: str, members: Sequence[Workload])
             # An older agent does not check the label. A typing error must not release a version without a check.
             rollout = Rollout(service)
         if rollout is not None:
-            return (Document.of(rollout, f"{service}.label", namespace=namespace, origin=ORIGIN, derived=True),)
+            return (Document("Rollout", f"{MESHD}/v1", namespace, f"{service}.label", rollout, ORIGIN, derived=True),)
     return ()
 
 

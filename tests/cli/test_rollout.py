@@ -1,0 +1,60 @@
+"""``meshd rollout status --wait`` ends with the verdict of the right release."""
+
+from __future__ import annotations
+
+import math
+
+import attrs
+import pytest
+
+from meshd.cli.rollout import wait_for_verdict
+from meshd.errors import MeshdError, StartError
+from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow
+
+OLD = RolloutRow("shop", "default", "shop.default.svc.cluster.local", "promoted", "v1 was promoted", "v1")
+RUNNING = attrs.evolve(OLD, phase="progressing", canary="v2", percent=10, since=1.0)
+PROMOTED = attrs.evolve(OLD, stable="v2", since=2.0)
+FAILED = attrs.evolve(OLD, phase="failed", canary="v2", inactive=(InactiveVersion("v2", "it failed", True),))
+REPLACED = attrs.evolve(RUNNING, canary="v3", inactive=(InactiveVersion("v2", "v3 has replaced it"),))
+DOWN = StartError("the control plane does not respond")
+
+
+def wait(states, version=None, timeout=math.inf):
+    """Each state lasts for a second, and the last one stays."""
+    slept = []
+
+    def fetch():
+        state = states[min(len(slept), len(states) - 1)]
+        if isinstance(state, Exception):
+            raise state
+        return state
+
+    return wait_for_verdict(fetch, version, timeout, lambda: len(slept), slept.append)[1]
+
+
+@pytest.mark.parametrize(
+    ("states", "version", "problem"),
+    [
+        ([RUNNING, PROMOTED], None, ""),
+        ([RUNNING, DOWN, DOWN, PROMOTED], None, ""),
+        ([OLD] * 20 + [RUNNING, FAILED], None, "v2 gets no requests: it failed"),
+        ([OLD] * 200 + [RUNNING, FAILED], "v2", "v2 gets no requests: it failed"),
+        ([RUNNING, REPLACED], None, "v2 gets no requests: v3 has replaced it"),
+        ([FAILED], None, "v2 gets no requests: it failed"),
+        ([OLD], None, ""),
+        ([MeshdError("there is no Rollout"), OLD, PROMOTED], "v2", ""),
+    ],
+)
+def test_the_verdict(states, version, problem):
+    assert wait(states, version) == problem
+
+
+@pytest.mark.parametrize("state", [OLD, RUNNING])
+def test_the_end_of_the_time_is_no_success(state):
+    assert "has not ended within 5 s" in wait([state], "v2", 5)
+
+
+@pytest.mark.parametrize("states", [[DOWN], [RUNNING, DOWN]])
+def test_a_lost_control_plane_is_an_error(states):
+    with pytest.raises(StartError):
+        wait(states)

@@ -1,0 +1,125 @@
+"""The split of a Rollout becomes ordinary weights, for all routing APIs."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.config.model.discovery.split import Split
+from meshd.protocol.snapshot.route import Forward
+from tests.support.builders.compiled import GATEWAY, SIDECAR, cluster, compiled, endpoints, shares
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import (
+    app_service,
+    http_gateway,
+    joined,
+    resource,
+    route_to,
+    subsets,
+    virtual_service,
+    workload_entry,
+)
+
+SHOP, STABLE, CANARY, V1 = (
+    f"outbound|80|{subset}|shop.default.svc.cluster.local" for subset in ("", "rollout_stable", "rollout_canary", "v1")
+)
+SPLIT = Split("v1", "v2", 10, failed=("v3",))
+ADDRESSES = {"10.0.0.1": "v1", "10.0.0.11": "v1", "10.0.0.2": "v2", "10.0.0.3": "v3", "10.0.0.4": "v0"}
+
+
+def snapshot_of(*resources, scope=SIDECAR, split=SPLIT, versions=("v1", "v2", "v3", "v0")):
+    entries = (
+        workload_entry(f"shop-{index}", address, f"app: shop, version: {version}")
+        for index, (address, version) in enumerate(ADDRESSES.items())
+        if version in versions
+    )
+    service, rollout = app_service("shop", "{name: http, port: 80}"), resource("Rollout", "shop", "{}")
+    found = documents(joined(service, rollout, *entries, *resources))
+    return compiled(
+        tuple(attrs.evolve(e, status=split.to_status()) if e.kind == "Rollout" else e for e in found), scope
+    )
+
+
+def shop_shares(snapshot):
+    hosts = (host for table in snapshot.route_tables for host in table.virtual_hosts if "shop" in host.name)
+    found = [shares(route) for host in hosts for route in host.routes if isinstance(route.action, Forward)]
+    assert all(each == found[0] for each in found)
+    return found[0]
+
+
+def versions_of(snapshot, name):
+    return {ADDRESSES[each.host] for each in endpoints(snapshot, name)}
+
+
+BACKEND = "{service: {name: shop, port: {number: 80}}}"
+ROUTES = {
+    "default": ((), SIDECAR),
+    "older proxy": ((), attrs.evolve(SIDECAR, reads=1)),
+    "Envoy": ((), attrs.evolve(SIDECAR, envoy=True)),
+    "VirtualService": ((virtual_service("  - route: [{destination: {host: shop}}]", "shop"),), SIDECAR),
+    "Gateway": ((http_gateway("web"), route_to("shop", "shop.example.com", "shop", gateway="web")), GATEWAY),
+    "HTTPRoute": (
+        (
+            resource(
+                "HTTPRoute",
+                "shop",
+                "{parentRefs: [{group: '', kind: Service, name: shop}], rules: [{backendRefs: [{name: shop, port: 80}]}]}",
+            ),
+        ),
+        SIDECAR,
+    ),
+    "Ingress": (
+        (
+            resource(
+                "Ingress",
+                "shop",
+                "{ingressClassName: istio, rules: [{host: shop.example.com, http: {paths: [{path: /, pathType: Prefix, "
+                f"backend: {BACKEND}}}]}}}}]}}",
+                annotations={"kubernetes.io/ingress.class": "istio"},
+            ),
+        ),
+        GATEWAY,
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", ROUTES)
+def test_routes_without_a_subset_are_split(kind):
+    resources, scope = ROUTES[kind]
+    snapshot = snapshot_of(*resources, scope=scope)
+    assert shop_shares(snapshot) == {STABLE: 9, CANARY: 1}
+    assert [versions_of(snapshot, each) for each in (STABLE, CANARY)] == [{"v1"}, {"v2"}]
+    assert [cluster(snapshot, each).version for each in (STABLE, CANARY)] == ["v1", "v2"]
+
+
+def test_other_destinations_keep_their_share():
+    route = "  - route: [{destination: {host: shop}, weight: 80}, {destination: {host: shop, subset: v1}, weight: 20}]"
+    snapshot = snapshot_of(subsets("shop", "v1"), "---\n" + virtual_service(route, "shop"))
+    assert shop_shares(snapshot) == {STABLE: 18, CANARY: 2, V1: 5}
+
+
+def test_the_own_cluster_has_the_split_as_weights():
+    snapshot = snapshot_of()
+    weights = {each.host: each.weight for each in endpoints(snapshot, SHOP)}
+    assert weights == {"10.0.0.1": 4500, "10.0.0.11": 4500, "10.0.0.2": 1000}
+    # The gateway of another network may know no other server name.
+    assert cluster(snapshot, CANARY).tls == cluster(snapshot, SHOP).tls
+
+
+@pytest.mark.parametrize(
+    ("versions", "serving"), [(("v1", "v3"), "v1"), (("v2", "v3", "v0"), "v2"), (("v3", "v0"), "v0"), (("v3",), "v3")]
+)
+def test_no_cluster_is_empty_while_any_version_runs(versions, serving):
+    snapshot = snapshot_of(versions=versions)
+    assert [versions_of(snapshot, each) for each in (SHOP, STABLE, CANARY)] == [{serving}] * 3
+
+
+def test_between_releases_only_the_endpoints_differ():
+    snapshot = snapshot_of(split=Split("v1"))
+    assert (shop_shares(snapshot), versions_of(snapshot, SHOP)) == ({SHOP: 1}, {"v1"})
+
+
+def test_a_client_that_chooses_its_endpoint_finds_all():
+    rule = resource("DestinationRule", "shop", "{host: shop, trafficPolicy: {loadBalancer: {simple: PASSTHROUGH}}}")
+    snapshot = snapshot_of(rule)
+    assert (shop_shares(snapshot), versions_of(snapshot, SHOP)) == ({SHOP: 1}, set(ADDRESSES.values()))

@@ -1,0 +1,385 @@
+"""Releases in a whole mesh, on virtual time."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+
+import pytest
+import trio
+
+from meshd.control.releases.rollout_files import ProgressFiles
+from meshd.errors import ConfigError, MeshdError
+from meshd.protocol.messages.rollouts import RolloutRequest
+from meshd.testing import hang, respond
+from tests.support.builders.resources import http_gateway, ingress_policy, resource, route_to, virtual_service
+from tests.support.mesh.control_client import audit_lines
+
+pytestmark = pytest.mark.slow
+
+# The generous limit needs only about 40 requests to each version.
+QUICK = "{steps: [25, 50], stepDuration: 5s, maxErrorIncrease: 30}"
+LONG = "{steps: [50], stepDuration: 1h}"
+
+
+class Shop:
+    """A service of which only v1 runs at first, and its caller."""
+
+    def __init__(self, mesh, service):
+        self.mesh, self.service = mesh, service
+        self.send = lambda **more: mesh.call("front", "GET http://shop/", **more)
+
+    @classmethod
+    async def open(cls, mesh, spec=QUICK, *resources, protocol="http", labels=None, **versions):
+        await mesh.apply(*resources)
+        mesh.service("front")
+        versions = {"v1": "v1", "v2": "v2"} | versions
+        shop = cls(mesh, await mesh.service("shop", versions=versions, protocol=protocol, labels=labels))
+        for version in list(versions)[1:]:
+            await shop.service[version].proxy.stop()
+        if spec is not None:
+            await mesh.apply(resource("Rollout", "shop", spec))
+        await mesh.sleep(2)
+        return shop
+
+    @property
+    def control(self):
+        return self.mesh.control.components.api_context.rollouts
+
+    @property
+    def row(self):
+        (row,) = self.control.rows()
+        return row
+
+    async def start(self, version):
+        self.service[version].proxy.start()
+        await self.service[version].proxy.ready()
+        await self.mesh.sleep(2)
+
+    async def command(self, action, version=None):
+        await self.control.command(RolloutRequest(action, "shop", version=version), "anna")
+        await self.mesh.sleep(1)
+
+    async def served(self, requests=20, **more):
+        """The bodies of successful responses, and the statuses of the others."""
+        answers = [await self.send(**more) for _ in range(requests)]
+        return Counter(each.text if each.status == 200 else each.status for each in answers)
+
+    async def load(self, seconds=120, **more):
+        """Send four requests a second until the release has ended."""
+        results = Counter()
+
+        async def send():
+            try:
+                results.update(await self.served(1, **more))
+            except MeshdError:
+                results["lost"] += 1
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(seconds * 4):
+                if self.row.phase != "progressing":
+                    break
+                nursery.start_soon(send)
+                await self.mesh.sleep(0.25)
+        await self.mesh.sleep(1)
+        return results
+
+    async def warnings(self):
+        lines = (await self.mesh.control.components.api_context.health.answer("")).lines
+        return [each.text for each in lines if each.check == "rollouts" and each.state != "ok"]
+
+
+async def test_a_good_version_is_promoted(mesh):
+    shop = await Shop.open(mesh, QUICK)
+    assert (shop.row.phase, shop.row.stable) == ("stable", "v1")
+    await shop.start("v2")
+    assert (shop.row.phase, shop.row.canary, shop.row.percent) == ("progressing", "v2", 25)
+    assert set(await shop.load()) == {"v1", "v2"}
+    assert (shop.row.phase, shop.row.stable, shop.row.cause) == ("promoted", "v2", "passed")
+    assert await shop.served() == {"v2": 20}
+    # The old version is no new one, also after a restart.
+    await shop.service["v1"].proxy.restart()
+    await mesh.sleep(3)
+    assert (shop.row.phase, await shop.served(), await shop.warnings()) == ("promoted", {"v2": 20}, [])
+    events = [each for each in audit_lines(mesh.control.components.state) if each["event"] == "rollout"]
+    assert [each["phase"] for each in events] == ["stable", "progressing", "progressing", "promoted"]
+    assert [each for each in mesh.control.findings if each.level.name != "INFO"] == []
+
+
+BAD_VERSIONS = {
+    "500": (500, "errors", "requests failed"),
+    "503": (503, "errors", "requests failed"),
+    "404": (404, "errors", "got a 4xx status"),
+    "403": (403, "errors", "got a 4xx status"),
+    "hanging": (hang(), "errors", "requests failed"),
+    "slow": (respond(200, "v2", delay=0.2), "latency", "latency was"),
+}
+
+
+@pytest.mark.parametrize("kind", BAD_VERSIONS)
+async def test_a_bad_version_is_rolled_back(mesh, kind):
+    behaviour, cause, reason = BAD_VERSIONS[kind]
+    shop = await Shop.open(mesh, v2=behaviour)
+    await shop.start("v2")
+    results = await shop.load(timeout=2)
+    assert (shop.row.phase, shop.row.stable, shop.row.cause) == ("failed", "v1", cause)
+    assert reason in shop.row.message
+    assert kind == "slow" or results.total() - results["v1"] <= 20
+    assert await shop.served() == {"v1": 20}
+
+
+@pytest.mark.parametrize("death", ["application", "sidecar", "stop"])
+async def test_a_dead_version_is_rolled_back(mesh, death):
+    shop = await Shop.open(mesh, LONG)
+    await shop.start("v2")
+    workload = shop.service["v2"]
+    await {"application": workload.app.stop, "sidecar": workload.proxy.kill, "stop": workload.proxy.stop}[death]()
+    results = await shop.load(60)
+    assert shop.row.phase == "failed"
+    assert results.total() - results["v1"] <= 20
+
+
+async def test_grpc_errors_count(mesh):
+    failing = respond(200, "", headers={"content-type": "application/grpc"}, trailers={"grpc-status": "13"})
+    working = respond(200, "", headers={"content-type": "application/grpc"}, trailers={"grpc-status": "0"})
+    shop = await Shop.open(mesh, LONG, protocol="grpc", v1=working, v2=failing)
+    await shop.start("v2")
+    shop.send = lambda: mesh.call("front", "POST http://shop:9080/shop.Cart/Get", protocol="grpc")
+    await shop.load(30)
+    assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
+
+
+async def test_retries_and_ejections_do_not_hide_errors(mesh):
+    retries = virtual_service(
+        "  - {retries: {attempts: 3, retryOn: 5xx}, route: [{destination: {host: shop}}]}", "shop"
+    )
+    outliers = resource("DestinationRule", "shop", "{host: shop, trafficPolicy: {outlierDetection: {}}}")
+    shop = await Shop.open(mesh, LONG, retries, outliers, v2=500)
+    await shop.start("v2")
+    await shop.load(30)
+    assert shop.row.phase == "failed"
+
+
+async def test_a_gateway_with_a_rate_limit_and_a_quota(mesh):
+    """The gateway's own refusals count for no version, and each request counts once."""
+    site = (
+        http_gateway("web", namespace="istio-system"),
+        route_to("shop", "shop.example.com", "shop", gateway="istio-system/web", port=80),
+    )
+    limit = ingress_policy("RateLimit", "all", "limits: [{requests: 3, per: second}]")
+    quota = ingress_policy("Quota", "all", "amount: 10000", "per: month")
+    gateway = mesh.gateway()
+    shop = await Shop.open(mesh, QUICK, *site, limit, quota)
+    shop.send = lambda: gateway.call("GET http://shop.example.com/")
+    await shop.start("v2")
+    results = await shop.load()
+    assert (shop.row.phase, set(results)) == ("promoted", {"v1", "v2", 429})
+    assert len(shop.service.requests) == results["v1"] + results["v2"]
+
+
+async def test_too_few_requests_mean_waiting(mesh):
+    shop = await Shop.open(mesh)
+    await shop.start("v2")
+    await shop.served(10)
+    await mesh.sleep(60)
+    assert (shop.row.phase, shop.row.percent) == ("progressing", 25)
+    assert "waiting for more requests" in shop.row.message
+
+
+async def test_an_outage_of_both_versions_decides_nothing(mesh):
+    shop = await Shop.open(mesh)
+    await shop.start("v2")
+    shop.service.behave(500)
+    await shop.load(30)
+    assert (shop.row.phase, shop.row.percent) == ("progressing", 25)
+    shop.service.behave(200)
+    await shop.load()
+    assert shop.row.phase == "promoted"
+
+
+STICKY = {
+    "hash": resource(
+        "DestinationRule",
+        "shop",
+        "{host: shop, trafficPolicy: {loadBalancer: {consistentHash: {httpHeaderName: x-user}}}}",
+    ),
+    "session": resource(
+        "Service",
+        "shop",
+        "{selector: {app: shop}, ports: [{name: http, port: 80, targetPort: 9080}]}",
+        labels={"istio.io/persistent-session-header": "x-session"},
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", STICKY)
+async def test_users_stay_with_their_version(mesh, kind):
+    shop = await Shop.open(mesh, LONG, STICKY[kind])
+    await shop.start("v2")
+    users = {}
+    for user in range(16):
+        first = await shop.send(headers={"x-user": str(user)})
+        headers = {"x-user": str(user), "x-session": first.headers.get("x-session", "")}
+        assert await shop.served(3, headers=headers) == {first.text: 3}
+        users[first.text] = headers
+    assert set(users) == {"v1", "v2"}
+    # The only user is at the new version when it breaks.
+    shop.service["v2"].app.behave(500)
+    await shop.load(30, headers=users["v2"])
+    assert (shop.row.phase, await shop.served(3, headers=users["v2"])) == ("failed", {"v1": 3})
+
+
+async def test_a_response_in_progress_survives_each_change(mesh):
+    shop = await Shop.open(mesh, LONG, v1=respond(200, "v1", delay=20), v2=respond(200, "v2", delay=20))
+    results = Counter()
+
+    async def send():
+        results.update(await shop.served(1))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(send)
+        await shop.start("v2")
+        for _ in range(12):
+            nursery.start_soon(send)
+        await mesh.sleep(1)
+        await shop.command("promote")
+    assert set(results) == {"v1", "v2"}
+
+
+async def test_a_third_version_restarts_the_release(mesh):
+    shop = await Shop.open(mesh, v2=500, v10="v10")
+    await shop.start("v2")
+    await shop.served(8)
+    await shop.start("v10")
+    assert (shop.row.canary, shop.row.percent) == ("v10", 25)
+    assert set(await shop.load()) == {"v1", "v10"}
+    assert shop.row.stable == "v10"
+
+
+async def test_a_failed_version_serves_only_without_the_stable_one(mesh):
+    shop = await Shop.open(mesh, LONG)
+    await shop.start("v2")
+    await shop.command("abort")
+    assert "anna has aborted" in shop.row.message
+    await shop.service["v2"].proxy.restart()
+    await mesh.sleep(2)
+    assert (await shop.served(), await shop.warnings()) == ({"v1": 20}, [])
+    await shop.service["v1"].proxy.stop()
+    await mesh.sleep(2)
+    (warning,) = await shop.warnings()
+    assert (await shop.served(), "v1, has no ready instance" in warning) == ({"v2": 20}, True)
+    await shop.command("promote")
+    assert (shop.row.stable, await shop.warnings()) == ("v2", [])
+
+
+async def test_a_retry_does_not_count_the_earlier_failures(mesh):
+    shop = await Shop.open(mesh, v2=500)
+    await shop.start("v2")
+    await shop.served(60)
+    await shop.command("abort")
+    shop.service["v2"].app.behave("v2")
+    await shop.command("retry")
+    assert set(await shop.load()) == {"v1", "v2"}
+    assert shop.row.phase == "promoted"
+    with pytest.raises(ConfigError, match="no release is in progress"):
+        await shop.command("abort")
+    await shop.command("promote", "v1")
+    assert await shop.served() == {"v1": 20}
+
+
+async def test_the_progress_survives_a_restart(mesh):
+    shop = await Shop.open(mesh, "{steps: [25, 50], stepDuration: 20s, maxErrorIncrease: 30}", v2=500, v3="v3")
+    await shop.start("v2")
+    await shop.load()
+    await shop.start("v3")
+    await shop.load(27)
+    before = shop.row
+    assert before.percent == 50
+    await mesh.control.restart()
+    assert (shop.row.percent, shop.row.since, shop.row.inactive) == (50, before.since, before.inactive)
+    assert set(await shop.load()) == {"v1", "v3"}
+    assert shop.row.stable == "v3"
+
+
+async def test_a_full_disk_does_not_prevent_a_rollback(mesh, monkeypatch):
+    shop = await Shop.open(mesh, v2=500)
+    await shop.start("v2")
+
+    def fail(*_):
+        raise OSError("No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ProgressFiles, "write", fail)
+        await shop.load()
+        (warning,) = await shop.warnings()
+        assert (await shop.served(), "cannot be stored" in warning) == ({"v1": 20}, True)
+    await mesh.sleep(3)
+    await mesh.control.restart()
+    assert (shop.row.phase, await shop.served(), await shop.warnings()) == ("failed", {"v1": 20}, [])
+
+
+async def test_the_first_stable_version(mesh):
+    mesh.service("front")
+    shop = Shop(mesh, await mesh.service("shop", versions={"": "old", "v2": "v2"}))
+    await mesh.apply(resource("Rollout", "release", "{service: shop}"))
+    await mesh.sleep(2)
+    (warning,) = await shop.warnings()
+    assert (set(await shop.served()), "the stable version is unknown" in warning) == ({"old", "v2"}, True)
+    await shop.command("promote", "")
+    assert await shop.served() == {"old": 20}
+    shop.service["v2"].app.behave(500)
+    await shop.command("retry", "v2")
+    await shop.load()
+    assert (shop.row.phase, await shop.served()) == ("failed", {"old": 20})
+
+
+async def test_a_deleted_rollout_is_forgotten(mesh):
+    shop = await Shop.open(mesh, None)
+    mesh.put(resource("Rollout", "shop", LONG), "rollout")
+    await mesh.sleep(2)
+    await shop.start("v2")
+    await shop.command("abort")
+    await mesh.delete("rollout")
+    assert set(await shop.served()) == {"v1", "v2"}
+    await mesh.sleep(15)
+    await mesh.apply(resource("Rollout", "shop", "{stable: v2}"))
+    await mesh.sleep(2)
+    assert (shop.row.stable, shop.row.canary) == ("v2", "v1")
+
+
+async def test_a_label_is_a_rollout(mesh):
+    shop = await Shop.open(mesh, None, labels={"meshd.dev/rollout": "30s"}, v3=500)
+    await mesh.sleep(30)
+    await shop.command("promote", "v1")
+    await shop.start("v3")
+    await shop.command("retry", "v3")
+    await shop.load()
+    assert (shop.row.name, shop.row.phase) == ("shop", "failed")
+    # The state stays while all containers are stopped.
+    for version in ("v3", "v1"):
+        await shop.service[version].proxy.stop()
+    await mesh.sleep(60)
+    for version in ("v3", "v1"):
+        await shop.start(version)
+    assert await shop.served() == {"v1": 20}
+    await mesh.apply(resource("Rollout", "written", "{service: shop, steps: [50]}"))
+    await shop.command("retry")
+    assert (shop.row.name, shop.row.percent) == ("written", 50)
+    assert [each for each in mesh.control.findings if each.level.name != "INFO"] == []
+
+
+async def test_explain_and_the_metrics_have_the_reason(mesh):
+    shop = await Shop.open(mesh, v2=500)
+    await shop.start("v2")
+    components = mesh.control.components
+
+    async def explained():
+        request = {"calls": [{"url": "http://shop/", "from": "front"}], "text": {}}
+        return json.loads(await components.api_context.explain(json.dumps(request).encode()))[0]["text"]
+
+    assert "v2 gets 25% of the requests, and v1 the others" in await explained()
+    await shop.load()
+    assert "v2 was rolled back to v1: " in await explained()
+    await components.api_context.health.update_metrics()
+    page = b"".join(components.registry.render()).decode()
+    assert 'phase="failed",stable="v1",canary="v2",cause="errors"}' in page
