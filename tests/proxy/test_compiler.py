@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import attrs
 import pytest
 import trio
@@ -95,3 +97,17 @@ async def test_everything_is_let_go_with_the_engine(nursery, autojump_clock, let
     await proxy.engine.drain(0)
     await trio.testing.wait_all_tasks_blocked()
     assert let_go == ["0 requests"]
+
+
+@pytest.mark.parametrize(
+    ("number", "hint"),
+    [(errno.EACCES, "CAP_NET_BIND_SERVICE.*--port 81=:8081"), (errno.EADDRNOTAVAIL, "address of this machine")],
+)
+async def test_only_a_used_port_blames_another_program(nursery, autojump_clock, monkeypatch, number, hint):
+    def listen(*_arguments, **_options):
+        raise OSError(number, "refused")
+
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("a")), **BACKEND))
+    monkeypatch.setattr(type(proxy.network), "listen", listen)
+    with pytest.raises(ConfigError, match=f"refused; (?!stop the program).*{hint}"):
+        proxy.engine.prepare(of_chain("3", port=81))

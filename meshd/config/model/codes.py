@@ -310,8 +310,8 @@ CONFIG_CODES: Final = (
         "MD0147",
         "ServerWithoutCertificate",
         Level.WARNING,
-        "A server of a Gateway terminates TLS and names no certificate. Only a gateway with `--acme` accepts it, and "
-        "orders a certificate for each of its hosts. Other gateways and the control plane reject the resource.",
-        "Start the gateway with `--acme EMAIL`, or set credentialName, or serverCertificate and privateKey.",
+        "A server of a Gateway terminates TLS and names no certificate. A control plane or a standalone gateway with "
+        "`--acme` orders a certificate for each of its hosts. Without this flag, they reject the resource.",
+        "Start it with `--acme EMAIL`, or set credentialName, or serverCertificate and privateKey.",
     ),
 )

@@ -202,6 +202,7 @@ def _check_key_pair(mode: ServerTLSmode, pair: object, path: Path) -> Iterator[P
 
 ANY_CERTIFICATE = "acme"
 """Takes the place of the files of a certificate that will be ordered."""
+_ACME_HINT = "start the control plane or the standalone gateway with --acme EMAIL, which orders it"
 
 
 def names_no_certificate(tls: ServerTLSSettings | None) -> bool:
@@ -216,9 +217,7 @@ def missing_certificate_warnings(gateway: Gateway) -> Iterator[Problem]:
     """A warning for each server that names no certificate."""
     for index, server in enumerate(gateway.servers):
         if names_no_certificate(server.tls):
-            message = (
-                "the server names no certificate: start the gateway with --acme, which orders it, or set credentialName"
-            )
+            message = f"the server names no certificate: {_ACME_HINT}, or set credentialName"
             yield warning(("spec", "servers", index, "tls"), message, at_value=False, code=SERVER_WITHOUT_CERTIFICATE)
 
 
@@ -277,7 +276,13 @@ def _check_server(server: Server, path: Path) -> Iterator[Problem]:
         if protocol in fields.TLS:
             yield error(path, f"{protocol} needs TLS settings: add tls", at_value=False)
         return
-    yield from check_server_tls(tls, (*path, "tls"))
+    if names_no_certificate(tls):
+        message = (
+            f"{tls.mode} TLS requires a server certificate: set serverCertificate (a file) and privateKey, or "
+            f"credentialName; or {_ACME_HINT}"
+        )
+        yield error((*path, "tls"), message, at_value=False)
+    yield from check_server_tls(_with_any_certificate(server).tls or tls, (*path, "tls"))
     if protocol in fields.OPAQUE or (protocol in fields.HTTP and not _only_redirects(tls)):
         reason = f"{protocol} has no TLS settings; write protocol {'HTTPS' if protocol in fields.HTTP else 'TLS'} to terminate TLS"
         yield error((*path, "tls"), reason, at_value=False)

@@ -15,6 +15,7 @@ the kernel's queue (``net/backlog.py``).
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -45,6 +46,9 @@ from meshd.proxy.http.replies import OVERLOAD_REASON
 from meshd.proxy.overload import NEW_WORK_SIZE
 
 _log = logging.getLogger(__name__)
+
+FIRST_UNPRIVILEGED_PORT: Final = 1024
+"""Linux's default for ``net.ipv4.ip_unprivileged_port_start``."""
 
 
 _LIMIT_REASONS: Final = {
@@ -428,10 +432,8 @@ class Acceptors:
             except OSError as error:
                 failure = error
         reason = (failure.strerror or str(failure)) if failure is not None else "no port is free"
-        refusal = ConfigError(
-            f"cannot listen on {binding.address}: {reason}; stop the program that uses this address, or choose another one",
-            origin=f"listener {name}",
-        )
+        hint = _bind_hint(failure, binding.address.port)
+        refusal = ConfigError(f"cannot listen on {binding.address}: {reason}; {hint}", origin=f"listener {name}")
         raise with_cause(refusal, failure)
 
     # Running and ending.
@@ -519,3 +521,16 @@ def _drain_timeout(context: DownstreamContext) -> float:
     """Seconds until the connections of a removed listener or filter chain end."""
     default, config = context.deps.limits.drain_timeout, context.active_config.committed
     return default if config is None else config.snapshot.drain_timeout(default, stopping=False)
+
+
+def _bind_hint(failure: OSError | None, port: int) -> str:
+    if failure is None or failure.errno == errno.EADDRINUSE:
+        return "stop the program that uses this address, or choose another one"
+    if failure.errno == errno.EACCES and port < FIRST_UNPRIVILEGED_PORT:
+        return (
+            f"ports below {FIRST_UNPRIVILEGED_PORT} need root or CAP_NET_BIND_SERVICE; a gateway can also use "
+            f"meshd-gateway.socket, or --port {port}=:{8000 + port}"
+        )
+    if failure.errno == errno.EADDRNOTAVAIL:
+        return "choose an address of this machine"
+    return "check the limits and permissions of this process, or choose another address"
