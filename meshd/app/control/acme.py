@@ -22,12 +22,14 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.certs.acme import create_certificates
 from meshd.certs import files
+from meshd.certs.acme.records import WAITING
 from meshd.certs.acme.renewer import AutomaticCertificates
 from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import ACME
-from meshd.certs.spiffe.svid import SecretMaterial
+from meshd.certs.spiffe.svid import SecretMaterial, utc_text
+from meshd.certs.x509.paths import first_expiry
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
-from meshd.config.model.secrets import acme_grants, may_have_key
+from meshd.config.model.secrets import acme_grants, automatic_hosts, may_have_key
 from meshd.control.autosave import load_json, save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
@@ -51,6 +53,14 @@ LEASE_FILE: Final = "turn.json"
 OWNERS_FILE: Final = "owners.json"
 HOSTS_FILE_PREFIX: Final = "hosts-"
 """The beginning of the names of files with the hosts of one control plane."""
+_NO_GATEWAY: Final = {
+    "error": "nothing is ordered, because no running gateway serves this host",
+    "cause": "start `meshd gateway`, or correct the selector of the Gateway; `meshd check` shows other causes",
+}
+_NO_KEY: Final = {
+    "error": "nothing is ordered, because no gateway of this host may have its key",
+    "cause": "run the gateway in istio-system; `meshd check` shows other solutions",
+}
 
 
 @attrs.frozen
@@ -205,6 +215,19 @@ class GatewayCertificates:
                     self._report()
                 await trio.sleep(POLL_INTERVAL)
 
+    def waiting_rows(self) -> list[dict[str, str]]:
+        """A row for each host of a Gateway for which nothing is ordered, because no gateway could use the result."""
+        mesh = self.components.publisher.mesh
+        wanted = automatic_hosts(mesh.gateways) if mesh is not None else set()
+        served = {host for hosts in self._hosts.values() for host in hosts}
+        rows = []
+        for host in sorted(wanted - {row["host"] for row in self.certificates.rows()}):
+            row = {"host": host, "state": WAITING, **(_NO_KEY if host in served else _NO_GATEWAY)}
+            if secret := self._secrets.get(f"{ACME_CERTIFICATE}{host}"):
+                row["expires"] = utc_text(first_expiry(secret.certificate_pem, self.shared.wall_clock()))
+            rows.append(row)
+        return rows
+
     def _allowed_hosts(self) -> tuple[str, ...]:
         """Only a gateway that may have the key can cause an order."""
         allowed = {
@@ -259,6 +282,7 @@ def open_gateway_certificates(
     shared = SharedHosts(components.state, name, deps.wall_clock)
     gateways = GatewayCertificates(certificates, components, shared, on_change)
     certificates.publish = gateways.publish
-    components.api_context.ordered.rows = certificates.rows
+    ordered = components.api_context.ordered
+    ordered.rows, ordered.waiting, ordered.retry = certificates.rows, gateways.waiting_rows, certificates.retry_now
     gateways.load()
     return gateways

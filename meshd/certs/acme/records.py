@@ -21,6 +21,9 @@ from meshd.protocol.snapshot.codec import read_json
 FORMAT: Final = 1
 MAX_ORDER_ATTEMPTS: Final = 6
 """The number of attempts after which an order is given up, if the authority responds but does not complete it."""
+ORDERING: Final = "ordering"
+WAITING: Final = "waiting"
+"""The states in a row for operators: an order is in progress, or no gateway could answer its challenge."""
 
 
 @attrs.frozen
@@ -136,6 +139,17 @@ def reset_backoff(record: CertificateRecord) -> CertificateRecord:
         return record
     soon = min(failure.next_at, failure.at + RESTART_RETRY_DELAY)
     return attrs.evolve(record, failure=attrs.evolve(failure, next_at=soon))
+
+
+def due_now(record: CertificateRecord, now: float) -> CertificateRecord | None:
+    """Return the record for an immediate attempt; None without a failure, and during a rate limit.
+
+    The pauses begin again, so that the other type of challenge follows at once if this attempt fails.
+    """
+    failure = record.failure
+    if failure is None or (failure.kind == RATE_LIMITED and now < failure.next_at):
+        return None
+    return attrs.evolve(record, failure=attrs.evolve(failure, count=0, outages=0, next_at=now))
 
 
 def with_failure(

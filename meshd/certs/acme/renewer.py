@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
 from typing import Final, Protocol
@@ -30,11 +30,13 @@ from meshd.certs.acme.messages import DNS, HTTP, TLS_ALPN, read_renewal_window
 from meshd.certs.acme.orders import Account, Authority, OrderRequests, change_contact, fetch_account, register
 from meshd.certs.acme.problems import CAUSES, NO_ACCOUNT, SERVER_ERROR, UNAUTHORIZED, AcmeError, as_dns_error
 from meshd.certs.acme.records import (
+    ORDERING,
     CertificateRecord,
     IssuedCertificate,
     PendingOrder,
     Proof,
     Task,
+    due_now,
     next_task,
     reset_backoff,
     with_failure,
@@ -66,6 +68,8 @@ FIRST_CLEANUP_DELAY: Final = 10 * SECONDS
 """The time after the start in which orders can continue with the TXT records of the last process."""
 CLEANUP_INTERVAL: Final = 900 * SECONDS
 """The pause between two attempts to remove TXT records that no order uses."""
+SHORT_PAUSE: Final = 2 * SECONDS
+"""For operators, an order is still in progress if its next attempt begins within this time."""
 MAX_CONCURRENT_ORDERS: Final = 4
 """The maximum number of orders at the same time."""
 MAX_ORDERS_PER_ZONE: Final = 3
@@ -187,6 +191,17 @@ class AutomaticCertificates:
         self._refusal = None
         self._wakeup.set()
 
+    def retry_now(self, hosts: Collection[str]) -> tuple[str, ...]:
+        """Repeat the failed orders of these hosts, or else of all, without a pause. Returns the hosts of these orders."""
+        now = self._context.wall_clock()
+        chosen = (record for host, record in self._records.items() if not hosts or host in hosts)
+        due = {each.host: each for record in chosen if (each := due_now(record, now))}
+        if due:
+            self._records |= due
+            self._refusal = None
+            self._wakeup.set()
+        return tuple(sorted(due))
+
     @property
     def additions(self) -> SnapshotAdditions:
         """The current state for the snapshot."""
@@ -249,10 +264,15 @@ class AutomaticCertificates:
             if failure is not None:
                 row |= {"error": failure.detail, "cause": CAUSES.get(failure.kind, "")}
                 row |= {"failed": utc_text(failure.at), "next_attempt": utc_text(failure.next_at)}
-            elif host in self._busy and certificate is None:
-                row["state"] = "ordering"
+            if self._is_ordering(record):
+                row["state"] = ORDERING
             rows.append(row)
         return sorted(rows, key=lambda row: row["host"])
+
+    def _is_ordering(self, record: CertificateRecord) -> bool:
+        if record.failure is None:
+            return record.host in self._busy and record.certificate is None
+        return record.failure.next_at <= self._context.wall_clock() + SHORT_PAUSE
 
     # Running.
 

@@ -1,23 +1,37 @@
-"""``meshd cert list``: the certificates that gateways of this machine or the control plane order themselves."""
+"""``meshd cert list`` and ``retry``: the certificates that gateways of this machine or the control plane order themselves."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
+from urllib.parse import urlencode
 
 from meshd.app.process.runtime import open_dependencies
-from meshd.cli.clients.control import hot_restart_directory, query_control_plane, resolve_control_plane
+from meshd.certs.acme.records import ORDERING
+from meshd.cli.clients.control import (
+    has_default_control_plane,
+    hot_restart_directory,
+    query_control_plane,
+    resolve_control_plane,
+)
 from meshd.cli.clients.proxy import Proxy, certificate_rows, client_of, find_proxies
 from meshd.cli.clients.runner import map_concurrently, run_async
+from meshd.cli.output import print_message
 from meshd.errors import StartError
 from meshd.net.clients.service import ServiceError
+from meshd.protocol.messages.operator import OrderHosts
+
+T = TypeVar("T")
 
 PAGE = "acme"
 """The page of a gateway's admin interface. Gateways without automatic certificates do not have it."""
 FIELDS = ("host", "expires", "renewal", "state", "error", "cause", "failed", "next_attempt")
 """The fields of a row; "" for an unknown one."""
+POLL_INTERVAL = 0.5
+"""Seconds between two questions about an order."""
 
 
 def complete_row(row: Mapping[str, Any], ordered_by: str) -> dict[str, str]:
@@ -45,7 +59,8 @@ async def _fetch_gateway_rows(names: Sequence[str]) -> list[dict[str, str]]:
         return [row for rows in await map_concurrently(proxies, fetch) for row in rows]
 
 
-def _fetch_control_rows(control: str) -> list[dict[str, str]]:
+def list_control_certificates(control: str) -> list[dict[str, str]]:
+    """The automatic certificates of the control plane."""
     service = resolve_control_plane(control, fallback_hint="start a gateway with --acme")
     rows = query_control_plane(service, tuple[dict[str, str], ...], "certificates")
     return [complete_row(row, "control plane") for row in rows]
@@ -61,20 +76,71 @@ def list_certificates(names: Sequence[str], control: str = "") -> list[dict[str,
     Raises:
         StartError: there is neither a control plane nor a proxy, or it does not respond.
     """
-    if names:
-        rows = run_async(_fetch_gateway_rows, names)
-    elif control:
-        rows = _fetch_control_rows(control)
-    else:
-        rows, errors = [], []
-        for fetch in (partial(_fetch_control_rows, ""), partial(run_async, _fetch_gateway_rows, ())):
-            try:
-                rows += fetch()
-            except StartError as error:
-                errors.append(error)
-        if len(errors) > 1:
-            raise errors[1]
+    rows = _ask_all(names, control, list_control_certificates, partial(run_async, _fetch_gateway_rows))
     return sorted(rows, key=lambda row: (row["host"], row["ordered_by"]))
+
+
+def _ask_all(
+    names: Sequence[str],
+    control: str,
+    ask_control: Callable[[str], list[T]],
+    ask_gateways: Callable[[Sequence[str]], list[T]],
+) -> list[T]:
+    if names or control:
+        return ask_gateways(names) if names else ask_control(control)
+    if not has_default_control_plane():
+        return ask_gateways(())
+    try:
+        local = ask_gateways(())
+    except StartError:
+        local = []
+    try:
+        return [*ask_control(""), *local]
+    except StartError as error:
+        # An empty result would say that there are no automatic certificates.
+        if not local:
+            raise
+        print_message(f"warning: {error}")
+        return local
+
+
+def retry_orders(hosts: Sequence[str], names: Sequence[str], control: str) -> list[str]:
+    """Repeat the failed orders of these hosts, or else of all. Returns their hosts. See ``list_certificates``."""
+
+    def ask_control(control: str) -> list[str]:
+        service = resolve_control_plane(control, fallback_hint="start a gateway with --acme")
+        request = OrderHosts(tuple(hosts))
+        return list(query_control_plane(service, OrderHosts, "certificates/retry", request).hosts)
+
+    return _ask_all(names, control, ask_control, partial(run_async, _retry_at_gateways, hosts))
+
+
+async def _retry_at_gateways(hosts: Sequence[str], names: Sequence[str]) -> list[str]:
+    async def retry(proxy: Proxy) -> tuple[str, ...]:
+        async with client_of(deps, proxy) as client:
+            try:
+                path = f"{PAGE}/retry?{urlencode({'hosts': ','.join(hosts)})}"
+                return (await client.fetch_json(OrderHosts, path, body=b"")).hosts
+            except ServiceError as error:
+                if error.status != 404:
+                    raise StartError(str(error)) from error
+                return ()
+
+    async with open_dependencies() as deps:
+        proxies = await find_proxies(names, hot_restart_directory(os.environ))
+        return [host for retried in await map_concurrently(proxies, retry) for host in retried]
+
+
+def wait_for_orders(
+    fetch: Callable[[], list[dict[str, str]]], is_open: Callable[[Mapping[str, str]], bool], timeout: float
+) -> list[dict[str, str]]:
+    """Fetch rows until no order is in progress and no row ``is_open``, or until the timeout. Returns the last rows."""
+    for _ in range(int(timeout / POLL_INTERVAL)):
+        rows = fetch()
+        if not any(row["state"] == ORDERING or not (row["expires"] or row["error"]) or is_open(row) for row in rows):
+            return rows
+        time.sleep(POLL_INTERVAL)  # noqa: TID251 - a one-shot command has no event loop here
+    return fetch()
 
 
 def error_explanation(row: Mapping[str, Any]) -> str:

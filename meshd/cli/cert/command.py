@@ -13,6 +13,7 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.options.state import ControlOption, StateOption, remote_control_plane
 from meshd.cli.output import OutputOption, cell, emit, emit_data, print_message
+from meshd.errors import MeshdError
 
 if TYPE_CHECKING:
     from meshd.certs.tls.diagnosis import Diagnosis, Fault
@@ -336,21 +337,76 @@ def list_(
 ) -> None:
     """List the certificates that meshd obtains with ACME (`--acme`).
 
-    Shows when each one expires and is renewed, and the last error with its cause. Exit code 1: a host has no
-    certificate.
+    Shows each host that needs one, when it expires and is renewed, and the last error with its cause. Exit code 1: a
+    host has no certificate because of an error.
     """
-    from meshd.cli.cert.acme import error_explanation, list_certificates
+    from meshd.cli.cert.acme import list_certificates
 
     if gateway and control:
         raise typer.BadParameter("name gateways, or give --control", param_hint="--control")
     rows = list_certificates(gateway or (), control)
+    _print_orders(rows, output)
+    if any(not row["expires"] and row["error"] for row in rows):
+        raise typer.Exit(PROBLEMS_FOUND)
+
+
+@app.command("retry")
+def retry(
+    hosts: Annotated[
+        list[str] | None, typer.Argument(metavar="[HOST]...", help="The hosts.", show_default="all with an error")
+    ] = None,
+    *,
+    gateway: Annotated[
+        list[str] | None,
+        parsers.name_option(
+            "--gateway",
+            help="A standalone gateway, or its admin address (repeatable).",
+            show_default="as for `meshd cert list`",
+        ),
+    ] = None,
+    timeout: Annotated[
+        float, parsers.duration_option("--timeout", help="How long to wait for the result.", show_default="60s")
+    ] = 60.0,
+    control: shared.ControlOrConsoleOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Retry failed ACME orders now, and show the result.
+
+    Correct the cause first, because a CA allows only a few failures. A rate limit of the CA must end by itself. Exit
+    code 1: an order has failed again, or has not ended.
+
+    Example: meshd cert retry shop.example.com
+    """
+    from meshd.cli.cert.acme import list_certificates, retry_orders, wait_for_orders
+
+    if gateway and control:
+        raise typer.BadParameter("give --gateway or --control, not both", param_hint="--control")
+    wanted = [each.lower() for each in hosts or ()]
+
+    def fetch() -> list[dict[str, str]]:
+        return [row for row in list_certificates(gateway or (), control) if not wanted or row["host"] in wanted]
+
+    failed = {row["host"]: row["failed"] for row in fetch()}
+    if unknown := [each for each in wanted if each not in failed]:
+        raise MeshdError(f"{unknown[0]} has no automatic certificate; `meshd cert list` shows the hosts")
+    retried = retry_orders(wanted, gateway or (), control)
+    print_message(f"ordering again: {', '.join(retried)}" if retried else "there is no order that can be retried now")
+    # A control plane that does not order shows the old failure until it has read the new result.
+    old = {(host, failed[host]) for host in retried if failed.get(host)}
+    rows = wait_for_orders(fetch, lambda row: (row["host"], row["failed"]) in old, timeout)
+    _print_orders(rows, output)
+    if any(row["error"] or not row["expires"] for row in rows):
+        raise typer.Exit(PROBLEMS_FOUND)
+
+
+def _print_orders(rows: list[dict[str, str]], output: str) -> None:
+    from meshd.cli.cert.acme import error_explanation
+
     columns = ("host", "expires", "renewal", "ordered_by")
     emit(output, columns, rows, empty="meshd: there are no automatic certificates; --acme orders them")
     if output == "table":
         for text in filter(None, map(error_explanation, rows)):
             print(f"\n{text}")
-    if any(not row["expires"] and row["error"] for row in rows):
-        raise typer.Exit(PROBLEMS_FOUND)
 
 
 def _ban_request(target: str, node: str, reason: str = "") -> BanRequest:

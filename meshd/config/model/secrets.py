@@ -124,6 +124,11 @@ def acme_grants(
     return frozenset({(GATEWAY_NAMESPACE, _ALL_HOSTS), (root_namespace, _ALL_HOSTS), *granted})
 
 
+def automatic_hosts(gateways: Iterable[NamedResource[Gateway]]) -> set[str]:
+    """The hosts of all servers that need an automatic certificate."""
+    return {host for _, host, is_automatic in _tls_hosts(gateways) if is_automatic}
+
+
 def _tls_hosts(gateways: Iterable[NamedResource[Gateway]]) -> Iterator[tuple[str, str, bool]]:
     """The namespace and host of each certificate for external clients, and whether it is automatic."""
     for gateway in gateways:

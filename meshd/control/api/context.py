@@ -72,10 +72,14 @@ class HealthChecks:
 
 @attrs.define(eq=False)
 class CertificateOrders:
-    """The state of the certificates that the control plane orders itself. With ``--acme``, it sets the function."""
+    """The state of the certificates that the control plane orders itself. With ``--acme``, it sets the functions."""
 
     rows: Callable[[], Sequence[Mapping[str, str]]] = tuple
     """Returns one row for each host, for operators."""
+    waiting: Callable[[], Sequence[Mapping[str, str]]] = tuple
+    """Returns the same for the hosts of Gateways for which nothing is ordered."""
+    retry: Callable[[Sequence[str]], tuple[str, ...]] = lambda _hosts: ()
+    """See ``AutomaticCertificates.retry_now``."""
 
 
 async def _no_rollouts(_request: RolloutRequest, _operator: str) -> RolloutRow:

@@ -174,7 +174,7 @@ class ChangeApi:
         )
         present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
         rows = await deps.work(partial(resource_rows, documents, kinds, present, texts=request.texts))
-        return ObjectsResponse(self.changer.history.version, tuple(rows))
+        return ObjectsResponse(self.changer.history.version, tuple(rows), acme=deps.without_certificate is None)
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)

@@ -157,6 +157,15 @@ class ObjectsResponse:
 
     version: str
     objects: tuple[ObjectRow, ...] = ()
+    acme: bool = True
+    """Whether a Gateway can have automatic certificates. Older control planes say so only when they reject one."""
+
+
+@attrs.frozen
+class OrderHosts:
+    """In a request, the hosts whose failed orders to repeat, or none for all. In the response, the repeated ones."""
+
+    hosts: tuple[str, ...] = ()
 
 
 @attrs.frozen

@@ -61,6 +61,9 @@ async def test_the_first_snapshot_has_the_stored_certificate(mesh: Mesh) -> None
     await edge.proxy.stop()
     await mesh.sleep(5)
     assert not mesh.control.components.api_context.ordered.rows()
+    (waiting,) = mesh.control.components.api_context.ordered.waiting()
+    assert (waiting["host"], bool(waiting["expires"])) == ("shop.test", True)
+    assert "no running gateway" in waiting["error"]
     edge = await mesh.gateway()
     await keeps_serving()
 
@@ -160,6 +163,7 @@ async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -
     assert (status.state, "may not have its key" in status.problem) == ("error", True)
     await mesh.sleep(3)
     assert not context.ordered.rows(), "it causes no order"
+    assert "may have its key" in context.ordered.waiting()[0]["error"]
 
 
 AUTOMATIC, SECRET = "mode: SIMPLE", "mode: SIMPLE, credentialName: site"

@@ -102,10 +102,24 @@ async def test_a_rate_limit_lasts_over_a_restart(
     assert "allows no more requests" in row(made)["cause"]
     again = setup.start()
     again.try_again()
+    assert again.retry_now(()) == ()
     await trio.sleep(least - 1800 - 60)
     assert (setup.authority.seen["new"], again.secret(NAME)) == (1, None)
     await trio.sleep(0.3 * least)
     assert again.secret(NAME)
+
+
+async def test_an_operator_ends_the_pause(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    setup.authority.failures += [Refused("rejectedIdentifier", "not this name", 400)] * 3
+    made = setup.start()
+    await trio.sleep(60)
+    assert (row(made)["error"], row(made).get("state")) == ("not this name", None)
+    assert made.retry_now(["other.example.com"]) == ()
+    assert made.retry_now([HOST]) == (HOST,)
+    assert row(made)["state"] == "ordering"
+    # This attempt fails, too. The next one follows at once, as after the first failure.
+    await until(lambda: made.secret(NAME), most=10)
+    assert made.retry_now(()) == ()
 
 
 @pytest.mark.slow

@@ -34,6 +34,7 @@ logger = logging.getLogger(__name__)
 
 CERTIFICATES_PAGE = "/acme"
 """The page of the admin interface with the state of each host."""
+RETRY_PAGE = "/acme/retry"
 
 
 class AcmeMetrics:
@@ -179,14 +180,23 @@ class SnapshotCertificates:
         """The page for `meshd cert list`."""
         return Page(json.dumps({"certificates": self.certificates.rows()}).encode(), content_type="application/json")
 
+    def retry(self, query: Query) -> Page:
+        """The page for `meshd cert retry`."""
+        hosts = self.certificates.retry_now(query.get("hosts", "").replace(",", " ").split())
+        return Page(json.dumps({"hosts": hosts}).encode(), content_type="application/json")
+
 
 def create_snapshot_certificates(
     settings: GatewaySettings, state: Path, deps: ProcessDependencies, proxy: Proxy, mesh: Callable[[], Mesh | None]
 ) -> SnapshotCertificates:
-    """Create the automatic certificates of a gateway, and its page for `meshd cert list`."""
+    """Create the automatic certificates of a gateway, and its pages for `meshd cert`."""
     assert settings.acme is not None
     certificates = create_certificates(settings.acme, state, deps, proxy.registry, mesh)
     snapshot_certificates = SnapshotCertificates(certificates, proxy)
-    proxy.pages = {**proxy.pages, CERTIFICATES_PAGE: Action(snapshot_certificates.page)}
+    proxy.pages = {
+        **proxy.pages,
+        CERTIFICATES_PAGE: Action(snapshot_certificates.page),
+        RETRY_PAGE: Action(snapshot_certificates.retry, changes=True),
+    }
     certificates.publish = snapshot_certificates.publish
     return snapshot_certificates

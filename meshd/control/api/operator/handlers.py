@@ -36,6 +36,7 @@ from meshd.protocol.messages.operator import (
     ConfigurationRequest,
     ConfigurationResponse,
     OperatorResponse,
+    OrderHosts,
     RevokeRequest,
     TokenRequest,
     TokenResponse,
@@ -169,6 +170,7 @@ class OperatorApiHandlers:
             ),
             (b"GET", "/v1/findings"): for_viewers("see the findings", partial(list_findings, context)),
             (b"GET", "/v1/certificates"): for_viewers("see the certificates", lambda _: ordered_certificates(context)),
+            (b"POST", "/v1/certificates/retry"): self._restrict(Role.EDITOR, "retry orders", self._retry_orders),
             (b"GET", "/v1/registrations"): self._restrict(Role.VIEWER, "list registrations", self._registrations),
             (b"POST", "/v1/forget"): self._restrict(Role.EDITOR, "remove services", self._forget),
             (b"GET", "/v1/rollouts"): for_viewers("see the Rollouts", lambda _: list_rollouts(context)),
@@ -256,6 +258,9 @@ class OperatorApiHandlers:
             for each in self._context.nodes.workloads
         )
         return Response(200, write(RegistrationsResponse(self._context.store, tuple(workloads))))
+
+    async def _retry_orders(self, request: Request, _: Operator) -> Response:
+        return Response(200, write(OrderHosts(self._context.ordered.retry(read(OrderHosts, request.body).hosts))))
 
     async def _forget(self, request: Request, operator: Operator) -> Response:
         message = read(ForgetRequest, request.body)
@@ -351,7 +356,8 @@ def _token_row(token: Token, now: float) -> TokenRow:
 
 async def ordered_certificates(context: ApiContext) -> Response:
     """Return the certificates that the control plane orders itself: a list of rows for operators."""
-    return Response(200, json.dumps([dict(row) for row in context.ordered.rows()]).encode())
+    rows = (*context.ordered.rows(), *context.ordered.waiting())
+    return Response(200, json.dumps([dict(row) for row in rows]).encode())
 
 
 async def list_findings(context: ApiContext, request: Request) -> Response:

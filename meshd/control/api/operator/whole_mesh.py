@@ -27,7 +27,7 @@ from meshd.control.store.api import MAX_WAIT
 from meshd.errors import MeshdError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.health import CONTROL, WARNING, Check, HealthResponse, label, report
-from meshd.protocol.messages.operator import WaitingProxy, WaitRequest, WaitResponse
+from meshd.protocol.messages.operator import OrderHosts, WaitingProxy, WaitRequest, WaitResponse
 from meshd.protocol.messages.proxy import (
     AbsentNode,
     ErrorBody,
@@ -243,6 +243,12 @@ class WholeMesh:
     async def _reset_quota(self, request: Request, local_handler: Handler) -> Response:
         return uncached_response((await self._change_everywhere(request, local_handler))[0])
 
+    async def _retry_orders(self, request: Request, local_handler: Handler) -> Response:
+        """Only one control plane orders, and the others may not have read its last failure yet."""
+        bodies = await self._change_everywhere(request, local_handler)
+        hosts = {host for body in bodies for host in _parse(OrderHosts, body).hosts}
+        return uncached_response(write(OrderHosts(tuple(sorted(hosts)))))
+
     async def _change_everywhere(self, request: Request, local_handler: Handler) -> list[bytes]:
         """Make a change at each control plane that knows its subject. Return their responses."""
         try:
@@ -288,6 +294,7 @@ EXTENSIONS: Final[Mapping[str, Callable[[WholeMesh, Request, Handler], Awaitable
     "/v1/forget": WholeMesh._forget,
     "/v1/quotas": WholeMesh._quotas,
     "/v1/quotas/reset": WholeMesh._reset_quota,
+    "/v1/certificates/retry": WholeMesh._retry_orders,
     "/v1/registrations": WholeMesh._registrations,
 }
 

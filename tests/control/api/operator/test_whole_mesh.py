@@ -190,6 +190,13 @@ async def test_a_change_that_misses_a_control_plane_is_an_error(autojump_clock, 
         assert "the control plane b" in response.json["message"]
 
 
+@pytest.mark.slow
+async def test_a_retry_reaches_the_control_plane_that_orders(autojump_clock, pair):
+    one, other = pair
+    other.control.api._context.ordered.retry = tuple
+    assert (await one.ask("POST", "/v1/certificates/retry", {"hosts": ["a.test"]})).json == {"hosts": ["a.test"]}
+
+
 async def test_no_request_is_passed_on_without_the_right_for_it(autojump_clock, pair):
     one, other = pair
     other.control.requests.clear()
