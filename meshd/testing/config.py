@@ -89,9 +89,10 @@ class MemoryStore:
 
     name = "files"
 
-    def __init__(self, wall_clock: Callable[[], float]) -> None:
+    def __init__(self, wall_clock: Callable[[], float], without_certificate: Level | None = Level.ERROR) -> None:
         self._wall_clock = wall_clock
-        self._loader = Loader()
+        self._loader = Loader(without_certificate=without_certificate)
+        self.before_publish: Callable[[], None] = lambda: None
         self._texts: dict[str, tuple[Entry, ...]] = {}
         self._newest = 0.0
         self._changes = 0
@@ -138,6 +139,7 @@ class MemoryStore:
         while True:
             changed, self._read = self._changed, self._changes
             entries = self._entries()
+            self.before_publish()
             publish(SourceSet(self.name, entries, uncertain=uncertain_files(entries)))
             await changed.wait()
 

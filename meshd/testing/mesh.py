@@ -109,7 +109,8 @@ class Mesh:
         self._unsettled = False
         self._file_names = (f"applied-{number}.yaml" for number in count(1))
         self._calls = PendingCalls()
-        self.store = MemoryStore(self.wall_clock)
+        self.store = MemoryStore(self.wall_clock, without_certificate=None)
+        self.store.before_publish = self._issue_certificates
         self.control = ControlProcess(
             self.store,
             directory / "control",
@@ -405,6 +406,13 @@ class Mesh:
     def unplugged(self, *hosts: str) -> AbstractContextManager[None]:
         """Disconnect machines from the network within the block: no packet arrives, and no connection is refused."""
         return unplugged(self.network, hosts)
+
+    def _issue_certificates(self) -> None:
+        """Do the work of ``--acme``, unless the control plane has this flag."""
+        if self.control.running and self.control.program.started and self.control.program.settings.acme is None:
+            certificates = self._machines.web_authority.certificates_for(self.store.documents)
+            if certificates is not None:
+                self.control.program.pipeline.on_certificates(certificates)
 
     async def _wait(self) -> None:
         if self._unsettled:

@@ -26,6 +26,7 @@ from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.telemetry.observers import Observer
 from meshd.testing.apps import AppEnvironment, FakeApp, Received, Script, as_bytes
+from meshd.testing.authority import WebAuthority
 from meshd.testing.client import CALL_TIMEOUT, Call, Client, MeshView, UnknownWorkload
 from meshd.testing.logs import MIRROR_HEADER, AccessRecord, Journal
 from meshd.testing.machines import Clocks, SimulatedMachine, make_seeded_random
@@ -209,7 +210,9 @@ class Service:
 class Outsider:
     """A machine without a sidecar: a browser, or another external client. Created by ``Mesh.outsider``."""
 
-    def __init__(self, ip: str, client: Client, contexts: Callable[[str], ssl.SSLContext], ready: WaitReady) -> None:
+    def __init__(
+        self, ip: str, client: Client, contexts: Callable[[str, str], ssl.SSLContext], ready: WaitReady
+    ) -> None:
         self.ip = ip
         self._client = client
         self._contexts = contexts
@@ -238,7 +241,7 @@ class Outsider:
             body: The body.
             timeout: The client's time limit in simulated seconds.
             protocol: ``http``, ``h2`` or ``grpc``.
-            trust: For ``https``: the trusted root certificates, as PEM.
+            trust: For ``https``: the trusted root certificates, as PEM. The default trusts automatic certificates.
 
         Raises:
             DeadlineExceeded: there was no response within ``timeout``.
@@ -250,7 +253,7 @@ class Outsider:
         parts = urlsplit(call.url)
         port = parts.port or DEFAULT_PORTS.get(parts.scheme, 80)
         if parts.scheme == "https":
-            call = attrs.evolve(call, context=self._contexts(trust))
+            call = attrs.evolve(call, context=self._contexts(trust, "http/1.1" if protocol == "http" else "h2"))
         await self._ready()
         match to:
             case Gateway():
@@ -358,6 +361,7 @@ class Machines:
         self.network = MemoryNetwork()
         self.resolver = StaticResolver()
         self.journal = Journal()
+        self.web_authority = WebAuthority()
         self.adapters = adapters
         self._nursery = nursery
         self._directory = directory
@@ -449,8 +453,8 @@ class Machines:
         ip = f"203.0.113.{self._outsiders}"
         contexts = TlsContexts(NoIdentity(), wall_clock=self._clocks)
 
-        def trusting(roots: str) -> ssl.SSLContext:
-            return contexts.web_client(alpn=("http/1.1",), roots_pem=roots)
+        def trusting(roots: str, alpn: str) -> ssl.SSLContext:
+            return contexts.web_client(alpn=(alpn,), roots_pem=roots or self.web_authority.root_pem)
 
         return Outsider(ip, Client(self.network.machine(ip), self._view), trusting, self._ready)
 

@@ -20,6 +20,5 @@ async def restart_with_certificate(mesh: Mesh, ca) -> None:
     files.prepare()
     files.write(CertificateRecord("shop.test", issued))
     settings = attrs.evolve(mesh.control.program.settings, acme=acme)
-    mesh.store._loader.without_certificate = settings.without_certificate
     mesh.control._make = lambda: ControlPlane(settings, mesh.store)
     await mesh.control.restart()
