@@ -47,6 +47,8 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
     },
     "Configure a mesh": {
         "apply": Entry("config.command:apply", "Create or update resources from files"),
+        "publish": Entry("publish.command:publish", "Publish a service at a host, with HTTPS"),
+        "unpublish": Entry("publish.command:unpublish", "Remove a published host or path"),
         "get": Entry("config.command:get", "List resources, or print them as YAML"),
         "edit": Entry("config.command:edit", "Edit a resource in your editor"),
         "delete": Entry("config.command:delete", "Delete resources"),

@@ -25,15 +25,20 @@ def password(
 
     It asks for the password, or reads one line from stdin. The hash is bcrypt.
     """
-    if not (USER.fullmatch(user) and user.isprintable()):
-        raise typer.BadParameter("use up to 128 characters without spaces, colons and commas, and no # or / first")
-    entry = make_entry(user, _read_password())
+    entry = ask_for_entry(user)
     print(entry.replace("$", "$$") if compose else entry)
 
 
-def _read_password() -> str:
+def ask_for_entry(user: str, prompt: str = "Password") -> str:
+    """``USER:HASH`` for a password from the terminal or from stdin."""
+    if not (USER.fullmatch(user) and user.isprintable()):
+        raise typer.BadParameter("use up to 128 characters without spaces, colons and commas, and no # or / first")
+    return make_entry(user, _read_password(prompt))
+
+
+def _read_password(prompt: str) -> str:
     if sys.stdin.isatty():
-        text: str = typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
+        text: str = typer.prompt(prompt, hide_input=True, confirmation_prompt=True, err=True)
     else:
         try:
             text = read_text(sys.stdin.buffer.read(KIB)).rstrip("\r\n")

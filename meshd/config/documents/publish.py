@@ -125,6 +125,16 @@ def is_public_name(host: str) -> bool:
     return is_full_name(host) and host.rpartition(".")[2] not in PRIVATE_DOMAINS
 
 
+def wants_https(site: Site, *, has_acme: bool) -> bool:
+    """Whether a site of a mesh has HTTPS. Without a scheme, it has if it can get a certificate."""
+    return has_acme and is_public_name(site.host) if site.https is None else site.https
+
+
+def route_host(site: Site) -> str:
+    """The host of the site's VirtualService."""
+    return "*" if _is_short_name(site.host) else site.host
+
+
 def route_resources(
     routes: Mapping[Site, Destination | HTTPStatus],
     *,
@@ -132,6 +142,7 @@ def route_resources(
     namespace: str = "",
     selector: Mapping[str, str] = INGRESS_SELECTOR,
     redirect: bool = False,
+    shares_gateway: bool = True,
 ) -> list[Resource]:
     """A Gateway for all exact hosts, and a VirtualService for each one. The HTTPS server needs ``--acme``.
 
@@ -141,13 +152,14 @@ def route_resources(
         namespace: The namespace of the resources; "" to name none.
         selector: The labels of the gateway.
         redirect: Add a server that redirects HTTP to HTTPS. A gateway with its own ``--acme`` does this by itself.
+        shares_gateway: False gives each host a Gateway of its own.
 
     Raises:
         ConfigError: a host is published both with and without HTTPS.
     """
     by_host: dict[str, list[Site]] = {}
     for site in sorted(routes, key=lambda site: (site.host == "*", site.host, -len(site.path), site.path)):
-        by_host.setdefault("*" if _is_short_name(site.host) else site.host, []).append(site)
+        by_host.setdefault(route_host(site), []).append(site)
     for host, sites in by_host.items():
         if len({bool(site.https) for site in sites}) > 1:
             raise ConfigError(f"{host} is published with HTTP and with HTTPS: use one scheme for all its paths")
@@ -156,7 +168,7 @@ def route_resources(
     virtual_services = []
     for host, sites in by_host.items():
         resource_name = f"{name}-{_name_part(host)}"
-        gateway = resource_name if is_wildcard(host) else name
+        gateway = name if shares_gateway and not is_wildcard(host) else f"{name}-{_dotless_name_part(host)}"
         gateways.setdefault(gateway, {})[host] = bool(sites[0].https)
         spec = {"hosts": [host], "gateways": [gateway], "http": [_rule(site, routes[site]) for site in sites]}
         virtual_services.append(_resource("VirtualService", resource_name, namespace, spec))
@@ -249,6 +261,12 @@ def _service_entry(servers: Sequence[Destination]) -> Resource:
 def _name_part(host: str) -> str:
     """The host itself if it can be a part of a name, and otherwise its hash."""
     return host if _PLAIN_NAME.fullmatch(host) and len(host) <= MAX_PLAIN_NAME_LENGTH else _short_hash(host)
+
+
+def _dotless_name_part(host: str) -> str:
+    """A Gateway's name has no dots, and at most 63 characters. The hash tells a.b.com from a-b.com."""
+    readable = f"{host[:40].replace('.', '-')}-" if _PLAIN_NAME.fullmatch(host) else ""
+    return readable + _short_hash(host)
 
 
 def _short_hash(text: str) -> str:

@@ -21,6 +21,7 @@ from meshd.config.documents.publish import (
     is_public_name,
     resources_text,
     route_resources,
+    wants_https,
 )
 from meshd.config.documents.source import Entry, read_entries
 from meshd.config.kinds.problems import Level
@@ -168,7 +169,7 @@ class PublishedSites:
                 yield site
 
     def _wants_https(self, site: Site) -> bool:
-        return self.has_acme and is_public_name(site.host) if site.https is None else site.https
+        return wants_https(site, has_acme=self.has_acme)
 
     def _scheme_problem(self, label: _Label, first: _Label) -> str:
         is_inherited = label.site.https is None and label.namespace == first.namespace

@@ -1,0 +1,1 @@
+"""``meshd publish`` and ``meshd unpublish``."""

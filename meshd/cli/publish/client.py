@@ -1,0 +1,191 @@
+"""Sends the plan of ``meshd publish`` to the control plane, and finds out what the site still needs."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+
+import attrs
+import typer
+
+from meshd.certs.acme.records import WAITING
+from meshd.cli.cert.acme import error_explanation, list_control_certificates, wait_for_orders
+from meshd.cli.clients.control import runs_as_service_user
+from meshd.cli.config.client import findings_of, send_request, wait_for_version
+from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, send_change, show_findings
+from meshd.cli.output import print_message
+from meshd.cli.password import ask_for_entry
+from meshd.cli.publish.plan import KINDS, Plan, Planner, site_text
+from meshd.config.documents.passwords import SitePassword, parse_password
+from meshd.config.documents.publish import (
+    INGRESS_SELECTOR,
+    Destination,
+    Site,
+    is_public_name,
+    parse_site,
+    resources_text,
+)
+from meshd.config.model.hosts import service_host
+from meshd.errors import ConfigError
+from meshd.htpasswd import entry_problem
+from meshd.protocol.messages.operator import (
+    ChangeRequest,
+    FindingRow,
+    ObjectsRequest,
+    ObjectsResponse,
+    SentText,
+)
+from meshd.protocol.messages.problems import NOT_PROBED
+from meshd.protocol.messages.proxy import NodesResponse
+from meshd.text import printable
+
+_SELECTOR = " ".join(map("=".join, INGRESS_SELECTOR.items()))
+
+
+def read_site(text: str) -> Site:
+    """Parse the argument."""
+    try:
+        return parse_site(text)
+    except ConfigError as error:
+        raise typer.BadParameter(error.message, param_hint="HOST") from error
+
+
+def read_site_password(users: Sequence[str], paths: Sequence[str], site: Site) -> SitePassword:
+    """Parse the flags, and ask for the passwords of the users without a hash."""
+    for path in paths:
+        if not path.startswith("/") or "," in path or len(path.split()) > 1:
+            raise typer.BadParameter("write one path, as in /admin", param_hint="--password-path")
+    if problem := next(filter(None, (entry_problem(each) for each in users if ":" in each)), ""):
+        raise typer.BadParameter(f"{problem}; or write only the user", param_hint="--password")
+    if sum(":" not in each for each in users) > 1 and not sys.stdin.isatty():
+        raise typer.BadParameter("stdin has only one password: write USER:HASH for the others", param_hint="--password")
+    entries = [each if ":" in each else ask_for_entry(each, f"Password for {each}") for each in users]
+    try:
+        return parse_password(" ".join((*paths, *entries)), (site,))
+    except ConfigError as error:
+        raise typer.BadParameter(error.message, param_hint="--password") from error
+
+
+@attrs.frozen
+class Change:
+    """The configuration that a command has read. If somebody changes it before ``send``, nothing is written."""
+
+    control: str
+    planner: Planner
+    version: str
+    dry_run: bool
+
+    @classmethod
+    def read(cls, control: str, *, dry_run: bool, force: bool) -> Change:
+        """Fetch the resources."""
+        responses = [
+            send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
+        ]
+        rows = [row for response in responses for row in response.objects]
+        return cls(control, Planner(rows, responses[0].acme, force), responses[0].version, dry_run)
+
+    def send(self, plan: Plan) -> str:
+        """Carry out the plan, or show it in a dry run. Returns the version of the configuration."""
+        version, text = self.version, resources_text(plan.writes)
+        requests = {
+            "apply": ChangeRequest(texts=(SentText("published", text),) if plan.writes else ()),
+            "delete": ChangeRequest(objects=plan.deletions, missing=True),
+        }
+        for path, request in requests.items():
+            if not (request.texts or request.objects):
+                continue
+            sent = attrs.evolve(request, dry_run=self.dry_run, force=self.planner.force, since=version)
+            response = send_change(self.control, path, sent)
+            version = response.version
+            if self.dry_run and plan.site is not None:
+                # The output is a file for `meshd apply`.
+                print(text, end="")
+                findings = findings_of(response.findings)
+                show_findings(findings)
+                print_rejection(response.changes, findings)
+                if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
+                    raise typer.Exit(NOT_DONE)
+            else:
+                finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
+        for note in plan.notes:
+            print_message(printable(note))
+        return version
+
+
+def report(change: Change, plan: Plan, destination: Destination, version: str, timeout: float) -> bool:
+    """Print what a published site still needs. Returns False if it does not work. Without a version, do not wait."""
+    site = plan.site
+    assert site is not None
+    if not change.planner.has_acme and is_public_name(site.host) and not plan.is_plain_by_choice:
+        print_message(f"{site.host} has no HTTPS: {_acme_hint()}, and then repeat this command")
+    if change.dry_run or not version:
+        nodes = send_request(change.control, NodesResponse, "nodes")
+        if not any(each.kind == "gateway" for each in nodes.nodes):
+            print_message(_no_gateway())
+        return True
+    problems = list(_gateway_problems(change.control, plan, version, timeout))
+    if site.https and not problems:
+        problems += _certificate_problems(change.control, site.host, timeout)
+    problems += _service_problems(send_request(change.control, NodesResponse, "nodes"), destination)
+    for problem in problems:
+        print_message("\n".join(map(printable, problem.splitlines())))
+    url = site_text(site) + ("" if site.path else "/")
+    print_message(f"{url} is published, but does not work yet" if problems else f"{url} is published")
+    return not problems
+
+
+def _acme_hint() -> str:
+    if runs_as_service_user():
+        return "add MESHD_CONTROL_ACME=you@example.com to /etc/meshd/control.env, restart meshd-control"
+    return "start the control plane with --acme EMAIL"
+
+
+def _no_gateway() -> str:
+    command = (
+        "sudo systemctl enable --now meshd-gateway.socket meshd-gateway.service"
+        if runs_as_service_user()
+        else "meshd gateway"
+    )
+    return f"no gateway with the label {_SELECTOR} is connected: start one with `{command}`"
+
+
+def _gateway_problems(control: str, plan: Plan, version: str, timeout: float) -> Iterator[str]:
+    waiting = wait_for_version(control, version, timeout).waiting
+    nodes = send_request(control, NodesResponse, "nodes")
+    if any(each.endswith(f": {_SELECTOR}") for each in nodes.unserved):
+        yield _no_gateway()
+    gateways = {f"{each.name}.{each.namespace}" for each in nodes.nodes if each.kind == "gateway"}
+    for each in waiting:
+        if each.name in gateways:
+            yield f"the gateway {each.name} does not run the change: {each.reason or each.status}"
+    names = {"{} {namespace}/{name}".format(each["kind"], **each["metadata"]) for each in plan.writes}
+    for finding in send_request(control, tuple[FindingRow, ...], "findings?wait=1"):
+        if finding.origin in names and finding.level == "Error":
+            yield f"{finding.origin}: {finding.message}"
+
+
+def _certificate_problems(control: str, host: str, timeout: float) -> Iterator[str]:
+    def fetch() -> list[dict[str, str]]:
+        return [row for row in list_control_certificates(control) if row["host"] == host]
+
+    if not any(row["expires"] for row in fetch()):
+        print_message(f"waiting for the certificate of {host}")
+    # The control plane needs a moment to notice that a gateway has a new host.
+    rows = wait_for_orders(fetch, lambda row: row["state"] == WAITING, timeout)
+    if any(row["expires"] for row in rows):
+        wait_for_version(control, "", timeout)
+    elif rows and rows[0]["error"]:
+        yield f"there is no certificate for {error_explanation(rows[0])}\n  -> `meshd cert retry` tries again now"
+    else:
+        yield f"there is no certificate for {host} yet: `meshd cert list` shows the order"
+
+
+def _service_problems(nodes: NodesResponse, destination: Destination) -> Iterator[str]:
+    sidecars = [
+        each for each in nodes.nodes if each.service and service_host(each.service, each.namespace) == destination.host
+    ]
+    starting = {each.name for each in nodes.unhealthy if each.problem == NOT_PROBED}
+    if destination.host in nodes.gone or (
+        sidecars and not any(each.healthy or each.name in starting for each in sidecars)
+    ):
+        yield f"{destination.host} has no healthy instance: start the application; `meshd check` shows the details"

@@ -1,0 +1,297 @@
+"""Decides which resources publish a site, or remove it, without a change for any other site. Pure.
+
+Each host has a Gateway and a VirtualService of its own. An annotation lists the sites from which they were generated.
+If these sites no longer give the same resources, somebody has edited them, and they are not overwritten.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.documents.passwords import SitePassword, password_resource
+from meshd.config.documents.publish import (
+    HTTP_PORT,
+    Destination,
+    Resource,
+    Site,
+    parse_server,
+    parse_site,
+    route_host,
+    route_resources,
+    wants_https,
+)
+from meshd.config.kinds.conversion import suggestion
+from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
+from meshd.config.model.hosts import is_ip, is_wildcard, service_aliases, service_host
+from meshd.errors import ConfigError, MeshdError
+from meshd.protocol.messages.operator import ObjectName, ObjectRow
+
+NAME: Final = "published"
+ANNOTATION: Final = "meshd.dev/published"
+"""On a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
+ROUTING_KINDS: Final = ("VirtualService", "Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "Ingress")
+KINDS: Final = (*ROUTING_KINDS, "Password", "Service", "ServiceEntry")
+"""The kinds that a plan needs."""
+
+Routes = dict[Site, Destination]
+
+
+@attrs.frozen
+class Plan:
+    """A change of the configuration. ``writes`` come first, so that a route never outlasts its password."""
+
+    writes: tuple[Resource, ...] = ()
+    deletions: tuple[ObjectName, ...] = ()
+    site: Site | None = None
+    """The published site, with its scheme."""
+    is_plain_by_choice: bool = False
+    """Whether the user has written ``http://`` for its host."""
+    notes: tuple[str, ...] = ()
+
+
+def location(site: Site) -> str:
+    """``HOST[/PATH]``."""
+    return f"{site.host}{site.path}"
+
+
+def site_text(site: Site) -> str:
+    """The text from which ``parse_site`` gives this site."""
+    return {None: "", False: "http://", True: "https://"}[site.https] + location(site)
+
+
+def find_destination(text: str, namespace: str, rows: Sequence[ObjectRow]) -> Destination:
+    """The service for ``NAME[:PORT]``.
+
+    Raises:
+        MeshdError: there is no such service, or its port is not clear.
+    """
+    name, colon, port = text.lower().partition(":")
+    ports = dict(_service_ports(rows))
+    own = service_host(name, namespace)
+    host = own if own in ports else next((each for each in ports if name in service_aliases(each, namespace)), "")
+    if not host:
+        names = {min(service_aliases(each, namespace), key=len) for each in ports}
+        hint = f"; start its sidecar first: meshd sidecar --service {name or 'NAME'} --upstream :PORT"
+        raise MeshdError(f"there is no service {name!r} in the namespace {namespace}{suggestion(name, names, hint)}")
+    numbers = ports[host]
+    if not numbers:
+        raise MeshdError(f"{host} has no port, or its resource has errors: `meshd check` shows them")
+    if not colon and (len(numbers) == 1 or HTTP_PORT in numbers):
+        return Destination(host, HTTP_PORT if HTTP_PORT in numbers else numbers[0])
+    if port not in map(str, numbers):
+        raise MeshdError(f"name a port of the service: {' or '.join(f'{name}:{each}' for each in numbers)}")
+    return Destination(host, int(port))
+
+
+def _service_ports(rows: Sequence[ObjectRow]) -> Iterator[tuple[str, list[int]]]:
+    for row in rows:
+        if row.kind == "Service":
+            yield service_host(row.name, row.namespace), [each["port"] for each in _spec(row).get("ports") or ()]
+        elif row.kind == "ServiceEntry":
+            numbers = [each["number"] for each in _spec(row).get("ports") or ()]
+            yield from ((each, numbers) for each in _spec(row).get("hosts") or ())
+
+
+@attrs.frozen
+class Planner:
+    """Plans changes of the resources ``rows``. ``force`` overwrites edits and ignores other routes of a host."""
+
+    rows: Sequence[ObjectRow]
+    has_acme: bool
+    force: bool = False
+
+    def publish(self, site: Site, destination: Destination, password: SitePassword | None = None) -> Plan:
+        """Add or update one site. Without a scheme or a password, it keeps the present one.
+
+        Raises:
+            MeshdError: this would change another site or an edit, or the site cannot work.
+        """
+        routes = self._routes(site)
+        self._check_others(site)
+        old = next((each for each in routes if location(each) == location(site)), None)
+        if old is not None:
+            if (present := routes.pop(old)).host != destination.host and not self.force:
+                raise MeshdError(f"{location(site)} already leads to {present.host}: replace it with --force")
+            site = old if site.https is None else site
+        schemes = {each.https for each in (*routes, site) if each.host == site.host} - {None}
+        if len(schemes) > 1:
+            raise MeshdError(f"other paths of {site.host} have another scheme: use the same, or unpublish them first")
+        routes[site] = destination
+        resolved = attrs.evolve(site, https=self._has_https(site, routes))
+        self._check_scheme(resolved)
+        passwords = [self._password(password, resolved, explicit=site.https is False)] if password else []
+        notes = self._password_notes(site, passwords)
+        return Plan(
+            (*passwords, *self._resources(routes)),
+            site=resolved,
+            is_plain_by_choice=False in schemes,
+            notes=tuple(notes),
+        )
+
+    def unpublish(self, site: Site) -> Plan:
+        """Remove one site.
+
+        Raises:
+            MeshdError: it is not published, or its resources were edited.
+        """
+        before = self._routes(site)
+        routes = {each: before[each] for each in before if location(each) != location(site)}
+        if len(routes) == len(before):
+            known = sorted(location(each) for row in self.rows for each in _annotated_routes(row))
+            hint = f"it has published {', '.join(known)}" if known else "`meshd get vs` lists all routes"
+            raise MeshdError(f"`meshd publish` has not published {location(site)}; {hint}")
+        paths = [each.path for each in routes if each.host == site.host]
+        deletions, notes = [] if routes else _names(site), []
+        for row, owner in self._passwords(site.host):
+            # A password also covers the longer paths of other services.
+            if not any(f"{each}/".startswith(f"{owner.path}/") for each in paths):
+                deletions.append(ObjectName(row.full_kind, row.name, row.namespace))
+            elif owner.path == site.path:
+                notes.append(f"the password stays for the longer paths; {_delete_hint(row)}")
+        # The remaining paths keep their scheme.
+        https = self._stored_https(site)
+        writes = _generate({each: (routes[each], each.host in https) for each in routes})
+        return Plan(tuple(writes), tuple(deletions), notes=tuple(notes))
+
+    def _row(self, name: ObjectName) -> ObjectRow | None:
+        return next((row for row in self.rows if ObjectName(row.full_kind, row.name, row.namespace) == name), None)
+
+    def _stored_https(self, site: Site) -> set[str]:
+        gateway = self._row(_names(site)[0])
+        servers = _spec(gateway).get("servers") or () if gateway else ()
+        return {host for each in servers if each.get("tls") for host in each.get("hosts") or ()}
+
+    def _routes(self, site: Site) -> Routes:
+        """The published sites that share their resources with this one."""
+        stored = [self._row(each) for each in _names(site)]
+        routes, https = _annotated_routes(stored[1]) if stored[1] else {}, self._stored_https(site)
+        expected = [each["spec"] for each in _generate({each: (routes[each], each.host in https) for each in routes})]
+        for row in filter(None, stored):
+            if _spec(row) not in expected and not self.force:
+                raise MeshdError(
+                    f"{_title(row)} has changes that `meshd publish` has not made: continue with "
+                    f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard them with --force"
+                )
+        return routes
+
+    def _check_others(self, site: Site) -> None:
+        own = [self._row(each) for each in _names(site)]
+        others = [row for row in self.rows if row not in own and _names_host(row, route_host(site))]
+        if others and not self.force:
+            raise MeshdError(
+                f"{route_host(site)} already belongs to {' and '.join(map(_title, others))}: change or delete that, "
+                "or use --force if it is for another gateway"
+            )
+
+    def _has_https(self, site: Site, routes: Routes) -> bool:
+        """A host has one scheme for all its paths."""
+        explicit = (each for each in routes if each.host == site.host and each.https is not None)
+        return wants_https(next(explicit, site), has_acme=self.has_acme) or (
+            # Only http:// ends HTTPS, and not the loss of --acme.
+            site.host in self._stored_https(site) and all(each.https is not False for each in routes)
+        )
+
+    def _check_scheme(self, site: Site) -> None:
+        if site.https and ("." not in site.host or is_ip(site.host)):
+            raise MeshdError("only a DNS name with a dot can get a certificate: write http://")
+        if site.https and not self.has_acme:
+            raise MeshdError(f"HTTPS for {site.host} needs a certificate: start the control plane with --acme EMAIL")
+
+    def _resources(self, routes: Routes) -> list[Resource]:
+        return _generate({each: (routes[each], self._has_https(each, routes)) for each in routes})
+
+    def _password(self, password: SitePassword, site: Site, *, explicit: bool) -> Resource:
+        if is_wildcard(site.host):
+            raise MeshdError("a password for a wildcard would also apply to other hosts: write a Password resource")
+        if not (site.https or explicit):
+            hint = "write https://" if self.has_acme else "start the control plane with --acme EMAIL"
+            raise MeshdError(
+                f"without HTTPS, clients send the password in plaintext: {hint}, or accept this with "
+                f"http://{location(site)}"
+            )
+        resource = password_resource(password, site, (), name=NAME, namespace=GATEWAY_NAMESPACE)
+        assert resource is not None
+        return _annotate(resource, location(site))
+
+    def _passwords(self, host: str) -> Iterator[tuple[ObjectRow, Site]]:
+        for row in self.rows:
+            with suppress(ConfigError):
+                if row.kind == "Password" and (site := parse_site(_annotation(row))).host == host:
+                    yield row, site
+
+    def _password_notes(self, site: Site, new: Sequence[Resource]) -> Iterator[str]:
+        for row, owner in self._passwords(site.host):
+            if owner.path == site.path and new:
+                yield f"this replaces the users and paths of the earlier password for {location(site)}"
+            elif f"{site.path}/".startswith(f"{owner.path}/"):
+                yield f"the password for {location(owner)} stays in force; {_delete_hint(row)}"
+
+
+def _generate(routes: Mapping[Site, tuple[Destination, bool]]) -> list[Resource]:
+    """The Gateway and the VirtualService of one host, from the destination of each site and whether it has HTTPS."""
+    resolved = {attrs.evolve(site, https=https): destination for site, (destination, https) in routes.items()}
+    resources = route_resources(resolved, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True, shares_gateway=False)
+    text = " ".join(sorted(f"{site_text(site)}={each.host}:{each.port}" for site, (each, _) in routes.items()))
+    return [_annotate(each, text) if each["kind"] == "VirtualService" else each for each in resources]
+
+
+def _names(site: Site) -> list[ObjectName]:
+    """The Gateway and the VirtualService of a site."""
+    resources = _generate({site: (Destination("", 0), False)})
+    return [
+        ObjectName(f"{each['kind']}.networking.istio.io", each["metadata"]["name"], GATEWAY_NAMESPACE)
+        for each in resources
+    ]
+
+
+def _annotate(resource: Resource, text: str) -> Resource:
+    return resource | {"metadata": resource["metadata"] | {"annotations": {ANNOTATION: text}}}
+
+
+def _annotation(row: ObjectRow) -> str:
+    return str((_value(row).get("metadata", {}).get("annotations") or {}).get(ANNOTATION, ""))
+
+
+def _annotated_routes(row: ObjectRow) -> Routes:
+    pairs = (each.rpartition("=") for each in _annotation(row).split()) if row.kind == "VirtualService" else ()
+    try:
+        return {parse_site(site): parse_server(server) for site, _, server in pairs}
+    except ConfigError:
+        return {}
+
+
+def _spec(row: ObjectRow) -> dict[str, Any]:
+    return _value(row).get("spec") or {}
+
+
+def _value(row: ObjectRow) -> dict[str, Any]:
+    """A row with a note has a text with errors, which may have any structure."""
+    return {} if row.note else json.loads(row.value)
+
+
+def _names_host(row: ObjectRow, host: str) -> bool:
+    """Whether a resource names this host for gateways."""
+    if row.kind not in ROUTING_KINDS:
+        return False
+    if row.note:
+        return host in row.text
+    spec = _spec(row)
+    hosts = [*(spec.get("hosts") or ())] if set(spec.get("gateways") or ()) - {"mesh"} else []
+    hosts += spec.get("hostnames") or ()
+    hosts += (host for server in spec.get("servers") or () for host in server.get("hosts") or ())
+    hosts += (each.get("hostname") for each in spec.get("listeners") or ())
+    hosts += (each.get("host") for each in spec.get("rules") or ())
+    return any(each.rpartition("/")[2].lower() == host for each in hosts if each)
+
+
+def _title(row: ObjectRow) -> str:
+    return f"{row.kind} {row.namespace}/{row.name}"
+
+
+def _delete_hint(row: ObjectRow) -> str:
+    return f"`meshd delete Password {row.name} -n {row.namespace}` removes it"

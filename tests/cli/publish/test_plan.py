@@ -1,0 +1,213 @@
+"""What `meshd publish` writes and refuses, and how a gateway serves the result."""
+
+from __future__ import annotations
+
+import base64
+import json
+
+import pytest
+
+from meshd.cli.publish.plan import Plan, Planner, find_destination
+from meshd.config.documents.passwords import SitePassword
+from meshd.config.documents.publish import Destination, parse_site, resources_text
+from meshd.config.documents.source import read_entries
+from meshd.config.yaml.loader import Loader
+from meshd.errors import MeshdError
+from meshd.protocol.messages.operator import ObjectRow
+from meshd.testing import Mesh
+
+USERS = ("admin:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",)
+LOGIN = {"authorization": f"Basic {base64.b64encode(b'admin:secret').decode()}"}
+ISTIO, GATEWAY_API = "networking.istio.io/v1", "gateway.networking.k8s.io/v1"
+
+
+def row_of(resource: dict) -> ObjectRow:
+    names = resource["metadata"]
+    return ObjectRow(
+        resource["kind"], resource["apiVersion"], names["namespace"], names["name"], "", value=json.dumps(resource)
+    )
+
+
+class Store:
+    """The resources after each plan."""
+
+    def __init__(self, *, has_acme: bool = True) -> None:
+        self.resources: dict[tuple[str, str], dict] = {}
+        self.has_acme = has_acme
+
+    def add(self, kind: str, spec: dict, api: str = ISTIO, name: str = "own") -> None:
+        metadata = {"name": name, "namespace": "default"}
+        self.resources[kind, name] = {"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec}
+
+    def planner(self, *, force: bool = False) -> Planner:
+        return Planner([row_of(each) for each in self.resources.values()], self.has_acme, force)
+
+    def publish(self, service: str, site: str, *paths: str, force: bool = False) -> Plan:
+        password = SitePassword(USERS, paths) if paths else None
+        destination = Destination(f"{service}.default.svc.cluster.local", 80)
+        return self._apply(self.planner(force=force).publish(parse_site(site), destination, password))
+
+    def unpublish(self, site: str, *, force: bool = False) -> Plan:
+        return self._apply(self.planner(force=force).unpublish(parse_site(site)))
+
+    def _apply(self, plan: Plan) -> Plan:
+        self.resources |= {(each["kind"], each["metadata"]["name"]): each for each in plan.writes}
+        for each in plan.deletions:
+            del self.resources[each.kind.partition(".")[0], each.name]
+        return plan
+
+    def specs(self, kind: str) -> list[dict]:
+        return [each["spec"] for each in self.resources.values() if each["kind"] == kind]
+
+
+SITES = (
+    *("a.b.com", "a-b.com", "a.b.com/api", "a.b.com/api/v=2", "localhost", "intranet/wiki", "*.b.com", "10.0.0.1"),
+    *("https://*.c.com", "https://shop.internal", "http://d.com", f"{'a' * 39}.{'b' * 60}.{'c' * 60}.{'d' * 60}.com"),
+)
+
+
+def test_each_site_can_be_undone_without_a_change_for_the_others() -> None:
+    store, states = Store(), []
+    for site in SITES:
+        states.append(dict(store.resources))
+        store.publish("shop", site)
+    for site in reversed(SITES):
+        store.unpublish(site)
+        assert store.resources == states.pop(), site
+
+
+@pytest.mark.parametrize("site", SITES)
+def test_the_resources_have_no_findings_and_a_repetition_changes_nothing(site: str) -> None:
+    store = Store()
+    writes = store.publish("shop", site).writes
+    assert store.publish("shop", site).writes == writes
+    entries = read_entries(Loader(without_certificate=None), resources_text(writes), "a")
+    assert [each.findings for each in entries] == [(), ()]
+
+
+@pytest.mark.parametrize(
+    ("kind", "api", "spec"),
+    [
+        ("Gateway", ISTIO, {"servers": [{"hosts": ["./A.com"]}]}),
+        ("VirtualService", ISTIO, {"hosts": ["a.com"], "gateways": ["mesh", "public"]}),
+        ("Gateway", GATEWAY_API, {"listeners": [{}, {"hostname": "a.com"}]}),
+        ("HTTPRoute", GATEWAY_API, {"hostnames": ["a.com"], "rules": [{}]}),
+        ("Ingress", "networking.k8s.io/v1", {"rules": [{"host": "a.com"}]}),
+    ],
+)
+def test_a_host_of_other_resources_is_refused(kind: str, api: str, spec: dict) -> None:
+    store = Store()
+    store.add(kind, spec, api)
+    store.add("VirtualService", {"hosts": ["b.com"]}, name="only-for-sidecars")
+    with pytest.raises(MeshdError, match=f"already belongs to {kind} default/own"):
+        store.publish("shop", "a.com/api")
+    store.publish("shop", "b.com")
+
+
+@pytest.mark.parametrize(("kind", "field"), [("Gateway", "servers"), ("VirtualService", "http")])
+def test_an_edit_is_not_overwritten(kind: str, field: str) -> None:
+    store = Store()
+    store.publish("shop", "a.com")
+    store.specs(kind)[0][field][0]["name"] = "edited"
+    with pytest.raises(MeshdError, match=f"meshd edit {kind}"):
+        store.publish("api", "a.com/api")
+    with pytest.raises(MeshdError, match=f"meshd edit {kind}"):
+        store.unpublish("a.com")
+    store.unpublish("a.com", force=True)
+    assert not store.resources
+
+
+def test_a_resource_with_errors_keeps_its_host() -> None:
+    value = json.dumps({"spec": {"servers": "a.com"}})
+    planner = Planner([ObjectRow("Gateway", ISTIO, "default", "own", "", value, value, "invalid")], has_acme=True)
+    assert planner.publish(parse_site("b.com"), Destination("shop", 80)).writes
+    with pytest.raises(MeshdError, match="already belongs"):
+        planner.publish(parse_site("a.com"), Destination("shop", 80))
+
+
+def test_another_service_needs_force() -> None:
+    store = Store()
+    store.publish("shop", "a.com")
+    with pytest.raises(MeshdError, match="already leads to shop"):
+        store.publish("blog", "a.com")
+    store.publish("blog", "a.com", force=True)
+    assert "shop" not in str(store.resources)
+
+
+def test_the_scheme() -> None:
+    store = Store(has_acme=False)
+    assert not store.publish("shop", "a.com").site.https
+    with pytest.raises(MeshdError, match="--acme"):
+        store.publish("shop", "https://b.com")
+    store.has_acme = True
+    assert store.publish("shop", "a.com").site.https
+    assert not store.publish("shop", "b.test").site.https
+    store.publish("shop", "https://b.test")
+    assert store.publish("shop", "b.test").site.https
+    assert store.publish("api", "b.test/api").site.https
+    with pytest.raises(MeshdError, match="another scheme"):
+        store.publish("api", "http://b.test/api")
+    store.unpublish("b.test")
+    assert store.publish("api", "b.test/api").site.https
+    store.has_acme = False
+    with pytest.raises(MeshdError, match="--acme"):
+        store.publish("api", "a.com/api")
+
+
+def test_a_password_needs_https_or_consent_and_one_host() -> None:
+    store = Store(has_acme=False)
+    store.publish("shop", "http://a.com", "")
+    with pytest.raises(MeshdError, match=r"plaintext.*--acme"):
+        store.publish("api", "a.com/api", "")
+    with pytest.raises(MeshdError, match="other hosts"):
+        store.publish("shop", "http://*.com", "")
+
+
+def test_a_password_stays_while_it_covers_a_site() -> None:
+    store = Store()
+    store.publish("shop", "a.com", "")
+    store.publish("blog", "b.com", "")
+    assert "stays in force" in store.publish("shop", "a.com").notes[0]
+    store.publish("api", "a.com/api")
+    assert "stays" in store.unpublish("a.com").notes[0]
+    assert len(store.specs("Password")) == 2
+    store.unpublish("a.com/api")
+    assert [each["to"] for each in store.specs("Password")] == [[{"operation": {"hosts": ["b.com"]}}]]
+
+
+def test_the_service_and_its_port() -> None:
+    store = Store()
+    store.add("Service", {"ports": [{"port": 9080}]}, "v1", "shop")
+    store.add("Service", {"ports": [{"port": 81}, {"port": 82}]}, "v1", "api")
+    store.add("ServiceEntry", {"hosts": ["wiki.internal"], "ports": [{"number": 443}, {"number": 80}]})
+    rows = store.planner().rows
+    assert find_destination("shop.default", "team", rows) == Destination("shop.default.svc.cluster.local", 9080)
+    assert find_destination("api:82", "default", rows).port == 82
+    assert find_destination("wiki.internal", "default", rows) == Destination("wiki.internal", 80)
+    for text, hint in {
+        "api": "api:81 or api:82",
+        "shop:80": "shop:9080",
+        "shopp": "did you mean",
+        "db": "sidecar",
+    }.items():
+        with pytest.raises(MeshdError, match=hint):
+            find_destination(text, "default", rows)
+
+
+@pytest.mark.slow
+async def test_a_gateway_serves_the_sites(mesh: Mesh) -> None:
+    store = Store()
+    store.publish("shop", "a.com", "/admin")
+    store.publish("api", "a.com/api")
+    store.publish("api", "b.com")
+    mesh.service("shop")
+    mesh.service("api")
+    mesh.apply(resources_text(store.resources.values()))
+    edge = mesh.gateway()
+    (await edge.call("GET https://a.com/apiary")).expect(served_by="shop")
+    (await edge.call("GET https://a.com/api/x", protocol="h2")).expect(served_by="api")
+    (await edge.call("GET https://a.com/admin")).expect(status=401)
+    (await edge.call("GET https://a.com/admin", headers=LOGIN)).expect(served_by="shop")
+    (await edge.call("GET https://b.com/admin")).expect(served_by="api")
+    (await edge.call("GET http://a.com/admin")).expect(status=301)
+    assert not mesh.control.findings

@@ -1,0 +1,132 @@
+"""The first commands of docs/gateway/publish.md, with Pebble as the CA, and an order that is retried."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import re
+import shlex
+import socket
+import ssl
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.fakes.acme import HOST
+from tests.support.servers.acme import AUTHORITY, home, pebble
+from tests.support.system.http import Handler, ThreadedServer
+from tests.support.system.namespaces import PATH
+from tests.support.system.pages import read_page
+from tests.support.system.paths import EXAMPLES
+from tests.support.system.programs import PATIENCE, QUIET, environment, finished, output_of, run_command, running, until
+
+__all__ = ["home"]
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    pytest.mark.undisturbed(reason="test_dns_challenge.py disturbs a mesh with automatic certificates"),
+]
+
+PEBBLE = ("--acme-directory", f"https://localhost:{AUTHORITY}/dir", "--acme-ca-file", "roots.pem")
+BLOG, BLOG_ADDRESS = "blog.example.com", "10.9.9.9"
+"""The CA cannot reach this host until the machine gets its address."""
+
+
+class Application(Handler):
+    def do_GET(self) -> None:
+        self.reply(200, b"shop")
+
+
+@pytest.fixture
+def authority(home: Path) -> Iterator[None]:
+    with (home / "hosts").open("a") as hosts:
+        hosts.write(f"{BLOG_ADDRESS} {BLOG}\n")
+    with pebble(home):
+        yield
+
+
+def make_blog_reachable() -> None:
+    output_of(["ip", "addr", "add", f"{BLOG_ADDRESS}/32", "dev", "lo"], env={"PATH": PATH})
+
+
+def status(path: str, host: str = HOST, port: int = 443, **headers: str) -> int:
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
+        if port == 443:
+            plain = socket.create_connection(("127.0.0.1", port), PATIENCE)
+            connection.sock = ssl._create_unverified_context().wrap_socket(plain, server_hostname=host)
+        connection.request("GET", path, headers={"host": host, **headers})
+        with connection.getresponse() as response:
+            return response.status
+
+
+def arguments_of(unit: str, settings: list[str]) -> list[str]:
+    """What systemd would start, with flags for the variables, and with directories of the test."""
+    name, _, instance = unit.removesuffix(".service").partition("@")
+    text = (EXAMPLES / "systemd" / f"{name}{'@' * bool(instance)}.service").read_text()
+    words = re.findall(r"^ExecStart=\S+ (.*)", text, re.MULTILINE)[0].replace("/etc/meshd/", "").split()
+    (line,) = [each for each in settings if each.endswith(f"/{unit.removeprefix('meshd-').replace('@', '-')}.env")] or [
+        ""
+    ]
+    variables = re.findall(r"MESHD_[A-Z]+_(\w+)=(\S+)", line)
+    flags = [f"--{flag.lower()}={value}" for flag, value in variables]
+    return [*words, *flags, *([f"--service={instance}"] if instance else ()), *(PEBBLE if "control" in words else ())]
+
+
+@pytest.mark.usefixtures("authority")
+def test_from_an_empty_server(home: Path) -> None:
+    block = re.findall(r"```sh example\n(.*?)```", read_page("gateway/publish.md"), re.DOTALL)[0]
+    _install, *settings, start, publish = commands = block.splitlines()
+    assert len(commands) == 5
+    for directory in ("store", "gateway"):
+        (home / directory).mkdir()
+    with ExitStack() as stack:
+        stack.enter_context(ThreadedServer(Application, port=8080))
+        # The gateway binds its ports itself, because this test has no systemd.
+        for unit in (each for each in start.partition("--now")[2].split() if not each.endswith(".socket")):
+            stack.enter_context(running(home, *arguments_of(unit, settings))).wait_for("INFO (serving|ready)")
+        command = [sys.executable, "-m", *shlex.split(publish)[1:]]
+        done = run_command(command, input="secret\n", env=environment(home), cwd=home)
+        assert (done.returncode, done.stderr.splitlines()[-1]) == (0, f"meshd: https://{HOST}/ is published"), done
+        assert [status("/"), status("/admin"), status("/admin/users"), status("/", port=80)] == [200, 401, 401, 301]
+        assert status("/admin", authorization="Basic YWRtaW46c2VjcmV0") == 200
+
+        code, output = finished(home, "publish", "shop", BLOG)
+        assert (code, "cannot connect to this gateway" in output, "cert retry" in output) == (1, True, True), output
+        make_blog_reachable()
+        code, output = finished(home, "cert", "retry", BLOG)
+        assert code == 0, output
+        assert until(lambda: status("/admin", BLOG), ignoring=OSError) == 200
+        assert finished(home, "unpublish", BLOG)[0] == 0
+        until(lambda: status("/", BLOG, 80) == 404)
+        assert status("/admin") == 401
+
+        code, output = finished(home, "check", "-o", "json")
+        assert (code, [line for line in json.loads(output) if line["state"] != "ok"]) == (0, [])
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("authority")
+def test_a_standalone_gateway_retries_an_order(home: Path) -> None:
+    flags = ("--publish", f"{BLOG}=:8080", "--acme", "you@example.com", *PEBBLE, *QUIET, "--admin", "127.0.0.1:15000")
+    with running(home, "gateway", *flags) as gateway:
+        until(lambda: gateway.text.count("no new certificate") == 2)
+        assert finished(home, "cert", "retry")[0] == 1
+        make_blog_reachable()
+        code, output = finished(home, "cert", "retry", BLOG, "--gateway", "127.0.0.1:15000")
+        assert code == 0, output
+
+
+def test_what_is_missing(home: Path) -> None:
+    (home / "store").mkdir()
+    with running(home, "control", "--store", "store") as control:
+        control.wait_for("INFO serving")
+        with running(home, "sidecar", "--service", "shop", "--upstream", ":8080") as sidecar:
+            sidecar.wait_for("INFO configuration applied")
+            code, output = finished(home, "publish", "shop", HOST, "--dry-run")
+            assert (code, "kind: VirtualService" in output, list(home.glob("store/**/*.yaml"))) == (0, True, []), output
+            code, output = finished(home, "publish", "shop", HOST)
+            assert (code, "--acme" in output, "no gateway" in output) == (1, True, True), output
