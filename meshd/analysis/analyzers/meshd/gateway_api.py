@@ -19,6 +19,8 @@ from meshd.config.kinds.gateway_api.references import (
     ReferenceGrant,
 )
 from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TCPRoute, TLSRoute
+from meshd.config.kinds.kubernetes import ConfigMap
+from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import CORE, GATEWAY_API
 from meshd.config.model.ambient import SETTING
@@ -80,6 +82,22 @@ FOREIGN_GATEWAY: Final = Code(
     Level.INFO,
     "Another controller manages a Gateway, so gateways of this mesh ignore it.",
     "If this is intended, do nothing. Otherwise use a class whose controller is istio.io/gateway-controller.",
+)
+SELECTS_GATEWAY: Final = Code(
+    "MD0250",
+    "ServiceSelectsGateway",
+    Level.WARNING,
+    "The proxies of a Gateway of the class istio get its labels, as in Istio. The Service of an application selects these "
+    "labels, so the proxies get requests for the application.",
+    "List the labels for the proxies in spec.infrastructure.labels of the Gateway; {} gives them none.",
+)
+UNUSED_DEFAULTS: Final = Code(
+    "MD0251",
+    "ClassDefaultsIgnored",
+    Level.WARNING,
+    "A ConfigMap with the label gateway.istio.io/defaults-for-class has no effect, because it is in another namespace "
+    "than istio-system.",
+    "Move it to istio-system, or name it in the parametersRef of a Gateway or GatewayClass and remove the label.",
 )
 
 
@@ -324,3 +342,32 @@ def _check_gateway(
                 tls_path: Path = ("spec", "listeners", index, "tls")
                 reason = "it may not use any of its certificates or CA certificates"
                 yield NOT_SERVED.problem(tls_path, f"no gateway listens here: {reason}")
+
+
+@analyzer("meshd.GatewayLabels", "Services of applications do not select the proxies of a Gateway", SELECTS_GATEWAY)
+@for_each(Gateway)
+def check_copied_labels(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds Services that select both an application and, by the labels of a Gateway itself, its proxies."""
+    copied = infrastructure.proxy_labels(document).items() & document.labels.items()
+    if not (copied and infrastructure.has_istio_class(document) and infrastructure.is_deployed(document)):
+        return
+    for service in context.all(KubernetesService):
+        selector = service.resource.selector
+        if service.namespace != document.namespace or not selector or not selector.items() <= copied:
+            continue
+        if any(GATEWAY_NAME not in each.labels for each in context.pods.select(selector, service.namespace)):
+            message = (
+                f"its proxies get these labels, so the Service {service.name} sends them requests for its application: "
+                "set spec.infrastructure.labels"
+            )
+            yield SELECTS_GATEWAY.problem(("metadata", "labels"), message)
+
+
+@analyzer("meshd.GatewayClassDefaults", "the defaults of a GatewayClass have an effect", UNUSED_DEFAULTS)
+@for_each(ConfigMap)
+def check_class_defaults(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds defaults in another namespace, such as that of an Istio outside ``istio-system``."""
+    label, namespace = infrastructure.CLASS_DEFAULTS, infrastructure.CLASS_DEFAULTS_NAMESPACE
+    if label in document.labels and document.namespace != namespace:
+        message = f"Gateways of the class {document.labels[label]} do not get these defaults: move the ConfigMap to {namespace}"
+        yield UNUSED_DEFAULTS.problem(("metadata", "labels", label), message)

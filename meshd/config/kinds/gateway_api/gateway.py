@@ -109,8 +109,8 @@ class GatewayAddress:
 class GatewayInfrastructure:
     """Metadata for the objects that a controller creates for a Gateway."""
 
-    labels: Labels = Map()
-    annotations: Labels = Map()
+    labels: Labels | None = None
+    annotations: Labels | None = None
     parametersRef: LocalObjectReference | None = None
     """A ConfigMap with changes of these objects."""
 

@@ -18,7 +18,7 @@ from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, Gatewa
 from meshd.config.kinds.gateway_api.references import GROUP
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
-from meshd.config.model.gateway_api.listeners import ROUTE_KINDS_BY_PROTOCOL, serves_gateway_class
+from meshd.config.model.gateway_api.listeners import ISTIO_CLASS, ROUTE_KINDS_BY_PROTOCOL, serves_gateway_class
 from meshd.config.yaml.document import Document
 
 ACCOUNT: Final = "gateway.istio.io/service-account"
@@ -32,6 +32,10 @@ MANAGED: Final = "gateway.istio.io/managed"
 MANAGED_BY: Final = "meshd.dev-gateway-controller"
 PROXY_PREFIX: Final = "sidecar.istio.io/"
 """The prefix of annotations of a Gateway with settings of its proxies."""
+CLASS_DEFAULTS: Final = "gateway.istio.io/defaults-for-class"
+"""The label of a ConfigMap with patches for all Gateways of the class that it names."""
+CLASS_DEFAULTS_NAMESPACE: Final = "istio-system"
+"""Such a ConfigMap changes pods in all namespaces, so it counts only beside the settings of the mesh."""
 STATUS_PORT: Final = 15021
 STATUS_PORT_NAME: Final = "status-port"
 MAX_PORT_NAME_LENGTH: Final = 63
@@ -78,22 +82,43 @@ def object_annotations(gateway: Document) -> Labels:
 def proxy_labels(gateway: Document) -> Labels:
     """The labels of the proxies.
 
-    Istio also copies the labels of the Gateway itself. But with a label such as ``app: web``, the proxies would get the
-    requests for the application ``web``.
+    Policies that were written for Istio select the labels of the Gateway itself. Other classes do not copy them: with a
+    label such as ``app: web``, the proxies would get the requests for the application ``web``.
     """
     required = {
         GATEWAY_NAME: gateway.name,
         OLD_NAME_LABEL: gateway.name,
         CLASS_NAME: gateway.resource.gatewayClassName,
     }
-    return Map({**_inherited_metadata(_infrastructure(gateway).labels), **required})
+    labels = _infrastructure(gateway).labels
+    if labels is None:
+        labels = gateway.labels if has_istio_class(gateway) else Map()
+    return Map({**_inherited_metadata(labels), **required})
 
 
 def proxy_annotations(gateway: Document) -> Labels:
-    """The annotations of the proxies. Those of the Gateway itself change often, and each change would restart the proxies."""
+    """The annotations of the proxies.
+
+    Each change restarts the proxies, so only the class ``istio`` copies the Gateway's annotations for other programs.
+    """
     prefixes = (PROXY_PREFIX, "proxy.istio.io/config", "meshd.dev/envoy")
     settings = {name: value for name, value in gateway.annotations.items() if name.startswith(prefixes)}
-    return Map({**settings, **_inherited_metadata(_infrastructure(gateway).annotations)})
+    annotations = _infrastructure(gateway).annotations
+    if annotations is None:
+        own = gateway.annotations if has_istio_class(gateway) else Map()
+        annotations = Map({name: value for name, value in own.items() if _is_for_other_program(name)})
+    return Map({**settings, **_inherited_metadata(annotations)})
+
+
+def has_istio_class(gateway: Document) -> bool:
+    """Whether the author of a Gateway expects the objects that Istio would create."""
+    return bool(gateway.resource.gatewayClassName == ISTIO_CLASS)
+
+
+def _is_for_other_program(annotation: str) -> bool:
+    """Istio replaces the annotations for Prometheus with those for the proxy's own metrics."""
+    domain = annotation.partition("/")[0]
+    return not f".{domain}".endswith((".istio.io", ".meshd.dev", ".prometheus.io"))
 
 
 def _infrastructure(gateway: Document) -> GatewayInfrastructure:

@@ -23,6 +23,7 @@ from meshd.config.model.gateway_api.infrastructure import (
     STATUS_PORT,
     STATUS_PORT_NAME,
     account,
+    has_istio_class,
     infrastructure_name,
     object_annotations,
     object_labels,
@@ -33,7 +34,7 @@ from meshd.config.model.gateway_api.infrastructure import (
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.annotations import TEMPLATES
 from meshd.control.kubernetes.injection.patch import apply_strategic_patch
-from meshd.control.kubernetes.injection.pod import Sidecar, inject
+from meshd.control.kubernetes.injection.pod import Sidecar, canonical_labels, inject
 from meshd.control.kubernetes.injection.resources import override_resources
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, object_at
 from meshd.control.sources.kubernetes.kinds import collection_path
@@ -111,14 +112,14 @@ class GatewayObject:
 
 
 def gateway_objects(
-    gateway: Document, listeners: Iterable[Listener], parameters: Sequence[Mapping[str, str]], sidecar: Sidecar
+    gateway: Document, listeners: Iterable[Listener], parameters: Sequence[Document], sidecar: Sidecar
 ) -> tuple[GatewayObject, ...]:
     """Return the objects of a Gateway.
 
     Args:
         gateway: The Gateway.
         listeners: Its listeners, and those of its ListenerSets.
-        parameters: The data of the ConfigMaps with patches: first that of the class, then that of the Gateway.
+        parameters: The ConfigMaps with patches: first those of the class, then that of the Gateway.
         sidecar: The settings of all proxies of the mesh.
 
     Raises:
@@ -139,17 +140,19 @@ def gateway_objects(
     )
 
 
-def _parse_patches(data: Mapping[str, str]) -> Iterator[tuple[ObjectKind, Mapping[str, Any]]]:
+def _parse_patches(config_map: Document) -> Iterator[tuple[ObjectKind, Mapping[str, Any]]]:
     kinds = {each.parameter: each for each in OBJECT_KINDS}
-    for name, text in data.items():
+    subject = f"the ConfigMap {config_map.namespace}/{config_map.name}"
+    for name, text in config_map.resource.data.items():
         if name not in kinds:
-            raise ConfigError(f"the ConfigMap has the unknown key {name}: use {', '.join(kinds)}", path=name)
+            raise ConfigError(f"{subject} has the unknown key {name}: use {', '.join(kinds)}", path=name)
         try:
             patch = yaml.safe_load(text)
         except yaml.YAMLError as error:
-            raise ConfigError(f"the value of {name} is not YAML: {' '.join(str(error).split())}", path=name) from error
+            reason = " ".join(str(error).split())
+            raise ConfigError(f"in {subject}, the value of {name} is not YAML: {reason}", path=name) from error
         if patch is not None and not isinstance(patch, dict):
-            raise ConfigError(f"the value of {name} is not a YAML object", path=name)
+            raise ConfigError(f"in {subject}, the value of {name} is not a YAML object", path=name)
         yield kinds[name], patch or {}
 
 
@@ -204,6 +207,8 @@ def _service_spec(gateway: Document, listeners: Iterable[Listener]) -> dict[str,
     ]
     kind = gateway.annotations.get(SERVICE_TYPE, "LoadBalancer")
     spec: dict[str, Any] = {"type": kind, "selector": _selector(gateway), "ports": ports}
+    if has_istio_class(gateway):
+        spec["ipFamilyPolicy"] = "PreferDualStack"
     wanted = [each.value for each in gateway.resource.addresses if each.value]
     if wanted and kind in ADDRESS_FIELDS:
         spec[ADDRESS_FIELDS[kind]] = wanted[0]
@@ -212,10 +217,13 @@ def _service_spec(gateway: Document, listeners: Iterable[Listener]) -> dict[str,
 
 def _deployment(gateway: Document, sidecar: Sidecar) -> dict[str, Any]:
     """The Deployment, whose pods contain what the injection webhook would add. So they also start without the webhook."""
+    name = infrastructure_name(gateway)
+    # In Istio, the labels ``app`` and ``version`` do not change the name of a gateway in metrics.
+    canonical = canonical_labels({}, name) if has_istio_class(gateway) else {}
     template = {
         "metadata": {
-            "generateName": f"{infrastructure_name(gateway)}-",
-            "labels": {**proxy_labels(gateway), MANAGED: MANAGED_BY, INJECT: "false"},
+            "generateName": f"{name}-",
+            "labels": {**canonical, **proxy_labels(gateway), MANAGED: MANAGED_BY, INJECT: "false"},
             "annotations": {**proxy_annotations(gateway), TEMPLATES: "gateway"},
         },
         "spec": {

@@ -10,7 +10,7 @@ import attrs
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
-from meshd.config.model.gateway_api.infrastructure import is_deployed
+from meshd.config.model.gateway_api.infrastructure import CLASS_DEFAULTS, CLASS_DEFAULTS_NAMESPACE, is_deployed
 from meshd.config.model.gateway_api.listeners import merge_listener_sets, wants_shared_gateway
 from meshd.config.model.gateway_api.own_proxies import BAD_PARAMETERS, DeploymentFault, GatewayName
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, condition_in_status, decided_own_proxies
@@ -64,7 +64,7 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
     """
     kinds = grouped((document.kind, document) for document in used_documents(documents))
     classes = {each.name: each for each in kinds.get("GatewayClass", ())}
-    maps = {(each.namespace, each.name): each.resource.data for each in kinds.get("ConfigMap", ())}
+    maps = {(each.namespace, each.name): each for each in kinds.get("ConfigMap", ())}
     namespaces = {each.name: each.labels for each in kinds.get("Namespace", ())}
     annotations = {each.name: each.annotations for each in kinds.get("Namespace", ())}
     sets = sorted(kinds.get("ListenerSet", ()), key=lambda each: each.age_key)
@@ -98,7 +98,7 @@ def _plan_gateway(
     gateway: Document,
     listeners: list[Listener],
     owner: Document,
-    maps: Mapping[GatewayName, Mapping[str, str]],
+    maps: Mapping[GatewayName, Document],
     sidecar: Sidecar,
 ) -> GatewayPlan:
     plan = GatewayPlan((gateway.namespace, gateway.name), gateway.generation, gateway.creation_timestamp)
@@ -112,10 +112,15 @@ def _plan_gateway(
         return attrs.evolve(plan, fault=DeploymentFault(BAD_PARAMETERS, error.message))
 
 
-def _parameters(
-    gateway: Document, owner: Document, maps: Mapping[GatewayName, Mapping[str, str]]
-) -> Iterator[Mapping[str, str]]:
-    """The data of the ConfigMaps of the class and of the Gateway."""
+def _parameters(gateway: Document, owner: Document, maps: Mapping[GatewayName, Document]) -> Iterator[Document]:
+    """The ConfigMaps of the class and of the Gateway. Of several with the defaults of a class, Istio uses the oldest."""
+    defaults = [
+        each
+        for each in maps.values()
+        if (each.namespace, each.labels.get(CLASS_DEFAULTS)) == (CLASS_DEFAULTS_NAMESPACE, owner.name)
+    ]
+    if defaults:
+        yield min(defaults, key=lambda each: each.age_key)
     infrastructure = gateway.resource.infrastructure
     gateway_reference = infrastructure.parametersRef if infrastructure is not None else None
     for reference, namespace in (

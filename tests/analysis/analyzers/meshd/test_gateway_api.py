@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.analysis.analyzers.meshd.gateway_api import check_listeners, check_routes
+from meshd.analysis.analyzers.meshd.gateway_api import (
+    check_class_defaults,
+    check_copied_labels,
+    check_listeners,
+    check_routes,
+)
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import joined, resource
 
@@ -138,3 +143,28 @@ def test_listeners() -> None:
     assert found("istio-waypoint") == ["MD0064"]
     other = "---\napiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: nginx}\n"
     assert found("nginx", declared=other + "spec: {controllerName: example.com/x}\n") == ["MD0065"]
+
+
+@pytest.mark.parametrize(
+    ("gateway_class", "pod_labels", "codes"),
+    [
+        ("istio", "app: web", ["MD0250"]),
+        ("istio\n  infrastructure: {labels: {}}", "app: web", []),
+        ("meshd", "app: web", []),
+        ("istio", "app: web, gateway.networking.k8s.io/gateway-name: edge", []),
+    ],
+)
+def test_the_service_of_an_application_selects_a_gateway(gateway_class: str, pod_labels: str, codes: list[str]) -> None:
+    text = joined(
+        (GATEWAY % (gateway_class, "")).replace("name: edge,", "name: edge, labels: {app: web},"),
+        resource("Service", "web", "{selector: {app: web}, ports: [{port: 80}]}", namespace="shop"),
+        f"{{apiVersion: v1, kind: Pod, metadata: {{name: a, namespace: shop, labels: {{{pod_labels}}}}}, spec: {{}}}}",
+    )
+    assert [each.code for each in check_copied_labels(AnalyzerContext.of(documents(text)))] == codes
+
+
+@pytest.mark.parametrize(("namespace", "codes"), [("istio-system", []), ("mesh", ["MD0251"])])
+def test_defaults_of_a_class_in_another_namespace(namespace: str, codes: list[str]) -> None:
+    metadata = f"{{name: a, namespace: {namespace}, labels: {{gateway.istio.io/defaults-for-class: istio}}}}"
+    text = f"{{apiVersion: v1, kind: ConfigMap, metadata: {metadata}, data: {{service: ''}}}}"
+    assert [each.code for each in check_class_defaults(AnalyzerContext.of(documents(text)))] == codes
