@@ -12,6 +12,7 @@ import yaml
 from meshd import __version__
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
+from meshd.control.sources.kubernetes.cache import CHART_ANNOTATION, CHART_REMOVAL_DELAY
 from tests.support.servers.node import blocks
 from tests.support.system.programs import run_command
 from tests.support.system.releases import ROOT, unpack
@@ -415,6 +416,8 @@ def test_the_values_for_istio_give_its_names_in_its_namespace(monkeypatch, capfd
     monkeypatch.setattr(chart, "NAMESPACE", "istio-system")
     found = rendered(**values | {"meshConfig": {"trustDomain": "old"}})
     assert found["ConfigMap", "istio"]["data"] == {"mesh": "trustDomain: old\n"}
+    assert CHART_ANNOTATION in found["ConfigMap", "istio"]["metadata"]["annotations"]
+    assert pod_of(found, "meshd-control").get("terminationGracePeriodSeconds", 30) < CHART_REMOVAL_DELAY
     flags = set(pod_of(found, "meshd-control")["containers"][0]["args"])
     assert {"--trust-domain=old", "--ca-dir-optional", "--secret-rbac"} <= flags
     assert "subjectaccessreviews" in str(found["ClusterRole", "meshd-control"])

@@ -17,6 +17,7 @@ from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Level
 from meshd.config.kinds.registry import CORE, DISCOVERY, INGRESS
 from meshd.config.model.discovery.clusters import is_remote_cluster_secret
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.model.gateway_api.infrastructure import CLASS_DEFAULTS
 from meshd.config.model.gateway_api.own_proxies import PARAMETERS
 from meshd.config.model.unsupported.nginx_controller import is_read_by_controller
 from meshd.config.yaml.document import Key, Origin
@@ -51,6 +52,14 @@ DEFAULTED_GROUPS: Final = frozenset({CORE, DISCOVERY, INGRESS})
 """Groups whose objects get additional fields from the server."""
 LISTED_TYPES: Final = ((CORE, "Pod"), (CORE, "Service"))
 """The types that must have been read for ``SourceSet.listed``."""
+CHART_ANNOTATION: Final = "meshd.dev/values-hash"
+"""Marks the ConfigMap ``istio`` that the Helm chart writes for its value ``meshConfig``."""
+CHART_REMOVAL_DELAY: Final = 40.0
+"""Seconds for which that ConfigMap stays in force after its deletion.
+
+``helm uninstall`` deletes it while the control plane still runs, for up to 30 s. The remaining proxies would get the
+default settings and keep them, such as ``ALLOW_ANY`` instead of ``REGISTRY_ONLY``.
+"""
 
 
 @attrs.frozen
@@ -67,6 +76,8 @@ class ObjectVersion:
     """The program that last changed it."""
     written: bytes = attrs.field(default=b"", repr=False)
     """The content that ``digest`` is of."""
+    is_of_chart: bool = False
+    """Whether it has ``CHART_ANNOTATION``."""
 
 
 def address(resource: Resource, metadata: Mapping[str, Any]) -> str:
@@ -86,10 +97,11 @@ def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
         return True
     if kind == "Secret":
         return not CERTIFICATE_KEYS.isdisjoint(data) or _has_passwords(data) or "entries" in data
-    name = str(metadata.get("name"))
+    name, labels = str(metadata.get("name")), metadata.get("labels") or {}
     return (
         holds_settings(name)
-        or is_read_by_controller(name, metadata.get("labels") or {})
+        or is_read_by_controller(name, labels)
+        or CLASS_DEFAULTS in labels
         or not USED_CONFIG_MAP_KEYS.isdisjoint(data)
     )
 
@@ -150,6 +162,8 @@ class Objects:
         init=False,
     )
     _problems: dict[Family, Finding] = attrs.field(factory=dict, init=False)
+    _deleted: dict[tuple[Family, str], float | None] = attrs.field(factory=dict, init=False)
+    """The objects of the chart that stay after their deletion, each with the time at which ``expire`` first saw this."""
 
     def read(self) -> SourceSet:
         objects = self._objects | self._frozen
@@ -204,7 +218,11 @@ class Objects:
         entries = self._read_entries(resource.group, text, location)
         kept_text = text if self._cluster or resource.kind in TRIMMERS else ""
         written = text_of(whole) if self._last_good is not None and is_of_mesh(resource.group) else b""
-        return location, ObjectVersion(version, entries, kept_text, digest_of(written or None), author, written)
+        is_of_chart = holds_settings(str(metadata.get("name"))) and CHART_ANNOTATION in (
+            metadata.get("annotations") or {}
+        )
+        digest = digest_of(written or None)
+        return location, ObjectVersion(version, entries, kept_text, digest, author, written, is_of_chart)
 
     def freeze(self) -> None:
         """Keep the present version of mesh resources for readers, despite further changes."""
@@ -266,24 +284,45 @@ class Objects:
 
     def replace(self, resource: Resource, objects: dict[str, ObjectVersion]) -> None:
         """Replace all objects of a type after a list."""
-        self.resources[resource.family] = resource
-        self._changed.update(
-            (resource.family, location) for location in changed_keys(self._objects.get(resource.family, {}), objects)
-        )
-        self._objects[resource.family] = objects
+        family, before = resource.family, self._objects.get(resource.family, {})
+        self.resources[family] = resource
+        self._deleted = {(kind, at): time for (kind, at), time in self._deleted.items() if at not in objects}
+        for location in before.keys() - objects.keys():
+            if before[location].is_of_chart:
+                objects[location] = before[location]
+                self._deleted.setdefault((family, location))
+        self._changed.update((family, location) for location in changed_keys(before, objects))
+        self._objects[family] = objects
 
     def put(self, resource: Resource, value: dict[str, Any]) -> bool:
         """Add or update an object. Return False if there are too many."""
         location, object_version = self.make(resource, value)
         objects = self._objects.setdefault(resource.family, {})
         objects[location] = object_version
+        self._deleted.pop((resource.family, location), None)
         self._changed.add((resource.family, location))
         return len(objects) <= MAX_OBJECTS_PER_TYPE
 
     def remove(self, resource: Resource, value: Mapping[str, Any]) -> None:
         location = self._address(resource, value["metadata"])
-        self._objects.get(resource.family, {}).pop(location, None)
-        self._changed.add((resource.family, location))
+        present = self._objects.get(resource.family, {}).get(location)
+        if present is not None and present.is_of_chart:
+            self._deleted.setdefault((resource.family, location))
+        else:
+            self._drop(resource.family, location)
+
+    def expire(self, now: float) -> bool:
+        """Remove the objects of the chart that were deleted ``CHART_REMOVAL_DELAY`` ago. Return whether there were any."""
+        since = {place: now if time is None else time for place, time in self._deleted.items()}
+        self._deleted = {place: time for place, time in since.items() if now - time < CHART_REMOVAL_DELAY}
+        expired = since.keys() - self._deleted.keys()
+        for place in expired:
+            self._drop(*place)
+        return bool(expired)
+
+    def _drop(self, family: Family, location: str) -> None:
+        self._objects.get(family, {}).pop(location, None)
+        self._changed.add((family, location))
 
     @property
     def families(self) -> frozenset[Family]:

@@ -301,6 +301,8 @@ class _Watchers:
         """Check regularly."""
         while True:
             await trio.sleep(DISCOVERY_INTERVAL)
+            if self.objects.expire(trio.current_time()):
+                self.on_change()
             # If the server does not respond, the tasks that follow the types report this after some time.
             with suppress(ServiceError):
                 await self.discover()

@@ -336,3 +336,57 @@ async def test_what_was_good_before_a_restart_is_in_force_until_it_is_mended(
             life.cancel_scope.cancel()
         remembered = [str(entry.document) for entry in sets[0].remembered]
         assert remembered == (["AuthorizationPolicy default/door"] if broken else [])
+
+
+@pytest.fixture
+async def with_config_maps(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> RunningSource:
+    monkeypatch.setitem(PATHS, "ConfigMap", "api/v1/configmaps")
+    monkeypatch.setitem(SPECS, "ConfigMap", {"data": {"mesh": "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"}})
+    return await make_source(nursery)
+
+
+def put_config_map(cluster: RunningSource, name: str, **metadata: dict[str, str]) -> None:
+    version = str(cluster.server.version + 1)
+    identity = {"name": name, "namespace": "default", "uid": version, "resourceVersion": version}
+    cluster.server.put("ConfigMap", name, metadata=identity | metadata)
+
+
+@pytest.mark.parametrize("is_watched", [True, False])
+async def test_the_settings_of_the_chart_outlast_the_control_plane_in_helm_uninstall(
+    with_config_maps: RunningSource, autojump_clock: MockClock, is_watched: bool
+) -> None:
+    cluster = with_config_maps
+    put_config_map(cluster, "istio", annotations={cache.CHART_ANNOTATION: "a"})
+    put_config_map(cluster, "istio-own")
+    await cluster.start()
+    for name in ("istio", "istio-own"):
+        cluster.server.delete("ConfigMap", name)
+    if not is_watched:
+        cluster.server.oldest = cluster.server.version = 500
+    await trio.sleep(cache.CHART_REMOVAL_DELAY - 1)
+    assert cluster.names == {"kubernetes://default/ConfigMap/istio"}
+    await trio.sleep(20)
+    assert cluster.names == set(), "a rollback to a release without the value removes the settings"
+
+
+async def test_settings_that_the_chart_creates_again_stay(
+    with_config_maps: RunningSource, autojump_clock: MockClock
+) -> None:
+    cluster = with_config_maps
+    put_config_map(cluster, "istio", annotations={cache.CHART_ANNOTATION: "a"})
+    await cluster.start()
+    cluster.server.delete("ConfigMap", "istio")
+    await trio.sleep(15)
+    put_config_map(cluster, "istio", annotations={cache.CHART_ANNOTATION: "a"})
+    await trio.sleep(2 * cache.CHART_REMOVAL_DELAY)
+    assert cluster.names == {"kubernetes://default/ConfigMap/istio"}
+
+
+async def test_defaults_of_a_class_are_read_whatever_their_keys_are(
+    with_config_maps: RunningSource, autojump_clock: MockClock
+) -> None:
+    put_config_map(with_config_maps, "defaults", labels={"gateway.istio.io/defaults-for-class": "istio"})
+    put_config_map(with_config_maps, "other")
+    await with_config_maps.start()
+    (entry,) = with_config_maps.sets[-1].entries
+    assert entry.document.labels == {"gateway.istio.io/defaults-for-class": "istio"}
