@@ -147,6 +147,14 @@ def requested_delay(error: Exception) -> float:
     return error.retry_after if isinstance(error, ControlError) else 0.0
 
 
+class OtherTrustDomain(IdentityError):
+    """The server has the certificate of a control plane from our roots, but for another trust domain."""
+
+    def __init__(self, message: str, trust_domain: str) -> None:
+        super().__init__(message)
+        self.trust_domain = trust_domain
+
+
 @attrs.frozen
 class BootstrapTrust:
     """How to authenticate the control plane while there is no identity.
@@ -415,6 +423,8 @@ class Channel:
                     return await wrap_client(await self._deps.network.connect(address), context, verify=verify)
             except trio.TooSlowError:
                 failure = ConnectionLost(f"{address} did not respond within {self.limits.connect_timeout:.0f} s")
+            except OtherTrustDomain as error:
+                failure = error
             except IdentityError as error:
                 # On the same machine, the proxy reads the new mesh's descriptor when it starts.
                 hint = "; if you have created a new mesh, restart this proxy" if is_loopback(self._address.host) else ""
@@ -530,9 +540,14 @@ def _control_plane_verifier(trust_domain: str) -> Verify:
 
     def verify(tls: ssl.SSLObject) -> str:
         identity = peer_spiffe_id(tls.getpeercert())
-        if identity.path != CONTROL_PATH or (trust_domain and identity.trust_domain != trust_domain):
+        if identity.path != CONTROL_PATH:
             raise IdentityError(
                 f"the peer has the identity {identity}, expected spiffe://{trust_domain or '*'}{CONTROL_PATH}"
+            )
+        if trust_domain and identity.trust_domain != trust_domain:
+            raise OtherTrustDomain(
+                f"the control plane has the trust domain {identity.trust_domain}, but this proxy has {trust_domain}",
+                identity.trust_domain,
             )
         return str(identity)
 

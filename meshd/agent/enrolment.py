@@ -23,6 +23,7 @@ from meshd.agent.client import (
     Channel,
     ControlClient,
     ControlError,
+    ControlPlaneFailover,
     ControlPlaneRequest,
     Unreachable,
     bearer_headers,
@@ -243,6 +244,27 @@ class Enrolment:
             self._control.contact.failed(REJOIN_ACTIVITY, error, 1)
         else:
             self._control.contact.worked(REJOIN_ACTIVITY)
+
+    async def follow(self, address: Address, trust_domain: str) -> bool:
+        """Join again at a control plane that has a new trust domain. Return whether the identity now belongs to it.
+
+        The present roots authenticate it, because the configured ones may have been removed from the mesh.
+        """
+        identity = self._holder.current
+        if identity is not None and SpiffeId.parse(identity.spiffe_id).trust_domain == trust_domain:
+            return True
+        if identity is None or identity.lent_by or not (token := self.token):
+            return False
+        trust = BootstrapTrust(identity.bundle_pem, trust_domain)
+        try:
+            async with self._deps.key_maker.session() as keys:
+                with closing(Channel(self._control, lambda: trust, ControlPlaneFailover((address,)))) as channel:
+                    await self._obtain(channel, keys, bearer=token, replace=True)
+        except EXPECTED_ERRORS as error:
+            self._control.contact.failed(REJOIN_ACTIVITY, error, 1)
+            return False
+        self._control.contact.worked(REJOIN_ACTIVITY)
+        return True
 
     async def _obtain(self, channel: Channel, keys: Keys, *, bearer: str = "", replace: bool = False) -> Identity:
         """Get a certificate for a new key, check it, store it and use it.

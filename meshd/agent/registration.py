@@ -21,6 +21,7 @@ from meshd.agent.client import (
     ControlPlaneConnectionStatus,
     ControlPlaneFailover,
     ControlPlaneRequest,
+    OtherTrustDomain,
 )
 from meshd.agent.graph_sender import CallReportSender
 from meshd.agent.poller import ReportHeaders
@@ -43,6 +44,7 @@ class ProxyRegistrar:
         headers: ReportHeaders,
         *,
         rejoin: Callable[[], Awaitable[None]],
+        on_other_trust_domain: Callable[[OtherTrustDomain], Awaitable[None]],
         call_reports: CallReportSender,
         on_link_change: Callable[[], None],
     ) -> None:
@@ -50,8 +52,7 @@ class ProxyRegistrar:
 
         ``registration`` and ``headers`` return the present registration and the additional reports.
         ``rejoin`` is called if the control plane does not accept our certificate.
-
-
+        ``on_other_trust_domain`` is called if it has another trust domain than our certificate.
         ``on_link_change`` is called when registrations begin to fail, and when they work again.
         """
         self._address = address
@@ -65,6 +66,7 @@ class ProxyRegistrar:
         self._registration = registration
         self._headers = headers
         self._rejoin = rejoin
+        self._on_other_trust_domain = on_other_trust_domain
         self._call_reports = call_reports
         self._on_link_change = on_link_change
         self.failing_since: float | None = None
@@ -111,8 +113,7 @@ class ProxyRegistrar:
                 if not self._registration().group or (isinstance(error, ControlError) and error.final):
                     # An older release may have replaced the control plane.
                     self._format = FIRST_FORMAT
-                if isinstance(error, IdentityError) and not self.contact.last and self._config.token:
-                    await self._rejoin()
+                await self._replace_identity(error)
                 await trio.sleep(self.contact.pause(error, failures))
                 continue
             failures = 0
@@ -127,6 +128,13 @@ class ProxyRegistrar:
                 self._renew_now, pause, *((channel,) if self._is_only_control_plane else ())
             )
             self._renewed_early = self._renewed_early and not timed_out
+
+    async def _replace_identity(self, error: Exception) -> None:
+        """Ask for another certificate, if the present one may be the cause of an error."""
+        if isinstance(error, OtherTrustDomain):
+            await self._on_other_trust_domain(error)
+        elif isinstance(error, IdentityError) and not self.contact.last and self._config.token:
+            await self._rejoin()
 
     async def register(self, channel: Channel) -> float:
         """Register once. Return the lifetime of the registration in seconds.

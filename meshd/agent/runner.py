@@ -33,6 +33,7 @@ from meshd.agent.client import (
     ControlClient,
     ControlError,
     ControlPlaneFailover,
+    OtherTrustDomain,
 )
 from meshd.agent.enrolment import Enrolment
 from meshd.agent.graph_sender import CallReportSender
@@ -99,6 +100,8 @@ class Agent:
         self.call_reports = CallReportSender(deps.rng, *save_names)
         self._registration = config.registration
         self._ignored_reason = ""
+        self._cut_off_reason = ""
+        """Why the configuration cannot be updated, although a control plane runs."""
         self._identity_unsaved = False
         self._registrars = {each: self._make_registrar(each) for each in self._failover.addresses}
         self._pool: ControlPool | None = None
@@ -310,6 +313,7 @@ class Agent:
             lambda: self._registration,
             partial(self._registration_headers, address),
             rejoin=self._enrolment.rejoin,
+            on_other_trust_domain=partial(self._follow_trust_domain, address),
             call_reports=self.call_reports,
             on_link_change=partial(self._report_link, address),
         )
@@ -319,8 +323,23 @@ class Agent:
         for other, each in self._registrars.items():
             if other != address:
                 each.register_now()
-        if all(each.failing_since is not None for each in self._registrars.values()):
+        if self._has_link():
+            self._cut_off_reason = ""
+        else:
             self._poller.use_saved()
+
+    def _has_link(self) -> bool:
+        return any(each.failing_since is None for each in self._registrars.values())
+
+    async def _follow_trust_domain(self, address: Address, error: OtherTrustDomain) -> None:
+        """Move to the trust domain of a control plane, once none with the present one is left.
+
+        A proxy that cannot follow would keep its policies forever, so it is not ready.
+        """
+        if self._has_link():
+            return
+        has_followed = await self._enrolment.follow(address, error.trust_domain)
+        self._cut_off_reason = "" if has_followed or self._has_link() else str(error)
 
     def _registration_headers(self, receiver: Address) -> tuple[tuple[bytes, bytes], ...]:
         """Return the additional headers of a registration.
@@ -497,7 +516,9 @@ class Agent:
             return f"the certificate is not valid at this time{problem}"
         if not self._poller.applied:
             return f"the proxy has not received a configuration from {self._failover.current} yet{problem}"
-        return ""
+        return (
+            self._cut_off_reason and f"the proxy gets no more configuration and must join again: {self._cut_off_reason}"
+        )
 
     def _save_identity(self, identity: Identity) -> None:
         STATE_WRITES.submit("identity", partial(self._write_identity, identity))

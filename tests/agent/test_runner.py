@@ -22,6 +22,7 @@ from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.storage import Keystore
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.certs.x509.ca_keys import make_root
+from meshd.cli.check.machine import hint_for
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.listener import ApiListener, make_tls_handshaker
@@ -626,6 +627,47 @@ async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
     await trio.sleep(5)
     assert sidecar.agent.status.ready, sidecar.agent.status
     assert sidecar.agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
+
+
+async def test_a_running_proxy_follows_a_new_trust_domain(
+    control: RunningControl, launch: Launch, nursery: trio.Nursery
+) -> None:
+    sidecar = launch(find_token=control.token, ca_hash=control.authority.pin)
+    await trio.sleep(1)
+    await control.restart(nursery, trust_domain="new.test")
+    control.publish(reviews=snapshot("two", trust_domain="new.test"))
+    await trio.sleep(30)
+    status = sidecar.agent.status
+    assert (status.ready, status.problem, status.spiffe_id) == (True, "", "spiffe://new.test/ns/default/sa/reviews")
+    assert mark_of(sidecar.applied[-1]) == "two"
+
+
+async def test_a_proxy_that_cannot_follow_a_new_trust_domain_is_not_ready(
+    control: RunningControl, launch: Launch, nursery: trio.Nursery
+) -> None:
+    sidecar = launch(token=control.token(), ca_hash=control.authority.pin)
+    await trio.sleep(1)
+    await control.restart(nursery, trust_domain="new.test")
+    await trio.sleep(15)
+    status = sidecar.agent.status
+    assert not status.ready
+    assert "must join again: the control plane has the trust domain new.test" in status.reason
+    assert "meshd join" in hint_for(status.problem)
+    await control.restart(nursery, trust_domain="cluster.local")
+    control.publish(reviews=snapshot("two"))
+    await trio.sleep(30)
+    assert sidecar.agent.status.ready
+
+
+async def test_a_trust_domain_with_other_roots_gets_no_token(
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, tmp_path: Path
+) -> None:
+    sidecar = launch(find_token=control.token, ca_hash=control.authority.pin)
+    await trio.sleep(1)
+    control.state, control.requests = tmp_path / "other", []
+    await control.restart(nursery, trust_domain="new.test")
+    await trio.sleep(15)
+    assert (sidecar.agent.status.ready, control.requests) == (True, [])
 
 
 @pytest.mark.slow

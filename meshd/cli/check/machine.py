@@ -58,6 +58,7 @@ HINTS: Final = (
     (("this proxy's certificate expired", "nor a join token"), REJOIN_HINT),
     (("has expired",), f"{CLOCK_HINT}; if they are right, run `meshd check` on the control plane's machine"),
     (("does not accept the certificate", "refused the TLS handshake", "another mesh"), REJOIN_HINT),
+    (("the control plane has the trust domain",), f"if the new trust domain is intended, {REJOIN_HINT}"),
     (
         ("did not prove its identity", "is not the control plane of this mesh"),
         f"check the address; if the mesh or its root is new, {REJOIN_HINT}",

@@ -105,9 +105,10 @@ class RunningControl:
     async def start(self, nursery: trio.Nursery) -> None:
         get = self.options.get
         self.starts += 1
+        self.trust_domain = str(get("trust_domain", TRUST_DOMAIN))
         self.authority: Authority = open_authority(
             self.state,
-            TRUST_DOMAIN,
+            self.trust_domain,
             self.clock,
             lifetimes=get("lifetimes", Lifetimes()),  # type: ignore[arg-type]
             plugin=get("plugin"),  # type: ignore[arg-type]
@@ -136,7 +137,7 @@ class RunningControl:
         self.node_file.load()
         secrets: SecretLookup = get("secrets", lambda _scope, _name: None)  # type: ignore[assignment]
         self.counted: list[tuple[str, int]] = []
-        self.jwt = JwtAuthority(self.state / "jwt", TRUST_DOMAIN, self.clock)
+        self.jwt = JwtAuthority(self.state / "jwt", self.trust_domain, self.clock)
         self.workloads = NodeAgentApi(
             self.authority,
             self.jwt,
@@ -186,7 +187,7 @@ class RunningControl:
         self.listener = ApiListener(
             self._handle,
             timers,
-            secure=make_tls_handshaker(contexts, TRUST_DOMAIN),
+            secure=make_tls_handshaker(contexts, self.trust_domain),
             limits=limits,  # type: ignore[arg-type]
         )
         operators = OperatorApi(
