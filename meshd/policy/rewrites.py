@@ -109,7 +109,7 @@ def redirector(match: RouteMatch, redirect: Redirect, reason: str = "") -> Calla
 
     def reply(exchange: Exchange) -> Reply:
         request = exchange.request
-        port = exchange.connection.destination_port if redirect.port_from_request else redirect.port
+        port = exchange.called_port() if redirect.port_from_request else redirect.port
         origin = _origin(request, scheme or request.scheme, host, b"%d" % port if port else b"")
         location = origin + (path(request.target) if path is not None else request.target)
         return Reply(redirect.status, headers=((b"location", location),), detail="direct_response", reason=reason)

@@ -398,6 +398,10 @@ class Exchange:
         """The listener's own limit for bodies in memory (``per_connection_buffer_limit_bytes``); 0 without one."""
         return 0
 
+    def called_port(self) -> int:
+        """The port that the client has called. The Service of a gateway can translate it to another one."""
+        return self.connection.destination_port
+
     def tls_info(self) -> TlsInfo | None:
         """The TLS handshake with the client; None without TLS."""
         return None

@@ -173,6 +173,11 @@ class ProxyExchange(Exchange):
     def buffer_limit(self) -> int:
         return self.manager.http.buffer_limit
 
+    def called_port(self) -> int:
+        compiled = self.config.listeners.get(self.connection.listener)
+        ports = compiled.listener.server_ports if compiled is not None else ()
+        return ports[0] if ports else self.connection.destination_port
+
     def tls_info(self) -> TlsInfo | None:
         return self.stream.connection.tls
 

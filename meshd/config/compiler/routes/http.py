@@ -407,7 +407,7 @@ def _route(http: HTTPRoute, match: HTTPMatchRequest | None, bound: BoundVirtualS
     )
     action: Forward | Redirect | DirectResponse | None = None
     if http.redirect is not None:
-        action = compile_redirect(http.redirect)
+        action = compile_redirect(http.redirect, _gateway_port(bound.match_context))
     elif http.directResponse is not None:
         action = _direct_response(http.directResponse)
     elif http.route:
@@ -500,20 +500,28 @@ def _rewrite(http: HTTPRoute, match: RouteMatch, header_host: str) -> tuple[Rewr
     return Rewrite(full=rewrite.uri, host=host), match
 
 
-def compile_redirect(redirect: HTTPRedirect) -> Redirect | None:
-    """A redirect; None if its status is not valid."""
+def _gateway_port(context: MatchContext) -> int:
+    return 0 if context.gateways == (MESH,) else context.port
+
+
+def compile_redirect(redirect: HTTPRedirect, gateway_port: int = 0) -> Redirect | None:
+    """A redirect; None if its status is not valid.
+
+    ``gateway_port``: the port that clients call. The proxy knows only the ``targetPort`` at which they arrive.
+    """
     status = redirect.redirectCode or 301
     if status not in REDIRECT_CODES:
         return None
     port = redirect.port or 0
     if redirect.derivePort is RedirectPortSelection.FROM_PROTOCOL_DEFAULT:
         port = {"http": 80, "https": 443}.get(redirect.scheme, 0)
+    keeps_port = redirect.derivePort is RedirectPortSelection.FROM_REQUEST_PORT
     return Redirect(
         status=status,
         scheme=redirect.scheme,
         host=redirect.authority,
-        port=port,
-        port_from_request=redirect.derivePort is RedirectPortSelection.FROM_REQUEST_PORT,
+        port=gateway_port if keeps_port else port,
+        port_from_request=keeps_port and not gateway_port,
         path=redirect.uri,
         prefix=redirect.prefixRewrite or None,
     )
