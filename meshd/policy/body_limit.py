@@ -17,6 +17,13 @@ from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 
 
+@attrs.frozen
+class HeldBody:
+    """The state of a request whose body a filter holds in memory. Later filters may read a body of this size."""
+
+    max_size: int
+
+
 class BodyLimiter:
     """The filter. It waits only if it must hold the body."""
 
@@ -35,6 +42,7 @@ class BodyLimiter:
         if limit.hold:
             if await exchange.hold_body(limit.max_size) is None:
                 return self._refusal()
+            exchange.set_state(HeldBody(limit.max_size))
         elif request.length is None:
             try:
                 exchange.watch_body(self._counter())

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.policy.body_limit import HeldBody
 from meshd.policy.lua.sandbox import ScriptAborted, ScriptError
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.request.exchange import Exchange, Reply, Subrequest
@@ -23,7 +24,7 @@ MAX_WRITTEN_SIZE: Final = 256 * 1024
 DEFAULT_BODY_SIZE: Final = MIB
 """The size of a body that a script reads as a whole (Envoy's default buffer limit)."""
 MAX_BODY_SIZE: Final = 8 * MIB
-"""The same with a higher limit of the listener: half of the memory that a script may keep."""
+"""The same with a higher limit of the listener or of a ``buffer`` filter: half of the memory that a script may keep."""
 _TABLE_SIZE: Final = 128
 """The bytes that a table of the metadata counts, which is about its size in Lua."""
 _ENTRY_OVERHEAD: Final = 32
@@ -106,8 +107,10 @@ class Run:
 
     @property
     def max_body_size(self) -> int:
-        """The size of a body that the script can read as a whole."""
-        return min(self.exchange.buffer_limit() or DEFAULT_BODY_SIZE, MAX_BODY_SIZE)
+        """The size of a body that the script can read as a whole. As in Envoy, ``buffer`` sets it only for the request."""
+        held = None if self.side else self.exchange.get_state(HeldBody)
+        size = self.exchange.buffer_limit() or DEFAULT_BODY_SIZE
+        return min(size if held is None else max(size, held.max_size), MAX_BODY_SIZE)
 
     def set_metadata(self, name: bytes, key: bytes, value: object) -> None:
         """Store dynamic metadata. A replaced value no longer counts.

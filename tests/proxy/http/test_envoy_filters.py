@@ -39,3 +39,20 @@ async def test_the_filters_of_the_new_route_run(mesh: Mesh) -> None:
     small = typed("buffer.v3.BufferPerRoute", buffer={"max_request_bytes": 1})
     with_login(mesh, buffer, route_patch("gold", {"typed_per_filter_config": {"buffer": small}}), reroute=True)
     assert (await mesh.call("client", "POST http://web/", body=b"data")).status == 413
+
+
+SIZES = """
+function envoy_on_request(handle)
+  handle:respond({[":status"] = handle:body():length() > 1200000 and "403" or "204"}, "")
+end
+"""
+
+
+@pytest.mark.slow
+async def test_a_script_gets_the_limit_of_a_buffer_filter_before_it(mesh: Mesh) -> None:
+    buffer = inserted(typed("buffer.v3.Buffer", max_request_bytes=1_500_000), "buffer")
+    mesh.put(envoy_filter(buffer, inserted(typed("lua.v3.Lua", inlineCode=SIZES)), app="web"))
+    mesh.service("client")
+    mesh.service("web")
+    for size, status in ((1_100_000, 204), (1_300_000, 403), (1_600_000, 413)):
+        assert (await mesh.call("client", "POST http://web/", body=bytes(size))).status == status
