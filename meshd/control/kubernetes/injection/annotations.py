@@ -51,6 +51,8 @@ USED_VARIABLES: Final = frozenset(
     | {"HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"}
 )
 """The entries of ``proxyMetadata`` that have an effect, besides the variables of flags."""
+DRAIN_VARIABLES: Final = frozenset({"EXIT_ON_ZERO_ACTIVE_CONNECTIONS", "MINIMUM_DRAIN_DURATION"})
+"""Istio's other way to keep a proxy running while its application stops."""
 WITHOUT_EFFECT: Final = frozenset(
     {
         "readiness.status.sidecar.istio.io/applicationPorts",
@@ -377,6 +379,8 @@ def variable_problem(name: str) -> str:
     # The proxy knows the variables of its flags, and reports the others with this prefix.
     if name in USED_VARIABLES or name.startswith("MESHD_"):
         return ""
+    if name in DRAIN_VARIABLES:
+        return f"the variable {name} has no effect: set terminationDrainDuration to the time that the application needs to stop"
     return f"the variable {name} has no effect here, unless an access log or a trace tag shows it"
 
 

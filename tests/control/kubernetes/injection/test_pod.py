@@ -359,6 +359,12 @@ def test_each_log_level_of_envoy_has_one_of_meshd(level, flag):
     assert value_after(proxy_of(inject(pod(**{"sidecar.istio.io/logLevel": level}), SIDECAR)), "--log-level") == flag
 
 
+@pytest.mark.parametrize("name", ["MINIMUM_DRAIN_DURATION", "EXIT_ON_ZERO_ACTIVE_CONNECTIONS"])
+def test_the_warning_about_a_drain_variable_names_its_replacement(name):
+    (warning,) = injection_warnings(pod(**{"proxy.istio.io/config": f"proxyMetadata: {{{name}: '1'}}"}))
+    assert f"{name} has no effect: set terminationDrainDuration" in warning
+
+
 def test_the_proxy_config_of_a_pod_has_its_effect():
     text = "terminationDrainDuration: 1m30s\nconcurrency: 2\nholdApplicationUntilProxyStarts: true\nproxyMetadata: {NO_PROXY: $(B)}"
     native = proxy_of(inject(pod(**{"proxy.istio.io/config": text}), SIDECAR))
