@@ -342,6 +342,23 @@ class CompiledSnapshot:
         except ConfigError as error:
             return self.unreadable_reason(error)
 
+    def external_name(self, address: Address) -> str:
+        """The external host for which a virtual address stands, if the mesh has no rules for this port; else ""."""
+        if not address.host.startswith(VIRTUAL_PREFIX):
+            return ""
+        from meshd.proxy.dns.records import is_other_port_of_external_host
+
+        try:
+            host = self.names().owner(address.host)
+            return (
+                host
+                if host and is_other_port_of_external_host(self._related_clusters(host), host, address.port)
+                else ""
+            )
+        except ConfigError:
+            # ``virtual_address_reason`` reports it.
+            return ""
+
     def unreadable_reason(self, error: ConfigError) -> str:
         """Report that a pack cannot be read. Returns the reason for refusing the call."""
         assert self.services is not None

@@ -128,12 +128,36 @@ async def host_for_server_name(
         raise no_healthy_upstream_error(
             "the client's TLS handshake has no server name (SNI), which the proxy needs to find the destination"
         )
-    cause = "the name has no address"
+    return await _host_for_name(connection, upstream, Address(name, upstream.cluster.port), config)
+
+
+async def host_for_connection(
+    connection: ConnectionInfo, upstream: PassthroughUpstream, config: CompiledSnapshot
+) -> Host:
+    """The host at the original destination of a connection.
+
+    Raises:
+        UpstreamError: as for ``host_at``, or DNS does not know the external host of a virtual address (DF).
+    """
+    destination = connection_destination(connection)
+    if name := _external_name(connection, destination, config):
+        return await _host_for_name(connection, upstream, Address(name, destination.port), config)
+    return host_at(upstream, connection, destination, config)
+
+
+def _external_name(connection: ConnectionInfo, destination: Address, config: CompiledSnapshot) -> str:
+    return config.external_name(destination) if connection.direction is Direction.OUTBOUND else ""
+
+
+async def _host_for_name(
+    connection: ConnectionInfo, upstream: PassthroughUpstream, target: Address, config: CompiledSnapshot
+) -> Host:
+    name, cause = target.host, "the name has no address"
     timeout = upstream.cluster.limits.connect_timeout
     with trio.move_on_after(timeout) as scope:
         try:
             if addresses := await config.resolver.resolve(name):
-                return resolved_host(upstream, connection, addresses, upstream.cluster.port, config)
+                return resolved_host(upstream, connection, addresses, target.port, config)
         except ConnectionLost as error:
             cause = str(error)
     if scope.cancelled_caught:
@@ -151,6 +175,8 @@ async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstrea
     if upstream.cluster.captured_port:
         return application_host(upstream, connection, config)
     target = requested_address(exchange, upstream.cluster)
+    if name := _external_name(connection, target, config):
+        return resolved_host(upstream, connection, await _resolve(exchange, name, upstream), target.port, config)
     ip = canonical_ip(target.host)
     if not ip:
         if cause := config.wrong_port_reason(target):

@@ -435,6 +435,15 @@ def test_postgresql_asks_callers_for_the_password(machines: Machines, captured: 
 
 @needs_ipv6
 def test_a_client_with_only_ipv6(machines: Machines, data_plane: tuple[str, ...]) -> None:
+    call_with_only_ipv6(machines, data_plane, "--captured")
+
+
+@needs_ipv6
+def test_a_machine_with_only_ipv6(machines: Machines) -> None:
+    call_with_only_ipv6(machines, (), "--upstream", ":8080", "--outbound", ":15001")
+
+
+def call_with_only_ipv6(machines: Machines, data_plane: tuple[str, ...], *mode: str) -> None:
     client = machines.client
     for end, address in ((client, CLIENT_IPV6), (machines.servers, SERVERS_IPV6)):
         end.run("ip", "addr", "add", f"{address}/64", "dev", "mesh0", "nodad")
@@ -444,7 +453,7 @@ def test_a_client_with_only_ipv6(machines: Machines, data_plane: tuple[str, ...]
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
     (machines.state / "app.yaml").write_text(IPV6_SERVICES)
     client.meshd("capture", "install", "--dns")
-    flags = ("--captured", "--advertise", CLIENT_IPV6, "--dns", "127.0.0.1:15053", *data_plane)
+    flags = (*mode, "--advertise", CLIENT_IPV6, "--dns", "127.0.0.1:15053", *data_plane)
     machines.sidecar(client, "--config", str(machines.state / "app.yaml"), *flags)
 
     answer = f"{CLIENT_IPV6} to {SERVERS_IPV6}"

@@ -1,20 +1,27 @@
-"""Requests that name where they go, whatever their client was connecting to (DYNAMIC_DNS)."""
+"""Calls that the proxy forwards by a name: with DYNAMIC_DNS, and to the other ports of an external host."""
 
 from __future__ import annotations
 
 import ssl
+from contextlib import suppress
 
 import attrs
 import pytest
 
-from meshd.errors import ConnectionLost
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver, Wire
 from meshd.net.tls.connection import wrap_client
+from meshd.protocol.snapshot.addresses import allocate
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource, static_service
 from tests.support.builders.snapshots import cluster, forward, outbound, route
 from tests.support.mesh.engine import RunningProxy
 
@@ -125,3 +132,38 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
         for _ in range(2):
             assert (await proxy.client.get(proxy.address("virtualOutbound"), host="api.example.test")).status == 200
         assert len(backend.requests) == 2
+
+
+@pytest.mark.parametrize("port", [2121, 80], ids=["a port without a listener", "the HTTP port of another service"])
+@pytest.mark.parametrize(
+    ("location", "mode", "refusal", "is_open"),
+    [
+        ("MESH_EXTERNAL", "ALLOW_ANY", "", True),
+        ("MESH_EXTERNAL", "REGISTRY_ONLY", "", False),
+        ("MESH_INTERNAL", "ALLOW_ANY", "", False),
+        ("MESH_EXTERNAL", "ALLOW_ANY", "denied by the policy of a waypoint", False),
+    ],
+)
+async def test_the_other_ports_of_a_service_entry(
+    nursery, autojump_clock, *, port, location, mode, refusal, is_open
+) -> None:
+    host = "api.example.test"
+    entry = {"hosts": [host], "location": location, "resolution": "DNS"}
+    text = resource("ServiceEntry", "api", entry | {"ports": [{"number": 21, "name": "ftp", "protocol": "TCP"}]})
+    text += static_service("web.test", "10.0.0.7") + resource("Sidecar", "a", {"outboundTrafficPolicy": {"mode": mode}})
+    compiled = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(dns=True))
+    clusters = (attrs.evolve(each, tcp_refusal=refusal) if each.service == host else each for each in compiled.clusters)
+    network = MemoryNetwork()
+    proxy = await RunningProxy.start(
+        nursery, attrs.evolve(compiled, clusters=tuple(clusters)), network=network, resolver=StaticResolver(NAMES)
+    )
+    backend = await proxy.upstream(f"10.0.0.1:{port}")
+
+    def mark(wire: Wire) -> None:
+        if wire.client.peer.port == 15001:
+            wire.captured_from = Address(allocate([host])[host], port)
+
+    network.on_wire = mark
+    with suppress(MeshdError):
+        await proxy.client.get(proxy.address("virtualOutbound"), host=host)
+    assert len(backend.requests) == is_open

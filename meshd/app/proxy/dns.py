@@ -70,7 +70,8 @@ def open_dns(
 
     if not read_resolv().servers:
         logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
-    prefers_ipv6 = settings.captured and settings.advertise is not None and ":" in settings.advertise.host
+    accepts_ipv6 = settings.captured or settings.outbound.address.host in {"", "::"}
+    prefers_ipv6 = accepts_ipv6 and settings.advertise is not None and ":" in settings.advertise.host
     network = deps.network if isinstance(deps.network, NamingNetwork) else None
 
     def current_names() -> Names | None:
@@ -88,8 +89,14 @@ def open_dns(
         limits=limits,
     )
     tasks = _serve_at(listener, server, deps)
-    if settings.captured and (ipv6 := listen_at_ipv6_loopback(deps, listener.address, "dns")) is not None:
-        tasks += _serve_at(ipv6, server, deps)
+    try:
+        # The capture redirects the queries for a name server with an IPv6 address to ::1.
+        if (ipv6 := listen_at_ipv6_loopback(deps, listener.address, "dns")) is not None:
+            tasks += _serve_at(ipv6, server, deps)
+    except StartError as error:
+        if settings.captured:
+            raise
+        logger.warning("captured DNS queries over IPv6 do not reach this sidecar: %s", error)
     logger.info("answering DNS queries", extra={"dns": str(listener.address)})
     return tasks
 

@@ -29,7 +29,7 @@ def listen_at_ipv6_loopback(deps: ProcessDependencies, ipv4: Address, flag: str)
     except OSError as error:
         if error.errno in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}:
             return None
-        raise StartError(f"--{flag} with --captured also needs {address}: {error.strerror}") from error
+        raise StartError(f"--{flag} also needs {address} for captured IPv6 traffic: {error.strerror}") from error
 
 
 def with_ipv6_outbound(snapshot: Snapshot) -> Snapshot:

@@ -340,6 +340,15 @@ def unreachable_address_reason(
     return _missing_port_reason(host, address.port, ports)
 
 
+def is_other_port_of_external_host(clusters: Iterable[Cluster], host: str, port: int) -> bool:
+    """Whether a host is outside the mesh, and its ServiceEntries say nothing about a port.
+
+    Such a port is treated as if they did not exist, unless the policies of a waypoint restrict this caller.
+    """
+    own = [each for each in clusters if each.service == host and each.name.startswith(OUTBOUND)]
+    return bool(own) and all(each.external and each.port != port and not each.tcp_refusal for each in own)
+
+
 def _missing_port_reason(host: str, port: int, ports: Sequence[int]) -> str:
     return f"{host} is a service of the mesh without a port {port}; its ports are {format_ports(ports)}"
 

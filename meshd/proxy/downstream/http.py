@@ -650,7 +650,8 @@ async def open_tunnel(exchange: ProxyExchange, enter: Callable[[Address], Connec
     destination = Address(await _resolve(exchange, target.host), target.port)
     if exchange.config.is_own(destination) or destination.port in (connection.destination_port, connection.local.port):
         raise no_healthy_upstream_error(f"{destination} is this proxy's own port: use the address of the service")
-    if reason := exchange.config.virtual_address_reason(destination, final=False):
+    reason = exchange.config.virtual_address_reason(destination, final=False)
+    if reason and not exchange.config.external_name(destination):
         # Before the response 200, the client can still receive the reason.
         raise no_healthy_upstream_error(reason)
     inner = enter(destination)

@@ -22,7 +22,7 @@ from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, TCP_OFFER
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
-from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
+from meshd.proxy.passthrough import application_host, host_for_connection, host_for_server_name
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
@@ -285,7 +285,7 @@ class TcpConnection:
             return application_host(upstream, info, self._config)
         if upstream.cluster.dynamic_dns:
             return await host_for_server_name(info, upstream, self._config)
-        return host_at(upstream, info, connection_destination(info), self._config)
+        return await host_for_connection(info, upstream, self._config)
 
 
 class _Relay:

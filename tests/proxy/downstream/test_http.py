@@ -142,6 +142,16 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
         assert (head.status, head.headers.get(b"x-meshd-reason")) == (503, why)
 
 
+async def test_a_tunnel_reaches_an_external_host_at_a_port_that_its_service_lacks(nursery, autojump_clock) -> None:
+    name = "outbound|21||api.example.com"
+    chain = FilterChain("ftp", tcp=TcpProxy(((name, 1),)))
+    listener = Listener("0.0.0.0_21", 21, Direction.OUTBOUND, (chain,), bound=False)
+    proxy = await with_service(nursery, listener, Cluster(name, port=21, service="api.example.com", external=True))
+    status, stream = await connect(proxy, THERE.replace("192.0.2.1", "api.example.com"))
+    assert (status, await stream.body.receive()) == (200, b"220 hello\r\n")
+    stream.finish()
+
+
 async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autojump_clock) -> None:
     proxy = await started(nursery)
     status, stream = await connect(proxy, "192.0.2.7:443")
