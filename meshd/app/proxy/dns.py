@@ -70,7 +70,8 @@ def open_dns(
 
     if not read_resolv().servers:
         logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
-    accepts_ipv6 = settings.captured or settings.outbound.address.host in {"", "::"}
+    outbound = settings.outbound.address
+    accepts_ipv6 = settings.captured or (outbound is not None and outbound.host in {"", "::"})
     prefers_ipv6 = accepts_ipv6 and settings.advertise is not None and ":" in settings.advertise.host
     network = deps.network if isinstance(deps.network, NamingNetwork) else None
 
