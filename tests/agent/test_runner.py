@@ -633,13 +633,14 @@ async def test_a_running_proxy_follows_a_new_trust_domain(
     control: RunningControl, launch: Launch, nursery: trio.Nursery
 ) -> None:
     sidecar = launch(find_token=control.token, ca_hash=control.authority.pin)
-    await trio.sleep(1)
+    await trio.sleep(10)
     await control.restart(nursery, trust_domain="new.test")
     control.publish(reviews=snapshot("two", trust_domain="new.test"))
     await trio.sleep(30)
     status = sidecar.agent.status
     assert (status.ready, status.problem, status.spiffe_id) == (True, "", "spiffe://new.test/ns/default/sa/reviews")
     assert mark_of(sidecar.applied[-1]) == "two"
+    assert ([node.key.spiffe_id for node in control.nodes], control.nodes.silent.rows) == ([status.spiffe_id], ())
 
 
 async def test_a_proxy_that_cannot_follow_a_new_trust_domain_is_not_ready(

@@ -80,7 +80,7 @@ The pod contains what the injection webhook would add, so Kubernetes can create 
 {{- end }}
 {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "15090" "prometheus.io/path" "/stats/prometheus" }}
 {{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "meshd-state" }}
-{{- /* A proxy gets another trust domain only with a new pod. */}}
+{{- /* A running proxy follows a new trust domain only after a delay, and one of 0.3.0 never does. */}}
 {{- $_ := set $annotations "meshd.dev/trust-domain" (include "meshd.trustDomain" $root) }}
 {{- $account := $values.serviceAccount | default $name }}
 {{- $resources := include "meshd.gatewayResources" (list ($root.Values.sidecar).resources $values.resources) }}

@@ -108,6 +108,7 @@ class Nodes:
         self.is_from_backup = False
         """Whether the restored proxies may have left long ago. Those that do not return are then not missed."""
         self._returns_end = -math.inf
+        self._restored_trust_domains: set[str] = set()
         self._restored: set[NodeKey] = set()
         self.home = ""
         """This machine's address as seen by other machines; "" before a proxy of another machine has registered."""
@@ -215,6 +216,7 @@ class Nodes:
         pod = self._pods.labels_of(workload, None)
         self._add(Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod))
         self._restored.add(key)
+        self._restored_trust_domains.add(key.trust_domain)
 
     def expect_returns(self) -> None:
         """Begin the time in which the running proxies find this process."""
@@ -264,6 +266,7 @@ class Nodes:
         node = self._nodes.get(key)
         changed = node is None or node.workload != workload
         if node is None:
+            self._remove_former_keys(key)
             self._check_limits(key, workload)
             # Without the previous reason, a rejection of this new proxy is logged as a change.
             node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
@@ -294,6 +297,11 @@ class Nodes:
         if via not in ("", self.home):
             self._move_home(via)
         return node
+
+    def _remove_former_keys(self, key: NodeKey) -> None:
+        """Remove the registration that a proxy had before the trust domain changed. It cannot do that itself."""
+        for domain in (self._restored_trust_domains | self.silent.loaded_trust_domains) - {key.trust_domain}:
+            self.remove(key.in_trust_domain(domain))
 
     def _with_home(self, workload: Workload) -> Workload:
         return attrs.evolve(workload, home=self.home) if workload.at_home else workload

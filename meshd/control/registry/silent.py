@@ -62,6 +62,8 @@ class SilentNodes:
         self._wall_clock = wall_clock
         # The proxy that has been silent for the longest time is first.
         self._silent: dict[NodeKey, _SilentProxy] = {}
+        self.loaded_trust_domains: frozenset[str] = frozenset()
+        """Those of the proxies from the previous process."""
         self._changed = trio.Event()
         self.on_change: Callable[[], None] = lambda: None
 
@@ -95,6 +97,7 @@ class SilentNodes:
         warning = "the stored list of silent proxies cannot be used and is ignored"
         saved = load_json(self._path, tuple[_SilentProxy, ...], MAX_FILE_SIZE, warning) or ()
         self._silent = {NodeKey(each.spiffe_id, each.node.name): each for each in saved}
+        self.loaded_trust_domains = frozenset(key.trust_domain for key in self._silent)
         self._prune()
 
     def note(self, node: Node, since: float) -> None:

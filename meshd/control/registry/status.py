@@ -51,6 +51,15 @@ class NodeKey:
     spiffe_id: str
     name: str
 
+    @property
+    def trust_domain(self) -> str:
+        """The trust domain of its identity."""
+        return self.spiffe_id.removeprefix("spiffe://").partition("/")[0]
+
+    def in_trust_domain(self, trust_domain: str) -> NodeKey:
+        """The key that the same proxy has in another trust domain."""
+        return NodeKey(self.spiffe_id.replace(f"//{self.trust_domain}/", f"//{trust_domain}/", 1), self.name)
+
 
 @attrs.define
 class Node:
