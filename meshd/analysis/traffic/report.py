@@ -12,6 +12,7 @@ from meshd.protocol.messages.calls import RecordedCalls
 
 MAX_SECTION_LINES: Final = 50
 """The maximum number of lines of one part. ``-o json`` has everything."""
+MAX_FAILURE_LINES: Final = 5
 
 
 def comparison_text(comparison: Comparison) -> Iterator[str]:
@@ -42,6 +43,16 @@ def comparison_text(comparison: Comparison) -> Iterator[str]:
         yield "All others are unchanged."
     else:
         yield "Nothing changes for them."
+
+
+def failure_text(comparison: Comparison) -> Iterator[str]:
+    """The short form: only the calls that would fail, and what that result depends on."""
+    lines = list(_effect_lines(each for each in comparison.affected if each.fails))
+    if lines:
+        yield from lines[:MAX_FAILURE_LINES]
+        if len(lines) > MAX_FAILURE_LINES:
+            yield f"and {len(lines) - MAX_FAILURE_LINES} more"
+        yield from comparison.uncertainties[:MAX_FAILURE_LINES]
 
 
 def _limit_lines(lines: Iterable[str]) -> Iterator[str]:

@@ -16,6 +16,7 @@ import attrs
 from meshd.analysis.traffic.fields import ComparedParts, comparing_rules
 from meshd.app.control.ca import open_signing_authority, register_ca_metrics, rotation_steps
 from meshd.app.control.compiler import ContainedCompiler
+from meshd.app.control.guards import with_guards
 from meshd.app.control.kubernetes.secret_access import SecretAccess
 from meshd.app.control.kubernetes.store import SCHEME, find_access, is_kubernetes
 from meshd.app.control.kubernetes.tokens import TokenReviewer, may_list_secrets
@@ -133,6 +134,7 @@ class Components:
             self.services.run,
             self.api_context.counters.run,
             self.calls.run,
+            *((guards.run, guards.follow_history) if (guards := self.api_context.guards) else ()),
             self.rotation.run,
             self.domains.run,
             *((claims.run,) if (claims := self.node_agents.docker.claims) else ()),
@@ -372,7 +374,7 @@ def _api_context(
     names = ComparedNameSearch(lambda: publisher.mesh, clock)
     calls = RecordedCallsApi(state / "calls.jsonl", clock, lambda: publisher.mesh, names, callbacks.evaluate)
     answers = registry.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))
-    return ApiContext(
+    context = ApiContext(
         authority=ca.authority,
         issuer=ca.issuer,
         tokens=ca.tokens,
@@ -406,6 +408,7 @@ def _api_context(
             forget_agent=node_agents.workloads.forget,
         ),
     )
+    return with_guards(context)
 
 
 @attrs.define(eq=False)

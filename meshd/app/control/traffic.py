@@ -15,7 +15,7 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.comparison import compare
 from meshd.analysis.traffic.proposals.checks import Simulation, config_pair, valid_documents
 from meshd.analysis.traffic.proposals.registry import Gaps, propose
-from meshd.analysis.traffic.report import comparison_text, comparison_to_json
+from meshd.analysis.traffic.report import comparison_text, comparison_to_json, failure_text
 from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.graph.calls import is_sidecar_of
@@ -56,7 +56,7 @@ def evaluate(
     unknown = frozenset(
         service.host for service in config.mesh.services if any(is_sidecar_of(each, service) for each in silent)
     )
-    end = clock() + TIME_LIMIT
+    end = clock() + min(request.time_limit or TIME_LIMIT, TIME_LIMIT)
     simulation = Simulation(lambda: clock() > end, builder=builder)
     if request.files:
         response = _compare_traffic(calls, request, config, simulation)
@@ -75,5 +75,8 @@ def _compare_traffic(
 ) -> TrafficResponse:
     new = [each for file in request.files for each in valid_documents(file.text, file.name, request.namespace)]
     comparison = compare(*config_pair(config, new, simulation.builder), calls, simulation.is_expired)
+    if request.time_limit:
+        text = "\n".join(failure_text(comparison))
+        return TrafficResponse(text, failing=comparison.failing, left_out=comparison.left_out)
     text, data = "\n".join(comparison_text(comparison)), json.dumps(comparison_to_json(comparison))
     return TrafficResponse(text, data, comparison.failing, left_out=comparison.left_out)

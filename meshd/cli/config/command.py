@@ -118,6 +118,18 @@ def _short_origin(origin: str) -> str:
     return head if column.isdigit() and head.rpartition(":")[2].isdigit() else origin
 
 
+GuardOption = Annotated[
+    float,
+    typer.Option(
+        "--guard",
+        parser=parsers.seconds,
+        metavar="DURATION",
+        show_default=False,
+        help="Watch the affected calls for a time from 10s to 30m, and take the change back if they begin to fail.",
+    ),
+]
+
+
 def apply(
     more: shared.MoreFilesArgument = None,
     file: shared.FilesOption = None,
@@ -135,29 +147,44 @@ def apply(
         ),
     ] = "",
     traffic: CheckTrafficOption = "",
+    guard: GuardOption = 0.0,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
     """Create or update resources from files.
 
     The control plane validates them together with its current configuration. The change is atomic. You must be an
-    editor, or the control plane's user on its machine. If systemd runs it, use `sudo`. Exit code 1: the control plane
-    rejected them, or --wait found proxies that do not run them; 3: --traffic found calls that would fail; 65: the files
-    have errors.
+    editor, or the control plane's user on its machine. If systemd runs it, use `sudo`. A warning names the recent
+    calls that would now fail.
+
+    Exit code 1: the control plane rejected the resources, --wait found proxies that do not run them, or --guard could
+    not finish; 3: --traffic found calls that would fail, or --guard took the change back; 65: the files have errors.
 
     Example: meshd apply -f routes.yaml --wait
     """
     paths = shared.input_paths(file, more)
+    from meshd.cli.config.guard import follow_guard, guard_seconds, replay_recent_calls, warn_of_failing_calls
     from meshd.cli.files.upload import read_texts
     from meshd.protocol.messages.operator import ChangeRequest
 
-    request = ChangeRequest(read_texts(paths), namespace=namespace, dry_run=dry_run, force=force, since=since)
+    seconds = guard_seconds(guard)
+    texts = read_texts(paths)
+    request = ChangeRequest(texts, namespace=namespace, dry_run=dry_run, force=force, since=since, guard=seconds)
     if traffic:
         check_traffic(request, traffic, control)
+    replay = None if traffic else replay_recent_calls(request, control)
     response = send_change(control, "apply", request)
     check_not_empty(response, paths)
-    finish_change(response, control, dry_run=dry_run, wait=wait, timeout=timeout)
+    try:
+        finish_change(response, control, dry_run=dry_run, wait=wait, timeout=timeout)
+    finally:
+        if replay is not None:
+            warn_of_failing_calls(replay, response, dry_run=dry_run)
+        if response.guard:
+            print_message(f"the control plane guards the change for {seconds} s, even if this command ends")
     if not dry_run and any(change.action == "configured" for change in response.changes):
         warn_of_old_versions(request.texts)
+    if response.guard:
+        follow_guard(response, control)
 
 
 def edit(

@@ -22,6 +22,7 @@ from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import BANNED, OTHER_DOMAINS, REVOCATION, Deviation, Node
+from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.token_bucket import Rate
@@ -135,6 +136,8 @@ class ApiContext:
 
     changer: ConfigurationChanger | None = None
     """Changes the configuration for operators."""
+    guards: ChangeGuards | None = None
+    """Watches the calls after these changes."""
     check_secrets: SecretCheck | None = None
     review: AccountTokenReview | None = None
     """Finds the owner of a service account token. None: no such tokens are accepted."""

@@ -116,8 +116,10 @@ class RecordedCallsApi:
         since = self._wall_clock() - request.seconds if request.seconds else 0.0
         assert self.evaluate is not None
         calls = await _collect_in_slices(self.record.since(since))
+        if request.time_limit and not calls:
+            return uncached_response(write(TrafficResponse()))
         result = await self.evaluate(tuple(calls), request)
-        if self.record.left_out and self.record.left_out_until >= since:
+        if not request.time_limit and self.record.left_out and self.record.left_out_until >= since:
             response = read(TrafficResponse, result, limit=len(result))
             note = f"the record was full, so {self.record.left_out:,} kinds of old calls are missing"
             left_out = response.left_out + self.record.left_out

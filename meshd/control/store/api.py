@@ -20,6 +20,7 @@ from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Respons
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, absence_reason, sync_status
+from meshd.control.releases.guards import ChangeGuards
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
 from meshd.control.store.history import VersionHistory
@@ -28,6 +29,8 @@ from meshd.protocol.messages.operator import (
     MAX_UPLOAD_SIZE,
     ChangeRequest,
     ChangeResponse,
+    GuardRequest,
+    GuardResponse,
     HistoryRequest,
     HistoryResponse,
     ObjectName,
@@ -117,6 +120,7 @@ class ChangeApi:
 
     changer: ConfigurationChanger
     rollout: RolloutWaiter
+    guards: ChangeGuards | None = None
 
     @property
     def by_name(self) -> Mapping[str, Operation]:
@@ -128,6 +132,7 @@ class ChangeApi:
             "history": self._history,
             "rollback": self._rollback,
             "wait": self._wait,
+            "guard": self._guard,
         }
 
     def handlers(self, allow: RoleGuard) -> Routes:
@@ -179,11 +184,23 @@ class ChangeApi:
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)
         options = _change_options(operator, "apply", request)
-        return await self._change_response(await self.changer.apply(request.texts, request.namespace, options), options)
+        change = partial(self.changer.apply, request.texts, request.namespace, options)
+        if not request.guard or request.dry_run:
+            return await self._change_response(await change(), options)
+        assert self.guards is not None
+        result, guard = await self.guards.guard(change, request.guard, operator)
+        return attrs.evolve(await self._change_response(result, options), guard=guard)
+
+    async def _guard(self, body: bytes, _: Operator) -> GuardResponse:
+        request = read(GuardRequest, body)
+        assert self.guards is not None
+        return await self.guards.status(request.id, min(max(request.seconds, 0), MAX_WAIT))
 
     async def _delete(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)
         options = _change_options(operator, "delete", request)
+        if request.guard:
+            raise Refusal(400, "bad_request", "only an apply can have a guard")
         keys = [*self._keys(request.objects), *await self.changer.keys_of(request.texts, request.namespace)]
         return await self._change_response(await self.changer.delete(keys, options, missing=request.missing), options)
 
@@ -244,7 +261,7 @@ class ChangeApi:
         steps = done.plan.steps
         texts = options.dry_run or len(steps) <= MAX_RESOURCE_TEXTS
         changes = await self.changer.deps.work(lambda: tuple(change_of(step, texts=texts) for step in steps))
-        return ChangeResponse(self.changer.history.version, changes, tuple(finding_rows(done.findings)))
+        return ChangeResponse(self.changer.history.version, changes, tuple(finding_rows(done.findings)), done.previous)
 
 
 def _change_options(operator: Operator, operation: str, request: ChangeRequest | RollbackRequest) -> ChangeOptions:

@@ -173,6 +173,8 @@ class ChangeResult:
 
     plan: Plan
     findings: tuple[Finding, ...] = ()
+    previous: str = ""
+    """The version before the change; "" if nothing was written."""
 
 
 class ChangeRefused(ChangeNotPossible):
@@ -277,6 +279,23 @@ class ConfigurationChanger:
         """Restore texts of an older version. Raises as ``apply``."""
         wanted = () if self.deps.validating is None else self.deps.validating.keys_of(texts)
         return await self._change(attrs.evolve(options, whole=True), wanted, lambda present: plan_texts(texts, present))
+
+    async def undo(self, texts: Mapping[str, tuple[str, str]], options: ChangeOptions) -> ChangeResult:
+        """Take one change back, and keep all later ones. ``texts``: its digests before and after by name.
+
+        Raises:
+            ChangeNotPossible: one of the texts has changed again. Otherwise as ``apply``.
+        """
+
+        def make(present: StoreView) -> Plan:
+            # The write depends on these texts from now on, so a change in the meantime is not lost either.
+            if changed := [name for name, (_, after) in texts.items() if digest_of(present.text(name)) != after]:
+                raise ChangeNotPossible("conflict", [f"a later change has replaced {name}" for name in changed])
+            return plan_texts({name: self._stored_text(name, before) for name, (before, _) in texts.items()}, present)
+
+        await self.read_edits(force=True)
+        wanted = () if self.deps.validating is None else self.deps.validating.keys_of(texts)
+        return await self._change(attrs.evolve(options, whole=True), wanted, make)
 
     async def keys_of(self, texts: Sequence[SentText], namespace: str) -> tuple[Key, ...]:
         """Return the keys of the resources in texts, even if the resources have errors."""
@@ -418,9 +437,10 @@ class ConfigurationChanger:
                 raise ChangeRefused(
                     "refused", "nothing was changed, because the change would cause these errors", reported
                 )
-            if plan.texts:
-                reported += await self._write(result, options)
-            return ChangeResult(plan, reported)
+            if not plan.texts:
+                return ChangeResult(plan, reported)
+            previous = self.history.version
+            return ChangeResult(plan, (*reported, *await self._write(result, options)), previous)
 
     def _verify(self, plan: Plan, present: StoreView, options: ChangeOptions) -> tuple[Finding, ...]:
         """Return an error for each resource that would not be as the plan reports it.

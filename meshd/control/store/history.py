@@ -224,6 +224,8 @@ class VersionHistory:
     """Returns a delay in seconds before the history is written. A busy thread would slow down the responses to
     proxies."""
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
+    changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+    """Set when ``recorded`` has another version, and then replaced."""
     _next: tuple[Sequence[Document], Digests] | None = attrs.field(default=None, init=False)
     _fresh: trio.Event = attrs.field(factory=trio.Event, init=False)
     _busy: bool = attrs.field(default=False, init=False)
@@ -274,7 +276,7 @@ class VersionHistory:
         if self._next is None:
             return
         (documents, digests), self._next = self._next, None
-        before = self.storage.recorded
+        before, known = self.storage.recorded, self.version
         self._busy = True
         try:
             self.recorded = await self.work(partial(self._record, documents, digests))
@@ -282,6 +284,9 @@ class VersionHistory:
             self._busy = False
         is_new = before.changes and before.version != self.version
         self.on_version(self.version, self.recorded.changes[0] if is_new else None)
+        if self.version != known:
+            self.changed.set()
+            self.changed = trio.Event()
 
     def _record(self, documents: Sequence[Document], digests: Digests) -> ConfigurationHistory:
         old, new = (

@@ -21,6 +21,8 @@ class TrafficRequest:
     """The service or namespace of the proposal; "" for all."""
     proposal: str = "policies"
     """What to propose, if there are no resources: ``policies``, ``sidecars``, ``timeouts`` or ``outlier-detection``."""
+    time_limit: float = 0.0
+    """Seconds for a quick comparison. Its ``text`` has only the calls that would fail, and it has no ``data``."""
 
 
 @attrs.frozen

@@ -6,10 +6,12 @@ console display it. The rules for messages are those of ``proxy.py``.
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Final
 
 import attrs
 
+from meshd.errors import ConfigError
 from meshd.units import MIB
 
 
@@ -186,6 +188,12 @@ class ObjectName:
     namespace: str = "default"
 
 
+MIN_GUARD_TIME = 10
+"""Seconds. Proxies report their calls every 5 seconds."""
+MAX_GUARD_TIME = 1800
+"""Seconds. The control plane keeps these reports for an hour."""
+
+
 @attrs.frozen
 class ChangeRequest:
     """Create, change or delete resources."""
@@ -203,6 +211,12 @@ class ChangeRequest:
     """The version that the sender knows. If another version is applied, the request changes nothing."""
     missing: bool = False
     """Missing resources are no error for a deletion."""
+    guard: int = 0
+    """The seconds for which the control plane takes an applied change back if calls begin to fail."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.guard and not MIN_GUARD_TIME <= self.guard <= MAX_GUARD_TIME:
+            raise ConfigError(f"expected {MIN_GUARD_TIME} to {MAX_GUARD_TIME} seconds", path="guard")
 
 
 @attrs.frozen
@@ -246,6 +260,43 @@ class ChangeResponse:
     version: str
     changes: tuple[ObjectChange, ...] = ()
     findings: tuple[FindingRow, ...] = ()
+    previous: str = ""
+    """The version before the change; "" if nothing was written."""
+    guard: str = ""
+    """The ID of its guard, if it has one."""
+
+
+class GuardState(StrEnum):
+    """The state of a guard. Only with ``TAKEN_BACK`` has the guard changed anything."""
+
+    WATCHING = "watching"
+    PASSED = "passed"
+    UNCERTAIN = "uncertain"
+    """There were too few calls, or failures that may have another cause."""
+    TAKEN_BACK = "taken_back"
+    REPLACED = "replaced"
+    """One of its resources was changed again."""
+    FAILED = "failed"
+    """It could not watch the calls, or could not take the change back."""
+
+
+@attrs.frozen
+class GuardRequest:
+    """Wait for the end of a guard, for a maximum number of seconds."""
+
+    id: str
+    seconds: int = 0
+
+
+@attrs.frozen
+class GuardResponse:
+    """A ``GuardState`` with its reason. ``seconds``: the remaining time."""
+
+    state: str
+    reason: str = ""
+    seconds: int = 0
+    is_resumed: bool = attrs.field(default=False, metadata={"key": "resumed"})
+    """Whether the control plane has restarted since the change."""
 
 
 @attrs.frozen

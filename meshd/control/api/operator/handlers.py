@@ -347,7 +347,8 @@ def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> Chang
     if context.changer is None:
         return None
     history, settled = context.changer.history, context.changer.deps.settled
-    return ChangeApi(context.changer, RolloutWaiter(history, context.nodes, version_of, context.publisher, settled))
+    waiter = RolloutWaiter(history, context.nodes, version_of, context.publisher, settled)
+    return ChangeApi(context.changer, waiter, context.guards)
 
 
 def _token_row(token: Token, now: float) -> TokenRow:

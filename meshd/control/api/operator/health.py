@@ -311,6 +311,7 @@ class Health:
                 *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
                 *traffic,
                 *label(Check.ROLLOUTS, check_rollouts(context.rollouts.rows())),
+                *label(Check.REQUESTS, context.guards.check() if context.guards is not None else ()),
             )
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
             if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:

@@ -225,6 +225,15 @@ class WholeMesh:
             await trio.sleep(VERSION_RETRY_DELAY)
         return uncached_response(write(merged))
 
+    async def _guard(self, request: Request, local_handler: Handler) -> Response:
+        try:
+            return await local_handler(request)
+        except Refusal as refusal:
+            if refusal.code != "no_guard":
+                raise
+        # A guard runs at the control plane that has written its change.
+        return _first_response(await self._forward(request, wait=MAX_WAIT), "no other control plane responds")
+
     async def _recall(self, request: Request, local_handler: Handler) -> Response:
         local, others = _parse(RecallResponse, (await local_handler(request)).body), await self._forward(request)
         unknown = RecallResponse((), others.missing_proxies, others.missing_proxies)
@@ -289,6 +298,7 @@ EXTENSIONS: Final[Mapping[str, Callable[[WholeMesh, Request, Handler], Awaitable
     "/v1/configuration": WholeMesh._one_proxy,
     "/v1/page": WholeMesh._one_proxy,
     "/v1/wait": WholeMesh._wait,
+    "/v1/guard": WholeMesh._guard,
     "/v1/recall": WholeMesh._recall,
     "/v1/requests": WholeMesh._tap,
     "/v1/forget": WholeMesh._forget,

@@ -1,0 +1,115 @@
+"""What ``meshd apply`` does for the calls of the mesh: it replays recent ones, and follows the guard of a change."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import attrs
+import typer
+
+from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resolve_control_plane
+from meshd.cli.config.client import LONG_POLL_TIMEOUT, RequestRejected, send_request
+from meshd.cli.config.output import NOT_DONE
+from meshd.cli.options.traffic import WOULD_FAIL
+from meshd.cli.output import print_message
+from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
+from meshd.protocol.messages.operator import (
+    MAX_GUARD_TIME,
+    MIN_GUARD_TIME,
+    ChangeRequest,
+    ChangeResponse,
+    GuardRequest,
+    GuardResponse,
+    GuardState,
+)
+from meshd.text import printable
+from meshd.units import KIB
+
+REPLAY_PERIOD: Final = 3600
+REPLAY_TIME: Final = 1.0
+"""Seconds for the evaluation. The most frequent calls come first."""
+REPLAY_LIMITS: Final = attrs.evolve(CONTROL_LIMITS, answer=4.0, total=4.0, tries=1)
+"""A busy control plane must not delay the change for long."""
+MAX_REPLAY_SIZE: Final = 256 * KIB
+"""The control plane needs more than the time of a replay to read larger files."""
+RETRY_DELAY: Final = 2.0
+MAX_RETRIES: Final = 30
+"""A restart of the control plane takes less time than these retries."""
+
+
+def guard_seconds(duration: float) -> int:
+    """Check the value of ``--guard``."""
+    if duration and not MIN_GUARD_TIME <= duration <= MAX_GUARD_TIME:
+        raise typer.BadParameter("expected a duration from 10s to 30m, as in 2m", param_hint="--guard")
+    return round(duration)
+
+
+def replay_recent_calls(request: ChangeRequest, control: str) -> TrafficResponse:
+    """What a change would do to the calls of the last hour. Without a result in time, the response is empty."""
+    if sum(len(each.text) for each in request.texts) > MAX_REPLAY_SIZE or not request.texts:
+        return TrafficResponse()
+    replay = TrafficRequest(REPLAY_PERIOD, request.texts, request.namespace, time_limit=REPLAY_TIME)
+    try:
+        service = resolve_control_plane(control, fallback_hint="", limits=REPLAY_LIMITS)
+        return query_control_plane(service, TrafficResponse, "traffic", replay)
+    except MeshdError:
+        # The change itself reports invalid files and a missing control plane. An older one has no such replay.
+        return TrafficResponse()
+
+
+def warn_of_failing_calls(replay: TrafficResponse, response: ChangeResponse, *, dry_run: bool) -> None:
+    """Print the recent calls that fail with a change, and how to undo it."""
+    if all(change.action == "unchanged" for change in response.changes):
+        return
+    if replay.failing:
+        print_message("warning: with this change, calls that succeeded in the last hour would fail:")
+        for line in replay.text.splitlines():
+            print_message(f"  {printable(line)}")
+        if not dry_run:
+            print_message(f"to undo the change: meshd rollback {response.previous}".rstrip())
+    elif replay.left_out:
+        print_message("not all recent calls were replayed in time; --traffic 1h has a longer time limit")
+
+
+def follow_guard(response: ChangeResponse, control: str) -> None:
+    """Wait for the end of a guard, and exit with its result."""
+    result = _wait_for_end(response, control)
+    reason = printable(result.reason)
+    if result.is_resumed:
+        print_message("the control plane has restarted, and the guard has continued")
+    if result.state in (GuardState.PASSED, GuardState.UNCERTAIN):
+        print_message(f"the change stays: {reason}")
+    elif result.state == GuardState.TAKEN_BACK:
+        print_message(f"the change was taken back: {reason}")
+        raise typer.Exit(WOULD_FAIL)
+    else:
+        print_message(f"the guard has {'ended early' if result.state == GuardState.REPLACED else 'failed'}: {reason}")
+        raise typer.Exit(NOT_DONE)
+
+
+def _wait_for_end(response: ChangeResponse, control: str) -> GuardResponse:
+    failures = 0
+    while True:
+        try:
+            result = send_request(control, GuardResponse, "guard", GuardRequest(response.guard, LONG_POLL_TIMEOUT))
+        except StartError as error:
+            failures += 1
+            if failures > MAX_RETRIES:
+                raise _lost_guard(error, response) from error
+            if failures == 1:
+                print_message(f"trying again for {MAX_RETRIES * RETRY_DELAY:g} s: {error}")
+            time.sleep(RETRY_DELAY)  # noqa: TID251 - a one-shot command has no event loop here
+            continue
+        if result.state != GuardState.WATCHING:
+            return result
+        failures = 0
+
+
+def _lost_guard(error: StartError, response: ChangeResponse) -> StartError:
+    hint = f"run `meshd check`; to undo the change: meshd rollback {response.previous}"
+    if isinstance(error, RequestRejected):
+        problem = "the change has no guard any more, because its control plane has stopped or was replaced"
+        return StartError(f"{problem}; {hint}", exit_code=NOT_DONE)
+    return StartError(f"the result of the guard is not known: {error}; {hint}", exit_code=UNREACHABLE)

@@ -1,0 +1,427 @@
+"""Watches the calls after each change of the configuration, and takes a guarded change back if they begin to fail.
+
+A guard belongs to the control plane that has written its change. No other one decides about it, so control planes
+that share a store need no agreement. The store refuses the undo if somebody has changed the same resources since.
+
+Changes without a guard are only reported, by ``meshd check``.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+from secrets import token_hex
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.certs.spiffe.svid import utc_text
+from meshd.config.kinds.fields import grouped
+from meshd.config.kinds.problems import Level
+from meshd.config.yaml.document import Document
+from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.api.requests import Refusal
+from meshd.control.audit import AuditWriteError
+from meshd.control.autosave import load_json, save_json
+from meshd.control.graph.builder import HOUR, MINUTE, CallReports
+from meshd.control.releases.rises import ALL, Baseline, CallerView, Result, Rise, Scope, accounts_by_caller, summarize
+from meshd.control.releases.verdict import Verdict
+from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
+from meshd.control.store.changes import Change
+from meshd.control.store.plan import Action, ChangeNotPossible, digest_of
+from meshd.errors import MeshdError
+from meshd.incremental.persistent import difference
+from meshd.net.writes import run_write
+from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line, first_details, report
+from meshd.protocol.messages.operator import GuardResponse, GuardState
+from meshd.text import first_names
+from meshd.units import MIB
+
+log = logging.getLogger(__name__)
+
+WATCH_PERIOD: Final = 2 * MINUTE
+"""How long the calls after a change without a guard are compared."""
+ONSET_REPORTS: Final = 4
+"""Failures that begin more than this number of report intervals after such a change have another cause."""
+MAX_WATCHES: Final = 10
+MAX_GUARDS: Final = 100
+"""Running guards. As many ended ones are kept."""
+MAX_GUARD_SIZE: Final = 16 * MIB
+CHANGE_TIMEOUT: Final = 10 * MINUTE
+"""The time for a guarded change, which continues if its operator disconnects."""
+UNDO_PERIOD: Final = 2 * MINUTE
+"""How long the undo is repeated while the store does not accept it."""
+RESUME_PERIOD: Final = MINUTE
+"""A guard watches at least this long after a restart, because proxies must connect and report first."""
+MAX_INTERRUPTION: Final = 10 * MINUTE
+"""A guard does not resume later than this after its end. Nobody expects an undo then."""
+REPORT_PERIOD: Final = 10 * MINUTE
+"""How long ``meshd check`` names a guard that has not ended with its change in force."""
+
+
+@attrs.frozen
+class Watch:
+    """A change, and the calls before it."""
+
+    version: str
+    previous: str
+    """The version before it."""
+    started: float
+    ends: float
+    scope: Scope
+    baselines: tuple[Baseline, ...]
+
+
+@attrs.frozen
+class Guard:
+    """A guarded change, as its file contains it."""
+
+    id: str
+    owner: str
+    """The name of the control plane. Several of them can share a state directory."""
+    by: str
+    watch: Watch
+    texts: Mapping[str, tuple[str, str]]
+    """The digests before and after the change by name."""
+    state: str = GuardState.WATCHING
+    reason: str = ""
+    ended: float = 0.0
+    failing_since: float = 0.0
+    """When the guard decided to take the change back."""
+    is_resumed: bool = False
+
+
+@attrs.define(eq=False)
+class _Suspect:
+    """A change without a guard."""
+
+    watch: Watch
+    change: Change
+    rises: list[Rise] = attrs.Factory(list)
+    has_onset: bool = False
+
+    def update(self, views: Iterable[CallerView], rises: Collection[Rise]) -> None:
+        """Keep the rises that continue. If calls succeed again, their next failure has another cause."""
+        by_caller = {each.caller: each for each in views}
+        detailed = {each.baseline.caller for each in rises if each.baseline.service != ALL}
+        self.rises, ended = [], set[str]()
+        for rise in rises:
+            baseline = rise.baseline
+            continued = by_caller[baseline.caller].continued(rise, self.watch.started)
+            if continued is None:
+                ended.update((baseline.name, baseline.caller))
+            elif baseline.service != ALL or baseline.caller not in detailed:
+                self.rises.append(continued)
+        ended -= {each.baseline.name for each in self.rises}
+        remaining = tuple(each for each in self.watch.baselines if each.name not in ended)
+        self.watch = attrs.evolve(self.watch, baselines=remaining)
+
+
+@attrs.define(eq=False, repr=False)
+class ChangeGuards:
+    """The guards of one control plane, and the rises in failures that began with a change."""
+
+    changer: ConfigurationChanger
+    graph: CallReports
+    directory: Path
+    wall_clock: Callable[[], float]
+    name: Callable[[], str]
+    """Returns the name of this control plane."""
+    interval: Callable[[], float]
+    """Returns the seconds between two reports of a proxy."""
+    scope_of: Callable[[Sequence[Document], Sequence[Document]], Scope]
+    """Returns the calls that a change from some resources to others can affect."""
+    _guards: dict[str, Guard] = attrs.field(factory=dict, init=False)
+    _suspects: list[_Suspect] = attrs.field(factory=list, init=False)
+    _is_loaded: bool = attrs.field(default=False, init=False)
+    _added: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+    """For updates of the guards and suspects, which take several steps."""
+
+    @property
+    def _running(self) -> list[Guard]:
+        return [each for each in self._guards.values() if each.state == GuardState.WATCHING]
+
+    async def guard(
+        self, change: Callable[[], Awaitable[ChangeResult]], seconds: float, operator: Operator
+    ) -> tuple[ChangeResult, str]:
+        """Make a change, and guard it. Return its result, and the ID of the guard; "" if nothing has changed.
+
+        Raises:
+            ChangeNotPossible: too many guards run. Otherwise as ``change``.
+        """
+        if len(self._running) >= MAX_GUARDS:
+            raise ChangeNotPossible("too_many", [f"nothing was changed, because {MAX_GUARDS} guards run: try later"])
+        # A disconnect between the write and the start of the guard would leave the change without one.
+        with trio.move_on_after(CHANGE_TIMEOUT, shield=True):
+            result = await change()
+            return result, await self._start(result, seconds, operator) if result.plan.texts else ""
+        raise Refusal(503, "not_ready", "the change took too long, and has no guard: check with `meshd history`")
+
+    async def _start(self, result: ChangeResult, seconds: float, operator: Operator) -> str:
+        plan = result.plan
+        steps = [step for step in plan.steps if step.action is not Action.UNCHANGED]
+        old, new = (
+            [each.entry.document for each in side if each is not None and each.entry.document is not None]
+            for side in ([step.before for step in steps], [step.after for step in steps])
+        )
+        watch = await self._begin_watch(result.previous, self.scope_of(old, new), seconds)
+        texts = {name: (plan.expected.get(name, ""), digest_of(text)) for name, text in plan.texts.items()}
+        guard = Guard(token_hex(8), self.name(), operator.name, watch, texts)
+        self._audit("guard_started", guard, seconds=seconds)
+        await self._store(guard)
+        self._added.set()
+        return guard.id
+
+    async def _begin_watch(self, previous: str, scope: Scope, seconds: float) -> Watch:
+        now, version, baselines = self.wall_clock(), self.changer.history.version, list[Baseline]()
+        for view in self._views(scope):
+            node = self.graph.nodes.get(view.caller)
+            baselines += view.baselines(is_entrance=scope.connections and (node is None or node.kind == "gateway"))
+            await trio.lowlevel.checkpoint()
+        return Watch(version, previous, now, now + seconds, scope, tuple(baselines))
+
+    def _views(self, scope: Scope, callers: Iterable[str] | None = None) -> Iterator[CallerView]:
+        now, interval = self.wall_clock(), self.interval()
+        accounts = accounts_by_caller(self.graph.accounts, self.graph.nodes)
+        for caller in accounts if callers is None else callers:
+            yield CallerView.of(caller, accounts.get(caller, {}), scope, now, interval)
+
+    async def status(self, guard_id: str, seconds: float) -> GuardResponse:
+        """Return the state of a guard when it ends, or after some seconds.
+
+        Raises:
+            Refusal: this control plane has no such guard.
+        """
+        self._load()
+        with trio.move_on_after(seconds):
+            while guard_id in self._guards and self._guards[guard_id].state == GuardState.WATCHING:
+                await self._ended.wait()
+        guard = self._guards.get(guard_id)
+        if guard is None:
+            raise Refusal(400, "no_guard", "the control plane does not know this guard")
+        remaining = 0 if guard.ended else max(0, math.ceil(guard.watch.ends - self.wall_clock()))
+        return GuardResponse(guard.state, guard.reason, remaining, guard.is_resumed)
+
+    async def follow_history(self) -> None:
+        """Begin to watch each change of the store, until cancelled."""
+        history, documents = self.changer.history, self.changer.deps.documents
+        version, before = history.version, documents()
+        while True:
+            event = history.changed
+            if history.version != version:
+                previous, version = version, history.version
+                removed, added = difference(before, before := documents())
+                # The pods of a cluster and the instances of a registry have no texts, and no rollback restores them.
+                if previous and len(self.graph) and (change := history.recorded.changes[0]).texts:
+                    await self._note_change(change, previous, self.scope_of(removed, added))
+            await event.wait()
+
+    async def _note_change(self, change: Change, previous: str, scope: Scope) -> None:
+        watch = await self._begin_watch(previous, scope, WATCH_PERIOD)
+        async with self._lock:
+            for guard in self._running:
+                if (updated := await self._with_later(guard.watch, scope)) != guard.watch:
+                    await self._store(attrs.evolve(guard, watch=updated))
+            self._suspects = [each for each in self._suspects if each.watch.previous != change.version]
+            for suspect in self._suspects:
+                suspect.watch = await self._with_later(suspect.watch, scope)
+            if watch.baselines:
+                # Changes with a rise stay, however many others follow.
+                quiet = [each for each in self._suspects if not each.rises]
+                if len(self._suspects) >= MAX_WATCHES:
+                    self._suspects.remove((quiet or self._suspects)[0])
+                self._suspects.append(_Suspect(watch, change))
+                self._added.set()
+
+    def _by_caller(self, watch: Watch) -> list[tuple[CallerView, Sequence[Baseline]]]:
+        baselines = grouped((each.caller, each) for each in watch.baselines)
+        return [(view, baselines[view.caller]) for view in self._views(watch.scope, baselines)]
+
+    async def _with_later(self, watch: Watch, scope: Scope) -> Watch:
+        updated: list[Baseline] = []
+        for view, baselines in self._by_caller(watch):
+            updated += (
+                view.with_later(each, watch.started) if scope.includes(each.caller, each.service) else each
+                for each in baselines
+            )
+            await trio.lowlevel.checkpoint()
+        return attrs.evolve(watch, baselines=tuple(updated))
+
+    async def run(self) -> None:
+        """Compare the calls after each report, until cancelled."""
+        self._load()
+        while True:
+            if not (self._running or self._suspects):
+                self._added = trio.Event()
+                await self._added.wait()
+            await trio.sleep(self.interval() / 2)
+            async with self._lock:
+                for guard in self._running:
+                    await self._decide(guard)
+                await self._update_suspects()
+
+    async def _rises(self, watch: Watch) -> list[Rise]:
+        rises: list[Rise] = []
+        for view, baselines in self._by_caller(watch):
+            # Only new failures can make a rise, and most callers have none.
+            if view.calls(ALL, view.recent_begin).bad:
+                rises += view.rises(baselines, watch.started)
+            await trio.lowlevel.checkpoint()
+        return rises
+
+    async def _decide(self, guard: Guard) -> None:
+        deps, watch, now = self.changer.deps, guard.watch, self.wall_clock()
+        if not self.changer.history.version:
+            return
+        digests = deps.content().digests
+        changed = [name for name, (_, after) in guard.texts.items() if digests.get(name, "") != after]
+        if guard.failing_since and all(digests.get(name, "") == old for name, (old, _) in guard.texts.items()):
+            # The control plane has stopped during the undo, or the store's response was lost.
+            await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
+        elif changed and deps.settled() and not deps.source_problem():
+            await self._end(guard, GuardState.REPLACED, f"a later change has replaced {first_names(changed)}")
+        elif guard.failing_since:
+            await self._take_back(guard)
+        elif reasons := [each.text for each in await self._rises(watch)] or await self._stopped_calls(guard):
+            guard = attrs.evolve(guard, reason="; ".join(first_details(reasons)), failing_since=now)
+            await self._store(guard)
+            await self._take_back(guard)
+        elif now >= watch.ends + self.interval():
+            # The reports about the last seconds have arrived.
+            results: list[Result] = []
+            for view, baselines in self._by_caller(watch):
+                results += [view.compare(each, watch.started) for each in baselines]
+                await trio.lowlevel.checkpoint()
+            summary = summarize(results)
+            state = GuardState.PASSED if summary.verdict is Verdict.GOOD else GuardState.UNCERTAIN
+            await self._end(guard, state, summary.reason)
+
+    async def _stopped_calls(self, guard: Guard) -> list[str]:
+        # After a restart, the reports since the change are missing.
+        if guard.is_resumed or not guard.watch.scope.connections:
+            return []
+        return [
+            f"{each.name}: no more requests arrive, against {each.latest.success_rate:.3g} a second before"
+            for view, baselines in self._by_caller(guard.watch)
+            for each in baselines
+            if view.has_stopped(each, guard.watch.started)
+        ]
+
+    async def _take_back(self, guard: Guard) -> None:
+        # The old resources may have errors, but they were in force together with all the present ones.
+        is_last = self.changer.history.version == guard.watch.version
+        how = f"rollback by the guard of {guard.watch.version}"
+        try:
+            await self.changer.undo(guard.texts, ChangeOptions(Operator(guard.by, Role.EDITOR), how, force=is_last))
+        except MeshdError as error:
+            problem = str(error)
+            if isinstance(error, ChangeRefused):
+                errors = (each for each in error.findings if each.level is Level.ERROR)
+                problem = f"that would cause errors: {first_names(each.message for each in errors)}"
+            if isinstance(error, ChangeNotPossible) or self.wall_clock() >= guard.failing_since + UNDO_PERIOD:
+                await self._end(guard, GuardState.FAILED, f"{guard.reason}; it cannot be taken back: {problem}")
+        else:
+            await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
+
+    async def _end(self, guard: Guard, state: str, reason: str) -> None:
+        watch = attrs.evolve(guard.watch, baselines=())
+        guard = attrs.evolve(guard, watch=watch, state=state, reason=reason, ended=self.wall_clock())
+        level = logging.WARNING if state in (GuardState.TAKEN_BACK, GuardState.FAILED) else logging.INFO
+        log.log(level, "a guard has ended", extra={"change": watch.version, "result": str(state), "reason": reason})
+        self._audit("guard_ended", guard, result=str(state), reason=reason)
+        await self._store(guard)
+        self._ended.set()
+        self._ended = trio.Event()
+        for old in sorted((each for each in self._guards.values() if each.ended), key=attrgetter("ended"))[
+            :-MAX_GUARDS
+        ]:
+            del self._guards[old.id]
+            with suppress(OSError, MeshdError):
+                await run_write(partial(files.remove, self._path(old)))
+
+    def _audit(self, event: str, guard: Guard, **fields: object) -> None:
+        # The change and its undo have their own entries, without which they do not happen.
+        with suppress(AuditWriteError):
+            self.changer.deps.record(event, by=guard.by, version=guard.watch.version, **fields)
+
+    def _path(self, guard: Guard) -> Path:
+        return self.directory / f"{guard.id}.json"
+
+    async def _store(self, guard: Guard) -> None:
+        def write() -> None:
+            files.ensure_directory(self.directory)
+            save_json(self._path(guard), Guard, guard)
+
+        try:
+            await run_write(write)
+        except (OSError, MeshdError) as error:
+            log.warning("a guard cannot be saved, so a restart would end it", extra={"error": str(error)})
+        self._guards[guard.id] = guard
+
+    def _load(self) -> None:
+        if self._is_loaded:
+            return
+        self._is_loaded, now = True, self.wall_clock()
+        for path in sorted(self.directory.glob("*.json")):
+            guard = load_json(path, Guard, MAX_GUARD_SIZE, "a guard cannot be read, so its change stays in force")
+            if guard is None or now > guard.watch.ends + 24 * HOUR:
+                with suppress(OSError, MeshdError):
+                    files.remove(path)
+            elif guard.owner == self.name():
+                self._guards[guard.id] = guard if guard.ended else _resumed(guard, now)
+
+    async def _update_suspects(self) -> None:
+        now, named = self.wall_clock(), set[str]()
+        for suspect in self._suspects:
+            watch = suspect.watch
+            found = (*(await self._rises(watch) if now < watch.ends else ()), *suspect.rises)
+            # Of several changes, the oldest is named.
+            rises = {each.baseline.name: each for each in found if each.baseline.name not in named}
+            suspect.update([view for view, _ in self._by_caller(watch)] if rises else (), rises.values())
+            named.update(name for each in suspect.rises for name in (each.baseline.name, each.baseline.caller))
+            if not suspect.has_onset and now >= watch.started + ONSET_REPORTS * self.interval():
+                suspect.watch, suspect.has_onset = await self._with_later(suspect.watch, watch.scope), True
+        self._suspects = [
+            each for each in self._suspects if now < (each.watch.started + HOUR if each.rises else each.watch.ends)
+        ]
+
+    def check(self) -> Iterator[Line]:
+        """Yield the lines for ``meshd check``."""
+        for suspect in self._suspects:
+            change, previous = suspect.change, suspect.watch.previous
+            author = change.by or first_names(change.files) or change.how
+            text = f"more calls fail since the change to version {change.version} ({utc_text(change.time)}, {author})"
+            is_last = self.changer.history.version == change.version
+            hint = (
+                f"`meshd history {change.version}` shows the change; if this is not intended, return to the version"
+                f" before it with `meshd rollback {previous}`{'' if is_last else ', which also undoes later changes'}"
+            )
+            yield from report(TRAFFIC, WARNING, text, (each.text for each in suspect.rises), hint)
+        now = self.wall_clock()
+        for guard in self._guards.values():
+            subject = f"the change to version {guard.watch.version} by {guard.by}"
+            if guard.state == GuardState.WATCHING:
+                yield Line(TRAFFIC, OK, f"a guard watches {subject} until {utc_text(guard.watch.ends)}")
+            elif guard.state == GuardState.TAKEN_BACK and now < guard.ended + REPORT_PERIOD:
+                yield Line(TRAFFIC, OK, f"a guard has taken back {subject}", (guard.reason,))
+            elif guard.state == GuardState.FAILED and now < guard.ended + REPORT_PERIOD:
+                hint = f"if calls fail, correct the change, or use `meshd rollback {guard.watch.previous}`"
+                yield Line(TRAFFIC, WARNING, f"the guard of {subject} has failed", (guard.reason,), hint)
+
+
+def _resumed(guard: Guard, now: float) -> Guard:
+    """Return a running guard after a restart of its control plane."""
+    if now > guard.watch.ends + MAX_INTERRUPTION:
+        reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
+        return attrs.evolve(guard, state=GuardState.FAILED, reason=reason, ended=now)
+    watch = attrs.evolve(guard.watch, ends=max(guard.watch.ends, now + RESUME_PERIOD))
+    return attrs.evolve(guard, watch=watch, is_resumed=True)

@@ -1,0 +1,237 @@
+"""Guarded changes, and rises in failures, in a whole mesh under steady requests on virtual time."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import Any
+
+import attrs
+import pytest
+import trio
+
+from meshd.control.api.requests import Refusal
+from meshd.control.ca.authority import AUDIT_LOG
+from meshd.errors import ConfigError, MeshdError
+from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
+from meshd.protocol.messages.health import Line
+from meshd.protocol.messages.operator import ChangeRequest, GuardRequest, RollbackRequest, SentText
+from meshd.protocol.messages.proxy import read, write
+from meshd.testing import Mesh, respond
+from meshd.testing.workloads import Gateway
+from tests.control.store.test_api import EVA, Open, Shop, open_shop
+from tests.support.builders.resources import app_policy, http_gateway, ingress_policy, resource, subsets
+
+__all__ = ["open_shop"]
+
+pytestmark = pytest.mark.slow
+
+HOST = "shop.example.com"
+TO_REVIEWS = "route: [{destination: {host: reviews, port: {number: 80}}}]"
+DOOR = http_gateway("door", HOST)
+DENY = app_policy("AuthorizationPolicy", "reviews", "action: DENY", "rules: [{}]")
+KEYS = ingress_policy("AccessList", "keys", 'action: ALLOW, by: "request.headers[x-api-key]", entries: [abc]')
+OTHER = resource("VirtualService", "other", "{hosts: [other.example.com], http: [{directResponse: {status: 200}}]}")
+
+
+def site(rule: str = TO_REVIEWS) -> str:
+    return resource("VirtualService", "shop", f"{{hosts: [{HOST}], gateways: [door], http: [{{{rule}}}]}}")
+
+
+NO_ROUTE = site(f"match: [{{uri: {{prefix: /v2}}}}], {TO_REVIEWS}")
+HARMLESS = site(f"timeout: 5s, {TO_REVIEWS}")
+
+
+@attrs.define
+class Site:
+    """A gateway in front of ``reviews``."""
+
+    shop: Shop
+    gateway: Gateway
+
+    @classmethod
+    async def open(cls, mesh: Mesh, open_shop: Open) -> Site:
+        opened = cls(await open_shop(mesh), mesh.gateway())
+        await mesh.settled()
+        assert "version" in await opened.shop.apply(DOOR + site())
+        await mesh.sleep(2)
+        await opened.serve(25)
+        return opened
+
+    async def serve(self, seconds: int) -> int:
+        """Send a request each half second. Return the last status."""
+        for _ in range(2 * seconds):
+            status = 0
+            with suppress(MeshdError):
+                status = (await self.shop.mesh.call(self.gateway, f"GET http://{HOST}/")).status
+            await trio.sleep(0.5)
+        return status
+
+    async def guard(self, text: str, seconds: int = 60) -> str:
+        response = await self.shop.apply(text, guard=seconds)
+        assert "guard" in response, response
+        return str(response["guard"])
+
+    async def state(self, guard: str) -> tuple[str, str]:
+        response = await self.shop.ask("guard", GuardRequest(guard), EVA)
+        return response["state"], response.get("reason", "")
+
+    async def lines(self, word: str) -> list[Line]:
+        health = await self.shop.mesh.control.components.api_context.health.answer("")
+        return [each for each in health.lines if word in each.text]
+
+    async def replay(self, text: str) -> TrafficResponse:
+        request = TrafficRequest(3600, (SentText("new.yaml", text),), time_limit=1.0)
+        return read(TrafficResponse, (await self.shop.mesh.control.components.calls.answer(write(request))).body)
+
+    def audit(self) -> list[dict[str, Any]]:
+        lines = (self.shop.mesh.control.components.state / AUDIT_LOG).read_text().splitlines()
+        return [json.loads(each) for each in lines if "guard" in each]
+
+
+@pytest.fixture
+def open_site(open_shop: Open) -> Any:
+    return lambda mesh: Site.open(mesh, open_shop)
+
+
+BAD_CHANGES = {
+    "deny": (DENY, "would get 403", "got a 4xx status"),
+    "keys": (KEYS, "would get 403", "got a 4xx status"),
+    "no route": (NO_ROUTE, "would get 404", "got a 4xx status"),
+    "no port": (site(TO_REVIEWS.replace("80", "81")), "would get 503", "failed"),
+    "no listener": (http_gateway("door", HOST, 81), "would fail", "no more requests arrive"),
+}
+
+
+async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    good = (await site.shop.ask("history"))["version"]
+    for name, (text, predicted, reason) in BAD_CHANGES.items():
+        assert predicted in (await site.replay(text)).text, name
+        guard = (await site.shop.apply(text, guard=120, force=True))["guard"]
+        assert await site.serve(2) != 200, name
+        assert await site.serve(23) == 200, name
+        state, found = await site.state(guard)
+        assert (state, reason in found) == ("taken_back", True), (name, found)
+        assert (await site.shop.ask("history"))["version"] == good
+        assert await site.lines("more calls fail") == []
+        await site.serve(20)
+    assert [(each["event"], each["by"], each.get("result")) for each in site.audit()[:3]] == [
+        ("guard_started", "anna", None),
+        ("configuration_changed", "anna", None),
+        ("guard_ended", "anna", "taken_back"),
+    ]
+    assert {each.state for each in await site.lines("a guard has taken back")} == {"ok"}
+
+
+async def test_a_good_change_stays(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    assert await site.replay(HARMLESS) == TrafficResponse()
+    await site.serve(45)
+    guard = await site.guard(HARMLESS, 70)
+    assert "guard" not in await site.shop.apply(HARMLESS, guard=60), "nothing has changed"
+    assert "guard" not in await site.shop.apply(DENY, guard=60, dry_run=True)
+    assert len(await site.lines("a guard watches")) == 1
+    await site.serve(80)
+    assert (await site.state(guard))[0] == "passed"
+    guard = await site.guard(OTHER, 10)
+    # The service is none of those that the change affects.
+    mesh.services["reviews"].behave(respond(500))
+    await site.serve(20)
+    assert await site.state(guard) == ("uncertain", "too few calls to tell: 0 before the change, and 0 after it")
+    guard = await site.guard(HARMLESS.replace("5s", "6s"), 10)
+    await site.serve(20)
+    state, reason = await site.state(guard)
+    assert (state, "another cause" in reason) == ("uncertain", True), "the calls were already failing"
+    assert await site.lines("guard") == await site.lines("more calls fail") == []
+    with pytest.raises(Refusal, match="does not know this guard"):
+        await site.state("0")
+    with pytest.raises(ConfigError, match="10 to 1800 seconds"):
+        ChangeRequest(guard=1801)
+
+
+async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    guard = await site.guard(DENY)
+    await site.shop.apply(OTHER)
+    assert await site.serve(20) == 200
+    assert (await site.state(guard))[0] == "taken_back"
+    assert (site.shop.store / "applied/default/VirtualService-other.yaml").exists()
+    await site.serve(20)
+
+    guard = await site.guard(HARMLESS)
+    await site.serve(12)
+    await site.shop.apply(KEYS)
+    assert await site.serve(60) == 403
+    assert (await site.state(guard))[0] == "uncertain", "the later change is the cause"
+    (line,) = await site.lines("more calls fail")
+    assert (await site.shop.ask("history"))["version"] in line.text
+    await site.shop.ask("rollback", RollbackRequest())
+    await site.serve(20)
+
+    guard = await site.guard(DENY + subsets("reviews", "v1"))
+    user = "{hosts: [productpage], http: [{route: [{destination: {host: reviews, subset: v1}}]}]}"
+    assert "version" in await site.shop.apply(resource("VirtualService", "user", user), force=True)
+    assert await site.serve(15) == 403
+    state, reason = await site.state(guard)
+    assert (state, "it cannot be taken back" in reason) == ("failed", True), reason
+    assert [each.state for each in await site.lines("has failed")] == ["warning"]
+
+    guard = await site.guard(NO_ROUTE)
+    await site.shop.apply(NO_ROUTE.replace("/v2", "/v3"))
+    assert await site.serve(5) == 404
+    assert await site.state(guard) == (
+        "replaced",
+        "a later change has replaced applied/default/VirtualService-shop.yaml",
+    )
+
+
+async def test_a_guard_outlives_its_operator_and_a_restart(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    with trio.move_on_after(0):
+        await site.shop.apply(DENY, guard=10)
+    (file,) = (mesh.control.components.state / "guards").iterdir()
+    await mesh.sleep(1)
+    await mesh.control.kill()
+    assert await site.serve(20) == 403
+    await mesh.control.restart()
+    assert await site.serve(40) == 200
+    assert (await site.state(file.stem))[0] == "taken_back"
+
+    guard = await site.guard(HARMLESS, 10)
+    await mesh.control.kill()
+    await mesh.sleep(620)
+    await mesh.control.restart()
+    state, reason = await site.state(guard)
+    assert (state, "the change stays in force" in reason) == ("failed", True)
+
+    file.write_text(json.dumps({**json.loads(file.read_text()), "owner": "another:15012"}))
+    await mesh.control.restart()
+    with pytest.raises(Refusal, match="does not know this guard"):
+        await site.state(file.stem)
+
+
+async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    good = (await site.shop.apply(HARMLESS))["version"]
+    await site.serve(8)
+    (site.shop.store / "keys.yaml").write_text(KEYS)
+    assert await site.serve(15) == 403
+    (line,) = await site.lines("more calls fail")
+    assert (line.state, line.text.endswith(", keys.yaml)")) == ("warning", True)
+    assert line.hint.endswith(f"`meshd rollback {good}`")
+    (detail,) = line.details
+    assert detail.startswith("istio-system/istio-ingressgateway → reviews.default.svc.cluster.local: 100% of the")
+    await site.shop.apply(OTHER)
+    await site.serve(130)
+    (line,) = await site.lines("more calls fail")
+    assert line.hint.endswith(f"`meshd rollback {good}`, which also undoes later changes")
+    (site.shop.store / "keys.yaml").unlink()
+    assert await site.serve(20) == 200
+    assert await site.lines("more calls fail") == []
+
+    await site.shop.apply(HARMLESS.replace("5s", "6s"))
+    await site.serve(25)
+    mesh.services["reviews"].behave(respond(500))
+    await site.serve(30)
+    assert await site.lines("more calls fail") == [], "the failures began later"
