@@ -37,6 +37,7 @@ from meshd.protocol.messages.graph import SERVER
 from meshd.protocol.messages.operator import GraphNode
 
 BASELINE_PERIOD: Final = 5 * MINUTE
+RATE_PERIOD: Final = 2 * MINUTE
 RECENT_REPORTS: Final = 3
 """The number of report intervals that show the present state."""
 MIN_RECENT_FAILURES: Final = 10
@@ -114,6 +115,8 @@ class Baseline:
     usual: Calls
     latest: Calls
     """The last seconds of ``usual``."""
+    success_rate: float
+    """The successful calls per second."""
     unrouted: Calls = Calls()
     """The caller's calls without a service."""
     is_steady: bool = False
@@ -175,6 +178,10 @@ def _window_since(begin: float, now: float) -> Window:
     return Window(minutes, range(minutes.stop * MINUTE // SLOT, end), now - minutes.start * MINUTE)
 
 
+def _slot_window(slot: int) -> Window:
+    return Window(range(0), range(slot, slot + 1), SLOT)
+
+
 def _count(accounts: Iterable[Account], window: Window, seconds: float) -> Calls:
     requests = failed = rejected = 0
     for account in accounts:
@@ -225,11 +232,22 @@ class CallerView:
             usual = self.calls(service, begin)
             if usual.requests > usual.bad:
                 is_steady = is_entrance and service == ALL and self._is_steady()
-                yield Baseline(self.caller, service, usual, self.calls(service, self.recent_begin), unrouted, is_steady)
+                latest, rate = self.calls(service, self.recent_begin), self._success_rate(service)
+                # An outage that has ended would hide the next one.
+                usual = latest if _is_worse(latest, usual) else usual
+                yield Baseline(self.caller, service, usual, latest, rate or usual.success_rate, unrouted, is_steady)
+
+    def _success_rate(self, service: str) -> float:
+        """Calls may have begun only a moment ago, so the time before the first ones does not count."""
+        accounts = self._accounts_of(service)
+        for slot in _window_since(self.now - RATE_PERIOD, self.now).slots:
+            if _count(accounts, _slot_window(slot), SLOT).requests:
+                return self.calls(service, (slot + 1) * SLOT).success_rate
+        return 0.0
 
     def _is_steady(self) -> bool:
         accounts, end = self._accounts_of(ALL), int((self.now - self.interval) // SLOT)
-        windows = (Window(range(0), range(slot, slot + 1), SLOT) for slot in range(end - RECENT_REPORTS, end))
+        windows = map(_slot_window, range(end - RECENT_REPORTS, end))
         return any(each.last >= self.now - self.interval for each in accounts) and all(
             _count(accounts, each, SLOT).success_rate * SLOT >= MIN_STEADY_CALLS for each in windows
         )
@@ -307,7 +325,7 @@ def _has_other_cause(baseline: Baseline, calls: Calls, recent: Calls) -> bool:
     if any(each.bad_share < halfway and (_is_worse(each, calls) or _is_worse(each, recent)) for each in baseline.later):
         return True
     failures = compare_failures(Sample(usual.requests, usual.failed), Sample(calls.requests, calls.failed))
-    expected = max(usual.success_rate, latest.success_rate) * calls.seconds
+    expected = baseline.success_rate * calls.seconds
     missing = expected - (calls.requests - calls.bad)
     is_additional = missing <= max(expected * increase / 2, MISSING_THRESHOLD * math.sqrt(expected))
     return failures.verdict is not Verdict.WORSE and is_additional

@@ -7,7 +7,7 @@ import pytest
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.comparison import Comparison, compare
-from meshd.analysis.traffic.report import comparison_text, comparison_to_json
+from meshd.analysis.traffic.report import comparison_text, comparison_to_json, failure_text
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, deployment, ingress_routes, resource
@@ -237,3 +237,19 @@ def test_without_workloads_the_policies_of_a_service_are_not_known() -> None:
     assert found.affected == ()
     ((_, reason),) = found.unknown
     assert reason == f"the configuration has no workload of {HOST}, so its policies are not known"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "fields", "status"),
+    [("AccessList", 'action: ALLOW, by: "request.headers[x-api-key]"', 403), ("Password", "realm: staff", 401)],
+)
+def test_a_list_or_a_password_closes_only_its_scope(kind: str, fields: str, status: int) -> None:
+    new = app_policy(
+        kind, "reviews", fields, "secret: keys", 'to: [{operation: {paths: ["/admin*"]}}]', api="meshd.dev/v1"
+    )
+    found = changed(new, attrs.evolve(GET, path="/books"), attrs.evolve(GET, path="/admin/users"))
+    failure, uncertainty = failure_text(found)
+    assert failure.startswith(f"100 would get {status}: page → reviews GET /admin/users, {kind} default/")
+    assert uncertainty.startswith("The result can be wrong")
+    assert list(failure_text(changed(new, attrs.evolve(GET, path="/books")))) == []

@@ -220,6 +220,7 @@ async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_
     (line,) = await site.lines("more calls fail")
     assert (line.state, line.text.endswith(", keys.yaml)")) == ("warning", True)
     assert line.hint.endswith(f"`meshd rollback {good}`")
+    assert await site.lines("succeed") == []
     (detail,) = line.details
     assert detail.startswith("istio-system/istio-ingressgateway → reviews.default.svc.cluster.local: 100% of the")
     await site.shop.apply(OTHER)

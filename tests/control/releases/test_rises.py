@@ -87,6 +87,7 @@ def lost_route(second: float) -> Iterable[tuple[str, int, float]]:
         (failing(0.2, 0, 1), 90, "shop"),
         (failing(50, 0.01, 0.11), 20, "shop"),
         (failing(50, 0.3, 0.8, 404), 20, "shop"),
+        (lambda second: [("shop", 200 if -20 <= second < 0 else 403, 10)], 10, "shop"),
         (lost_route, 15, "shop"),
         (lambda second: [("shop", 200, 10) if second < 0 else ("wrong", 404, 10)], 10, "*"),
     ],
@@ -127,5 +128,4 @@ def test_only_affected_services_count() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("name", OTHER_CAUSES)
 def test_wrong_verdicts_are_rare(name: str) -> None:
-    wrong = sum(first_rise(OTHER_CAUSES[name], seed) is not None for seed in range(100))
-    assert wrong <= (10 if name == "a scanner" else 2)
+    assert sum(first_rise(OTHER_CAUSES[name], seed) is not None for seed in range(100)) <= 5

@@ -20,6 +20,8 @@ from meshd.config.documents.text import STAMP_PREFIX
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role
 from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import PollingWatcher
+from meshd.control.store.apply import ChangeOptions
+from meshd.control.store.plan import ChangeNotPossible, digest_of
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import (
     ChangeRequest,
@@ -124,6 +126,20 @@ async def test_all_or_nothing_is_applied(mesh: Mesh, open_shop: Open) -> None:
     assert list(shop.store.iterdir()) == []
     assert (await shop.apply(f"{ROUTE}---\na: [", force=True))["code"] == "unusable"
     assert (await shop.apply(ROUTE.replace("{host: reviews}", "{host: nobody}"), force=True))["version"]
+
+
+async def test_an_undo_keeps_a_later_change(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    changer, name = mesh.control.components.api_context.changer, "applied/default/VirtualService-reviews.yaml"
+    assert changer is not None
+    first, second = (digest_of(each.encode()) for each in (ROUTE, OTHER))
+    await shop.apply(ROUTE)
+    await shop.apply(OTHER)
+    options = ChangeOptions(ANNA, "rollback", force=True)
+    with pytest.raises(ChangeNotPossible, match="a later change has replaced"):
+        await changer.undo({name: ("", first)}, options)
+    await changer.undo({name: (first, second)}, options)
+    assert (shop.store / name).read_text() == ROUTE
 
 
 async def test_who_may_look_changes_nothing(mesh: Mesh, open_shop: Open) -> None:

@@ -14,11 +14,13 @@ MAX_LISTED_NAMES: Final = 50
 REVOCATION_LIST: Final = "ca/ca-crl.pem"
 PRESENCE_FILES: Final = ("silent.json", "agents.json", "peers/")
 """The processes that were running or missing at the time of the backup. `meshd check` would report them as lost."""
+GUARD_FILES: Final = "guards/"
+"""A guard must not take back a change that an operator has restored."""
 
 
 def prepare_state(state: Files, now: float, *, keep_tokens: bool) -> Files:
     """The files to write. Each unused join token counts as used, because a machine may have joined with it since."""
-    prepared = {name: data for name, data in state.items() if not name.startswith(PRESENCE_FILES)}
+    prepared = {name: data for name, data in state.items() if not name.startswith((*PRESENCE_FILES, GUARD_FILES))}
     if "nodes.json" in state:
         prepared[RESTORED_MARK] = b""
     used = json.dumps({"used": float(now), "used_by": "restore"}).encode()

@@ -309,9 +309,8 @@ class Health:
                 *check_outages(self._connected()),
                 *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
                 *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
-                *traffic,
+                *self._with_changes(traffic),
                 *label(Check.ROLLOUTS, check_rollouts(context.rollouts.rows())),
-                *label(Check.REQUESTS, context.guards.check() if context.guards is not None else ()),
             )
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
             if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
@@ -332,6 +331,14 @@ class Health:
             if identity.endswith(f"/ns/{each.node.namespace}/sa/{each.node.service_account}")
         )
         return HealthResponse(context.wall_clock(), (*problems, *outages, *traffic), silent=silent, restarted=restarted)
+
+    def _with_changes(self, traffic: Iterable[Line]) -> Iterator[Line]:
+        """Add the lines about recent changes. Their failures include refusals, which the other lines do not count."""
+        guards = self.context.guards
+        changes = tuple(label(Check.REQUESTS, guards.check() if guards is not None else ()))
+        is_failing = any(each.state != OK for each in changes)
+        yield from (each for each in traffic if each.state != OK or not is_failing)
+        yield from changes
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
         """The machine of a gateway judges its other certificates itself."""

@@ -127,7 +127,7 @@ def test_a_restore_names_what_it_undoes(machine, capsys):
 
 
 def test_only_valid_tokens_and_the_records_of_processes_change():
-    valid, lost = b'{"expires": 2.0}', {"silent.json": b"", "agents.json": b"", "peers/a": b""}
+    valid, lost = b'{"expires": 2.0}', {"silent.json": b"", "agents.json": b"", "peers/a": b"", "guards/a.json": b""}
     tokens = {"a.json": valid, "b.json": valid, "b.used": valid, "c.json": b'{"expires": 0.5}', "d.json": b"damaged"}
     state = {f"tokens/{name}": data for name, data in tokens.items()} | {"nodes.json": b"", "bans/a.json": b"{}"}
     changed = prepare_state(state | lost, 1, keep_tokens=False).items() ^ state.items()

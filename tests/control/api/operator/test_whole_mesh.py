@@ -12,6 +12,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.operator.whole_mesh import WholeMesh
+from meshd.control.api.requests import Refusal, Response
 from meshd.control.api.server import ControlApi
 from meshd.control.peers.client import PeerClient
 from meshd.control.peers.directory import DirectoryRoster
@@ -221,3 +222,18 @@ async def test_a_reset_is_subtracted_once_from_the_shared_state(autojump_clock, 
 async def test_a_page_is_requested_at_the_control_plane_of_the_proxy(autojump_clock, pair):
     answer = await pair[0].ask("POST", "/v1/page", {"proxy": "right", "page": "/stats"})
     assert (answer.code, answer.json["message"].partition(";")[0]) == ("no_page", "right.default: no response")
+
+
+async def test_a_guard_is_followed_at_the_control_plane_that_runs_it(autojump_clock, pair):
+    async def unknown(_):
+        raise Refusal(400, "no_guard", "the control plane does not know this guard")
+
+    async def running(_):
+        await trio.sleep(10)
+        return Response(200, b'{"state": "passed"}')
+
+    for replica, handler in zip(pair, (unknown, running), strict=True):
+        replica.control.api._by_path[b"POST", "/v1/guard"] = handler
+    assert (await pair[0].ask("POST", "/v1/guard", {"id": "1"})).json == {"state": "passed"}
+    pair[1].control.api._by_path[b"POST", "/v1/guard"] = unknown
+    assert (await pair[0].ask("POST", "/v1/guard", {"id": "1"})).code == "no_guard"

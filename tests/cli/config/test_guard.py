@@ -1,0 +1,58 @@
+"""The output and the exit code of a guarded change, and the warning about recent calls."""
+
+from __future__ import annotations
+
+import pytest
+import typer
+
+from meshd.cli.config import guard
+from meshd.cli.config.client import RequestRejected
+from meshd.errors import StartError
+from meshd.protocol.messages.evaluation import TrafficResponse
+from meshd.protocol.messages.operator import ChangeResponse, GuardResponse, ObjectChange
+
+CHANGE = ChangeResponse("new", (ObjectChange("created", "AccessList default/keys"),), previous="old", guard="1")
+UNKNOWN, UNREACHABLE = RequestRejected("unknown", (), 1), StartError("no response", exit_code=69)
+
+
+@pytest.mark.parametrize(
+    ("responses", "code", "text"),
+    [
+        (["watching", "passed"], 0, "the change stays: reason"),
+        (["uncertain"], 0, "the change stays: reason"),
+        ([UNREACHABLE] * 30 + ["watching", UNKNOWN, "taken_back"], 3, "the change was taken back: reason"),
+        (["replaced"], 1, "the guard has ended early: reason"),
+        (["failed"], 1, "the guard has failed: reason"),
+        ([UNKNOWN] * 31, 1, "the change has no guard any more"),
+        ([UNREACHABLE] * 31, 69, "the result of the guard is not known: no response; run `meshd check`"),
+    ],
+)
+def test_a_pipeline_gets_the_result(monkeypatch, capsys, responses, code, text) -> None:
+    remaining = iter(responses)
+
+    def send_request(*_: object) -> GuardResponse:
+        if isinstance(response := next(remaining), Exception):
+            raise response
+        return GuardResponse(response, "reason")
+
+    monkeypatch.setattr(guard, "send_request", send_request)
+    monkeypatch.setattr(guard, "RETRY_DELAY", 0.0)
+    found, message = 0, ""
+    try:
+        guard.follow_guard(CHANGE, "")
+    except (typer.Exit, StartError) as error:
+        found, message = error.exit_code, str(error)
+    assert (found, text in capsys.readouterr().err + message) == (code, True)
+
+
+def test_only_a_change_with_failing_calls_has_a_warning(capsys) -> None:
+    failing = TrafficResponse("7 would get 403", failing=7)
+    guard.warn_of_failing_calls(TrafficResponse(), CHANGE, dry_run=False)
+    guard.warn_of_failing_calls(failing, ChangeResponse("old", (ObjectChange("unchanged", "x"),)), dry_run=False)
+    assert capsys.readouterr() == ("", "")
+    guard.warn_of_failing_calls(failing, CHANGE, dry_run=False)
+    assert capsys.readouterr().err.endswith("  7 would get 403\nmeshd: to undo the change: meshd rollback old\n")
+    guard.warn_of_failing_calls(failing, CHANGE, dry_run=True)
+    assert "undo" not in capsys.readouterr().err
+    guard.warn_of_failing_calls(TrafficResponse(left_out=1), CHANGE, dry_run=False)
+    assert "not all recent calls were replayed" in capsys.readouterr().err
