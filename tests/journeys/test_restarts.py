@@ -9,10 +9,14 @@ import re
 import pytest
 
 from meshd.certs.authority import Subject
+from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe.bundle import write_bundle
 from meshd.control.api.operator.roles import Role
+from meshd.control.autosave import save_json
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.site_permits import SitePermits
+from meshd.control.releases.guards import Guard, Watch
+from meshd.control.releases.rises import Scope
 from meshd.control.replicas.checkpoint import ETCD_NAMES, NAMES
 from meshd.control.replicas.state import SHARED_DIRECTORIES
 from meshd.errors import ConnectionLost
@@ -256,6 +260,22 @@ async def test_a_lost_node_agent_stays_listed(mesh: Mesh, last_part: LastPart) -
         assert [row.name for row in mesh.control.components.api_context.machines()] == ["web-1"]
 
     await last_part.require_finally(is_listed)
+
+
+@slow
+@state("guards of changes")
+@pytest.mark.undisturbed("restore", "replica", reason="these begin without guards, as the page says")
+async def test_a_guard_continues(mesh: Mesh, last_part: LastPart) -> None:
+    now, owner = mesh.wall_clock(), mesh.control.components.api_context.peers.local().name
+    await mesh.control.stop()
+    guard = Guard("a", owner, "anna", Watch("new", "old", now, now + 1800, Scope(), ()), {})
+    save_json(ensure_directory(mesh.control.state / "guards") / "a.json", Guard, guard)
+    await mesh.control.restart()
+
+    async def is_watching() -> None:
+        assert (await mesh.control.components.api_context.guards.status("a", 0)).state == "watching"
+
+    await last_part.require_finally(is_watching)
 
 
 @slow

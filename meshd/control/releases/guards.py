@@ -51,6 +51,8 @@ WATCH_PERIOD: Final = 2 * MINUTE
 ONSET_REPORTS: Final = 4
 """Failures that begin more than this number of report intervals after such a change have another cause."""
 MAX_WATCHES: Final = 10
+PAUSE_PER_ACCOUNT: Final = 0.002
+"""Seconds. In a large graph, baselines take long, so changes within this pause count as one."""
 MAX_GUARDS: Final = 100
 """Running guards. As many ended ones are kept."""
 MAX_GUARD_SIZE: Final = 16 * MIB
@@ -140,6 +142,8 @@ class ChangeGuards:
     """Returns the calls that a change from some resources to others can affect."""
     _guards: dict[str, Guard] = attrs.field(factory=dict, init=False)
     _suspects: list[_Suspect] = attrs.field(factory=list, init=False)
+    _failing: set[str] = attrs.field(factory=set, init=False)
+    """The callers with recent failures."""
     _is_loaded: bool = attrs.field(default=False, init=False)
     _added: trio.Event = attrs.field(factory=trio.Event, init=False)
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -223,6 +227,7 @@ class ChangeGuards:
                 # The pods of a cluster and the instances of a registry have no texts, and no rollback restores them.
                 if previous and len(self.graph) and (change := history.recorded.changes[0]).texts:
                     await self._note_change(change, previous, self.scope_of(removed, added))
+                    await trio.sleep(PAUSE_PER_ACCOUNT * len(self.graph))
             await event.wait()
 
     async def _note_change(self, change: Change, previous: str, scope: Scope) -> None:
@@ -264,17 +269,25 @@ class ChangeGuards:
                 self._added = trio.Event()
                 await self._added.wait()
             await trio.sleep(self.interval() / 2)
+            await self._find_failing_callers()
             async with self._lock:
                 for guard in self._running:
                     await self._decide(guard)
                 await self._update_suspects()
 
+    async def _find_failing_callers(self) -> None:
+        """Only new failures can make a rise, and most callers have none."""
+        self._failing = set()
+        for view in self._views(Scope(everything=True)):
+            if view.calls(ALL, view.recent_begin).bad:
+                self._failing.add(view.caller)
+            await trio.lowlevel.checkpoint()
+
     async def _rises(self, watch: Watch) -> list[Rise]:
         rises: list[Rise] = []
-        for view, baselines in self._by_caller(watch):
-            # Only new failures can make a rise, and most callers have none.
-            if view.calls(ALL, view.recent_begin).bad:
-                rises += view.rises(baselines, watch.started)
+        failing = tuple(each for each in watch.baselines if each.caller in self._failing)
+        for view, baselines in self._by_caller(attrs.evolve(watch, baselines=failing)) if failing else ():
+            rises += view.rises(baselines, watch.started)
             await trio.lowlevel.checkpoint()
         return rises
 

@@ -19,8 +19,8 @@ from meshd.protocol.messages.operator import ChangeRequest, GuardRequest, Rollba
 from meshd.protocol.messages.proxy import read, write
 from meshd.testing import Mesh, respond
 from meshd.testing.workloads import Gateway
-from tests.control.store.test_api import EVA, Open, Shop, open_shop
 from tests.support.builders.resources import app_policy, http_gateway, ingress_policy, resource, subsets
+from tests.support.mesh.shop import EVA, Open, Shop, open_shop
 
 __all__ = ["open_shop"]
 

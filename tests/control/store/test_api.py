@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import attrs
 import pytest
 import trio
 
-from meshd.app.control import program as control_program
-from meshd.app.control import stores
 from meshd.cli.config.output import finish_change
 from meshd.cli.propose.command import print_changes
 from meshd.config.documents.text import STAMP_PREFIX
-from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role
+from meshd.control.api.operator.roles import ANONYMOUS
 from meshd.control.api.requests import Refusal
-from meshd.control.sources.files import PollingWatcher
 from meshd.control.store.apply import ChangeOptions
 from meshd.control.store.plan import ChangeNotPossible, digest_of
 from meshd.errors import ConfigError
@@ -30,16 +25,15 @@ from meshd.protocol.messages.operator import (
     ObjectName,
     ObjectsRequest,
     RollbackRequest,
-    SentText,
     WaitRequest,
 )
-from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import Mesh
-from meshd.testing.config import MemoryStore
+from tests.support.mesh.shop import ANNA, EVA, Open, open_shop
 
-ANNA = Operator("anna", Role.EDITOR)
-EVA = Operator("eva", Role.VIEWER)
+__all__ = ["open_shop"]
+
 ROUTE = """\
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -52,49 +46,6 @@ spec:
 """
 STAMPED = ROUTE.replace("name: reviews", f"name: reviews, resourceVersion: {STAMP_PREFIX}a")
 OTHER = ROUTE.replace("hello", "good morning")
-
-
-@attrs.define
-class Shop:
-    """A mesh whose store is a directory, and its operators."""
-
-    mesh: Mesh
-    store: Path
-
-    async def ask(self, question: str, asked: object = None, operator: Operator = ANNA) -> Any:
-        """The answer's JSON."""
-        changes = self.mesh.control.components.api.operator_handlers.changes
-        assert changes is not None
-        body = b"" if asked is None else write(asked)
-        return json.loads((await changes.answer(changes.by_name[question], body, operator)).body)
-
-    async def apply(self, text: str, operator: Operator = ANNA, **how: Any) -> Any:
-        return await self.ask("apply", ChangeRequest((SentText("sent.yaml", text),), **how), operator)
-
-    async def said(self) -> str:
-        """What the route lets the service say."""
-        return (await self.mesh.call("productpage", "GET", "http://reviews:9080/")).headers.get("x-say", "")
-
-
-Open = Callable[[Mesh], Awaitable[Shop]]
-
-
-@pytest.fixture
-def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Open:
-    store = tmp_path / "store"
-    store.mkdir()
-
-    async def open_it(mesh: Mesh) -> Shop:
-        settings = attrs.evolve(mesh.control.program.settings, store=store)
-        monkeypatch.setattr(stores, "make_watcher", lambda _: PollingWatcher())
-        monkeypatch.setattr(MemoryStore, "clean", True)
-        monkeypatch.setattr(mesh.control, "_make", lambda: control_program.ControlPlane(settings))
-        await mesh.control.restart()
-        await mesh.service("reviews")
-        await mesh.service("productpage")
-        return Shop(mesh, store)
-
-    return open_it
 
 
 @pytest.mark.slow
