@@ -20,6 +20,7 @@ from meshd.control.releases.rises import Scope
 from meshd.control.replicas.checkpoint import ETCD_NAMES, NAMES
 from meshd.control.replicas.state import SHARED_DIRECTORIES
 from meshd.errors import ConnectionLost
+from meshd.protocol.messages.rollouts import RolloutRequest
 from meshd.testing import Mesh, hang, respond
 from meshd.units import DAYS
 from tests.journeys.bookinfo import add_reviews, ask_as, call_reviews, page_and_reviews, root_counts, statuses
@@ -276,6 +277,23 @@ async def test_a_guard_continues(mesh: Mesh, last_part: LastPart) -> None:
         assert (await mesh.control.components.api_context.guards.status("a", 0)).state == "watching"
 
     await last_part.require_finally(is_watching)
+
+
+@slow
+@state("progress of Rollouts")
+async def test_a_failed_version_gets_no_requests(mesh: Mesh, last_part: LastPart) -> None:
+    mesh.service("front")
+    await mesh.service("shop", v1="v1", v2="v2")
+    await mesh.apply(resource("Rollout", "shop", "{stable: v1}"))
+    await mesh.sleep(2)
+    await mesh.control.components.api_context.rollouts.command(RolloutRequest("abort", "shop"), "anna")
+
+    async def is_rolled_back() -> None:
+        await mesh.sleep(RETURN_TIME)
+        assert [each.phase for each in mesh.control.components.api_context.rollouts.rows()] == ["failed"]
+        assert {(await mesh.call("front", "GET http://shop/")).text for _ in range(10)} == {"v1"}
+
+    await last_part.require_finally(is_rolled_back)
 
 
 @slow
