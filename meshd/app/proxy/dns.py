@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Protocol, runtime_checkable
 
@@ -65,11 +65,11 @@ def open_dns(
     if not is_loopback(listener.address.host):
         logger.warning("--dns %s also answers other machines (use 127.0.0.1 for only this one)", listener.address)
 
-    def read_resolv() -> ResolvConf:
-        return other_name_servers(read_resolv_conf(hostname=deps.hostname), listener.address)
+    addresses = [listener.address]
 
-    if not read_resolv().servers:
-        logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
+    def read_resolv() -> ResolvConf:
+        return other_name_servers(read_resolv_conf(hostname=deps.hostname), addresses)
+
     outbound = settings.outbound.address
     accepts_ipv6 = settings.captured or (outbound is not None and outbound.host in {"", "::"})
     prefers_ipv6 = accepts_ipv6 and settings.advertise is not None and ":" in settings.advertise.host
@@ -94,10 +94,13 @@ def open_dns(
         # The capture redirects the queries for a name server with an IPv6 address to ::1.
         if (ipv6 := listen_at_ipv6_loopback(deps, listener.address, "dns")) is not None:
             tasks += _serve_at(ipv6, server, deps)
+            addresses.append(ipv6.address)
     except StartError as error:
         if settings.captured:
             raise
         logger.warning("captured DNS queries over IPv6 do not reach this sidecar: %s", error)
+    if not read_resolv().servers:
+        logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
     logger.info("answering DNS queries", extra={"dns": str(listener.address)})
     return tasks
 
@@ -124,14 +127,11 @@ def _serve_at(
     return (serve_udp, partial(server.serve_tcp, listener))
 
 
-def other_name_servers(resolv: ResolvConf, listen_address: Address) -> ResolvConf:
+def other_name_servers(resolv: ResolvConf, listen_addresses: Iterable[Address]) -> ResolvConf:
     """The machine's name servers, without this one."""
-    if listen_address.port != PORT:
-        return resolv
-    is_wildcard = is_wildcard_host(listen_address.host)
-    servers = tuple(
-        each for each in resolv.servers if each != listen_address.host and not (is_wildcard and is_loopback(each))
-    )
+    own = {each.host for each in listen_addresses if each.port == PORT}
+    is_wildcard = any(map(is_wildcard_host, own))
+    servers = tuple(each for each in resolv.servers if each not in own and not (is_wildcard and is_loopback(each)))
     return attrs.evolve(resolv, servers=servers)
 
 
