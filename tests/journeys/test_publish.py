@@ -34,6 +34,7 @@ pytestmark = [
 PEBBLE = ("--acme-directory", f"https://localhost:{AUTHORITY}/dir", "--acme-ca-file", "roots.pem")
 BLOG, BLOG_ADDRESS = "blog.example.com", "10.9.9.9"
 """The CA cannot reach this host until the machine gets its address."""
+USER = "admin:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
 
 
 class Application(Handler):
@@ -122,11 +123,13 @@ def test_a_standalone_gateway_retries_an_order(home: Path) -> None:
 
 def test_what_is_missing(home: Path) -> None:
     (home / "store").mkdir()
-    with running(home, "control", "--store", "store") as control:
+    (home / "mesh.yaml").write_text("rootNamespace: root")
+    with running(home, "control", "--store", "store", "--mesh-config", "mesh.yaml") as control:
         control.wait_for("INFO serving")
         with running(home, "sidecar", "--service", "shop", "--upstream", ":8080") as sidecar:
             sidecar.wait_for("INFO configuration applied")
-            code, output = finished(home, "publish", "shop", HOST, "--dry-run")
+            code, output = finished(home, "publish", "shop", f"http://{HOST}", "--dry-run", "--password", USER)
+            assert re.search(r"kind: Password\s+metadata:\s+name: \S+\s+namespace: root", output), output
             assert (code, "kind: VirtualService" in output, list(home.glob("store/**/*.yaml"))) == (0, True, []), output
             code, output = finished(home, "publish", "shop", HOST)
             assert (code, "--acme" in output, "no gateway" in output) == (1, True, True), output

@@ -25,6 +25,7 @@ from meshd.config.documents.publish import (
     parse_site,
     resources_text,
 )
+from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
 from meshd.htpasswd import entry_problem
@@ -82,7 +83,8 @@ class Change:
             send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
         ]
         rows = [row for response in responses for row in response.objects]
-        return cls(control, Planner(rows, responses[0].acme, force), responses[0].version, dry_run)
+        planner = Planner(rows, responses[0].acme, force, responses[0].root_namespace or GATEWAY_NAMESPACE)
+        return cls(control, planner, responses[0].version, dry_run)
 
     def send(self, plan: Plan) -> str:
         """Carry out the plan, or show it in a dry run. Returns the version of the configuration."""

@@ -9,11 +9,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import product
 from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.passwords import SitePassword, password_resource
+from meshd.config.documents.passwords import SitePassword, password_resource, paths_overlap
 from meshd.config.documents.publish import (
     HTTP_PORT,
     Destination,
@@ -27,7 +28,7 @@ from meshd.config.documents.publish import (
 )
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
-from meshd.config.model.hosts import is_ip, is_wildcard, service_aliases, service_host
+from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_aliases, service_host
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.operator import ObjectName, ObjectRow
 
@@ -104,6 +105,8 @@ class Planner:
     rows: Sequence[ObjectRow]
     has_acme: bool
     force: bool = False
+    root_namespace: str = GATEWAY_NAMESPACE
+    """Where passwords belong: a Gateway selects the gateways of all namespaces, but a Password does so only from there."""
 
     def publish(self, site: Site, destination: Destination, password: SitePassword | None = None) -> Plan:
         """Add or update one site. Without a scheme or a password, it keeps the present one.
@@ -113,24 +116,26 @@ class Planner:
         """
         routes = self._routes(site)
         self._check_others(site)
+        self._check_wildcards(site, routes)
         old = next((each for each in routes if location(each) == location(site)), None)
         if old is not None:
             if (present := routes.pop(old)).host != destination.host and not self.force:
                 raise MeshdError(f"{location(site)} already leads to {present.host}: replace it with --force")
             site = old if site.https is None else site
         schemes = {each.https for each in (*routes, site) if each.host == site.host} - {None}
-        if len(schemes) > 1:
+        ends_https = site.https is False and routes and site.host in self._stored_https(site)
+        if len(schemes) > 1 or ends_https:
             raise MeshdError(f"other paths of {site.host} have another scheme: use the same, or unpublish them first")
         routes[site] = destination
         resolved = attrs.evolve(site, https=self._has_https(site, routes))
         self._check_scheme(resolved)
         passwords = [self._password(password, resolved, explicit=site.https is False)] if password else []
-        notes = self._password_notes(site, passwords)
+        notes = (*self._password_notes(site, passwords), *self._other_host_notes(site, destination, passwords))
         return Plan(
             (*passwords, *self._resources(routes)),
             site=resolved,
             is_plain_by_choice=False in schemes,
-            notes=tuple(notes),
+            notes=notes,
         )
 
     def unpublish(self, site: Site) -> Plan:
@@ -149,8 +154,11 @@ class Planner:
         deletions, notes = [] if routes else _names(site), []
         for row, owner in self._passwords(site.host):
             # A password also covers the longer paths of other services.
-            if not any(f"{each}/".startswith(f"{owner.path}/") for each in paths):
+            if not any(_includes(owner.path, each) for each in paths):
+                self._check_unedited(row, _is_generated(row, owner))
                 deletions.append(ObjectName(row.full_kind, row.name, row.namespace))
+                if any(_includes(each, owner.path) for each in paths):
+                    notes.append(f"a shorter path now serves {location(owner)}, without this password")
             elif owner.path == site.path:
                 notes.append(f"the password stays for the longer paths; {_delete_hint(row)}")
         # The remaining paths keep their scheme.
@@ -172,12 +180,15 @@ class Planner:
         routes, https = _annotated_routes(stored[1]) if stored[1] else {}, self._stored_https(site)
         expected = [each["spec"] for each in _generate({each: (routes[each], each.host in https) for each in routes})]
         for row in filter(None, stored):
-            if _spec(row) not in expected and not self.force:
-                raise MeshdError(
-                    f"{_title(row)} has changes that `meshd publish` has not made: continue with "
-                    f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard them with --force"
-                )
+            self._check_unedited(row, _spec(row) in expected)
         return routes
+
+    def _check_unedited(self, row: ObjectRow, is_generated: bool) -> None:
+        if not (is_generated or self.force):
+            raise MeshdError(
+                f"{_title(row)} has changes that `meshd publish` has not made: continue with "
+                f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard them with --force"
+            )
 
     def _check_others(self, site: Site) -> None:
         own = [self._row(each) for each in _names(site)]
@@ -187,6 +198,18 @@ class Planner:
                 f"{route_host(site)} already belongs to {' and '.join(map(_title, others))}: change or delete that, "
                 "or use --force if it is for another gateway"
             )
+
+    def _check_wildcards(self, site: Site, routes: Routes) -> None:
+        """A gateway uses only the routes of the most specific host, so one path would end all others."""
+        if routes or not site.path or self.force:
+            return
+        for row in self.rows:
+            hosts = [each.host for each in _annotated_routes(row)] or _gateway_hosts(row)
+            if row.kind != "Gateway" and any(covers(each, site.host) for each in hosts):
+                raise MeshdError(
+                    f"{_title(row)} serves {site.host} by a wildcard, and would lose all its other paths: first publish "
+                    f"{site.host} without a path, or use --force"
+                )
 
     def _has_https(self, site: Site, routes: Routes) -> bool:
         """A host has one scheme for all its paths."""
@@ -214,22 +237,67 @@ class Planner:
                 f"without HTTPS, clients send the password in plaintext: {hint}, or accept this with "
                 f"http://{location(site)}"
             )
-        resource = password_resource(password, site, (), name=NAME, namespace=GATEWAY_NAMESPACE)
+        self._check_other_passwords(password, site)
+        resource = password_resource(password, site, (), name=NAME, namespace=self.root_namespace)
         assert resource is not None
         return _annotate(resource, location(site))
 
-    def _passwords(self, host: str) -> Iterator[tuple[ObjectRow, Site]]:
+    def _check_other_passwords(self, password: SitePassword, site: Site) -> None:
+        for row, owner in self._passwords(site.host):
+            pairs = product(_protected_paths(row), password.paths_at(site))
+            if (owner.path, row.namespace) == (site.path, self.root_namespace):
+                self._check_unedited(row, _is_generated(row, owner))
+            elif not self.force and any(paths_overlap(*each) for each in pairs):
+                raise MeshdError(
+                    f"the password for {location(owner)} covers some of the same paths, and a client cannot send two: "
+                    f"limit one with --password-path; {_delete_hint(row)}"
+                )
+
+    def _passwords(self, host: str = "") -> Iterator[tuple[ObjectRow, Site]]:
+        """The passwords of one host, or of all, each with its site."""
         for row in self.rows:
             with suppress(ConfigError):
-                if row.kind == "Password" and (site := parse_site(_annotation(row))).host == host:
+                if row.kind == "Password" and host in {"", (site := parse_site(_annotation(row))).host}:
                     yield row, site
 
     def _password_notes(self, site: Site, new: Sequence[Resource]) -> Iterator[str]:
         for row, owner in self._passwords(site.host):
             if owner.path == site.path and new:
                 yield f"this replaces the users and paths of the earlier password for {location(site)}"
-            elif f"{site.path}/".startswith(f"{owner.path}/"):
+            elif _includes(owner.path, site.path):
                 yield f"the password for {location(owner)} stays in force; {_delete_hint(row)}"
+
+    def _other_host_notes(self, site: Site, destination: Destination, new: Sequence[Resource]) -> Iterator[str]:
+        """A password belongs to a host, so a second host of the service is a way around it."""
+        routes = (route for row in self.rows for route in _annotated_routes(row).items())
+        sites = [site, *(each for each, target in routes if target == destination)]
+        owners = [owner for _, owner in self._passwords()] + [site] * len(new)
+        protected = {
+            each.host
+            for each, owner in product(sites, owners)
+            if each.host == owner.host and _includes(owner.path, each.path)
+        }
+        if protected and (others := {each.host for each in sites} - protected):
+            yield (
+                f"this service has a password at {', '.join(sorted(protected))}, but none at {', '.join(sorted(others))}: "
+                "publish each host with --password"
+            )
+
+
+def _includes(path: str, other: str) -> bool:
+    return f"{other}/".startswith(f"{path}/")
+
+
+def _protected_paths(row: ObjectRow) -> tuple[str, ...]:
+    operations = (each.get("operation") or {} for each in _spec(row).get("to") or ())
+    return tuple(path.removesuffix("/*") for each in operations for path in each.get("paths") or ()) or ("",)
+
+
+def _is_generated(row: ObjectRow, site: Site) -> bool:
+    """Whether a Password has nothing that flags could not give it, such as a second host."""
+    password = SitePassword(tuple(_spec(row).get("users") or ()), _protected_paths(row))
+    expected = password_resource(password, site, (), name=NAME, namespace=GATEWAY_NAMESPACE)
+    return expected is not None and expected["spec"] == _spec(row)
 
 
 def _generate(routes: Mapping[Site, tuple[Destination, bool]]) -> list[Resource]:
@@ -276,17 +344,17 @@ def _value(row: ObjectRow) -> dict[str, Any]:
 
 def _names_host(row: ObjectRow, host: str) -> bool:
     """Whether a resource names this host for gateways."""
-    if row.kind not in ROUTING_KINDS:
-        return False
-    if row.note:
-        return host in row.text
-    spec = _spec(row)
+    return host in row.text if row.note and row.kind in ROUTING_KINDS else host in _gateway_hosts(row)
+
+
+def _gateway_hosts(row: ObjectRow) -> list[str]:
+    spec = _spec(row) if row.kind in ROUTING_KINDS else {}
     hosts = [*(spec.get("hosts") or ())] if set(spec.get("gateways") or ()) - {"mesh"} else []
     hosts += spec.get("hostnames") or ()
     hosts += (host for server in spec.get("servers") or () for host in server.get("hosts") or ())
     hosts += (each.get("hostname") for each in spec.get("listeners") or ())
     hosts += (each.get("host") for each in spec.get("rules") or ())
-    return any(each.rpartition("/")[2].lower() == host for each in hosts if each)
+    return [each.rpartition("/")[2].lower() for each in hosts if each]
 
 
 def _title(row: ObjectRow) -> str:

@@ -22,10 +22,10 @@ class SitePassword:
 
     def paths_at(self, site: Site) -> list[str]:
         """The protected paths that belong to a site."""
-        return [max(each, site.path, key=len) for each in self.paths if _overlap(each, site.path)]
+        return [max(each, site.path, key=len) for each in self.paths if paths_overlap(each, site.path)]
 
 
-def _overlap(first: str, second: str) -> bool:
+def paths_overlap(first: str, second: str) -> bool:
     """Whether one path is the other, or below it."""
     return f"{first}/".startswith(f"{second}/") or f"{second}/".startswith(f"{first}/")
 
@@ -48,7 +48,7 @@ def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
     if any("{" in each or "}" in each for each in (*paths, *published)):
         raise ConfigError("a path has a pattern: write a path such as /admin, which includes all below it")
     for path in paths:
-        if not any(_overlap(path, each) for each in published):
+        if not any(paths_overlap(path, each) for each in published):
             raise ConfigError(f"only the gateway checks it, but {path or 'the service'} is not published there")
     return SitePassword(users, paths)
 

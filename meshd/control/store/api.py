@@ -12,6 +12,7 @@ import trio
 
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
+from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Key
 from meshd.control.api.operator.credentials import check_role
@@ -179,7 +180,9 @@ class ChangeApi:
         )
         present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
         rows = await deps.work(partial(resource_rows, documents, kinds, present, texts=request.texts))
-        return ObjectsResponse(self.changer.history.version, tuple(rows), acme=deps.without_certificate is None)
+        mesh = self.rollout.publisher.mesh
+        root = mesh.root_namespace if isinstance(mesh, Mesh) else ""
+        return ObjectsResponse(self.changer.history.version, tuple(rows), deps.without_certificate is None, root)
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)

@@ -161,6 +161,8 @@ class ObjectsResponse:
     objects: tuple[ObjectRow, ...] = ()
     acme: bool = True
     """Whether a Gateway can have automatic certificates. Older control planes say so only when they reject one."""
+    root_namespace: str = ""
+    """The namespace whose policies apply to the whole mesh; "" from older control planes."""
 
 
 @attrs.frozen

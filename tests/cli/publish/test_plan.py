@@ -175,6 +175,63 @@ def test_a_password_stays_while_it_covers_a_site() -> None:
     assert [each["to"] for each in store.specs("Password")] == [[{"operation": {"hosts": ["b.com"]}}]]
 
 
+def test_another_path_does_not_end_https() -> None:
+    store = Store()
+    store.publish("shop", "a.com", "")
+    with pytest.raises(MeshdError, match="another scheme"):
+        store.publish("api", "http://a.com/api")
+    assert not store.publish("shop", "http://a.com").site.https
+
+
+def test_an_edited_password_is_not_replaced_or_deleted() -> None:
+    store = Store()
+    store.publish("shop", "a.com/shop", "/shop/admin", "/shop/staff")
+    store.publish("shop", "a.com/shop", "")
+    store.specs("Password")[0]["to"][0]["operation"]["hosts"].append("b.com")
+    with pytest.raises(MeshdError, match="meshd edit Password"):
+        store.publish("shop", "a.com/shop", "")
+    with pytest.raises(MeshdError, match="meshd edit Password"):
+        store.unpublish("a.com/shop")
+    store.unpublish("a.com/shop", force=True)
+    assert not store.resources
+
+
+@pytest.mark.parametrize("sites", [("a.com", "a.com/api"), ("a.com/api", "a.com")])
+def test_a_path_gets_only_one_password(sites: tuple[str, str]) -> None:
+    store = Store()
+    store.publish("shop", sites[0], "")
+    with pytest.raises(MeshdError, match="cannot send two"):
+        store.publish("api", sites[1], "")
+    store.publish("shop", "a.com", "/admin")
+    store.publish("shop", "a.com/api", "")
+
+
+def test_a_way_around_a_password_is_named() -> None:
+    store = Store()
+    store.publish("shop", "a.com", "/admin")
+    assert not store.publish("blog", "b.com").notes
+    assert "but none at www.a.com" in store.publish("shop", "www.a.com").notes[0]
+    assert not store.publish("shop", "www.a.com", "/admin").notes
+    store.publish("blog", "b.com/admin", "")
+    assert "without this password" in store.unpublish("b.com/admin").notes[0]
+    store.publish("blog", "c.com")
+    assert "but none at b.com" in store.publish("blog", "c.com", "").notes[0]
+
+
+def test_one_path_does_not_take_a_host_from_a_wildcard() -> None:
+    store = Store()
+    store.publish("shop", "localhost")
+    store.publish("shop", "*.b.com")
+    store.add("Gateway", {"servers": [{"hosts": ["*.org"]}]})
+    store.add("VirtualService", {"hosts": ["*.c.com"], "gateways": ["own"]})
+    store.publish("api", "a.org/api")
+    for host in ("a.b.com", "a.c.com"):
+        with pytest.raises(MeshdError, match="would lose all its other paths"):
+            store.publish("api", f"{host}/api")
+        store.publish("shop", host)
+        store.publish("api", f"{host}/api")
+
+
 def test_the_service_and_its_port() -> None:
     store = Store()
     store.add("Service", {"ports": [{"port": 9080}]}, "v1", "shop")
