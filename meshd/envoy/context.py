@@ -118,6 +118,8 @@ class TranslationContext:
     """Whether "all addresses" includes IPv6."""
     node: Peer = Peer()
     """The workload that the proxy serves."""
+    node_id: str = ""
+    """The name of the proxy in spans."""
     environment: Mapping[str, str] = attrs.field(factory=dict, repr=False)
     """The environment variables of its process."""
     peers: AcceptedIdentities = AcceptedIdentities()

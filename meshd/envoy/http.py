@@ -301,7 +301,9 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         **_protocol_options(manager, context.limits),
     }
     settings |= non_empty(
-        tracing=tracing(manager.filters, context.omit, node=context.node, environment=context.environment),
+        tracing=tracing(
+            manager.filters, context.omit, node=context.node, node_id=context.node_id, environment=context.environment
+        ),
         local_reply_config=local_reply_config(manager.filters, context.omit),
     )
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]

@@ -25,6 +25,7 @@ def tracing(
     omit: ReportOmission,
     *,
     node: Peer = Peer(),
+    node_id: str = "",
     environment: Mapping[str, str] = {},
 ) -> Json | None:
     """The connection manager's ``tracing``; None if there is no tracing provider."""
@@ -38,16 +39,15 @@ def tracing(
         "random_sampling": {"value": percent},
         "overall_sampling": {"value": 100.0},
         "max_path_tag_length": spec.longest_path,
-        "custom_tags": sorted(_tags(spec, omit, node), key=lambda each: each["tag"]),
+        "custom_tags": sorted(_tags(spec, omit, node, node_id), key=lambda each: each["tag"]),
         "spawn_upstream_span": spec.tries,
-        "provider": _provider(spec, omit, node, environment),
+        "provider": _provider(spec, omit, resource_of(spec, node, environment, node_id), environment),
     }
     return result | non_empty(operation=escape_format(spec.operation), no_context_propagation=not spec.propagates)
 
 
-def _provider(spec: Tracing, omit: ReportOmission, node: Peer, environment: Mapping[str, str]) -> Json:
+def _provider(spec: Tracing, omit: ReportOmission, resource: dict[str, str], environment: Mapping[str, str]) -> Json:
     collector = spec.collector
-    resource = resource_of(spec, node, environment)
     name = resource.pop("service.name")
     from_environment = (
         (header, environment.get(variable, "")) for header, variable in collector.headers_from_environment
@@ -88,8 +88,11 @@ def _http_service(collector: Collector, headers: Mapping[str, str]) -> Json:
     return non_empty(http_uri=http_uri, request_headers_to_add=edits)
 
 
-def _tags(spec: Tracing, omit: ReportOmission, node: Peer) -> Iterator[Json]:
+def _tags(spec: Tracing, omit: ReportOmission, node: Peer, node_id: str) -> Iterator[Json]:
     """Istio's tags, and those of users."""
+    if node_id and all(each.name != "node_id" for each in spec.tags):
+        # Envoy's own ID is set at its start, when the address and the tracing settings may still change.
+        yield {"tag": "node_id", "literal": {"value": node_id}}
     if spec.istio_tags:
         yield from ({"tag": name, "literal": {"value": value}} for name, value in proxy_span_tags(spec, node).items())
         for name, key in DRY_RUN.items():

@@ -184,6 +184,12 @@ class SubrequestResult:
     timed_out: bool = False
     too_large: bool = False
     """Whether the failure is the ``timeout`` of the request, or its limit for the body."""
+    host: str = ""
+    """The endpoint that got the request."""
+    version: str = ""
+    """The HTTP version of the connection to it."""
+    flags: tuple[ResponseFlag, ...] = ()
+    """The response flags of a failure."""
 
 
 class Exchange:
@@ -502,6 +508,22 @@ class Trace(Protocol):
             ended: When it ended (trio's clock).
             now: When the next one begins.
         """
+        ...
+
+    def start_call(self, exchange: Exchange, subrequest: Subrequest, now: float) -> TracedCall:
+        """A filter sends a request, which gets a span and trace headers."""
+        ...
+
+    def tag_call(self, tags: Mapping[str, str]) -> None:
+        """Add tags to the span of the last such request."""
+        ...
+
+
+class TracedCall(Protocol):
+    """The span for the request of a filter."""
+
+    def end(self, result: SubrequestResult | None, now: float) -> None:
+        """Record the result; None if the request was cancelled."""
         ...
 
 

@@ -195,6 +195,7 @@ class SnapshotTranslator:
             limits=self.limits,
             ipv6=_has_ipv6(),
             node=snapshot.telemetry.node,
+            node_id=snapshot.telemetry.node_id,
             environment=os.environ,
             peers=self._peers,
         )

@@ -147,6 +147,11 @@ class ExternalAuthorizer:
         specification = self._specification
         try:
             verdict = self._protocol.verdict(exchange, result)
+            if exchange.trace is not None and not (specification.grpc and verdict.failure):
+                is_allowed = verdict.reply is None and not verdict.failure
+                exchange.trace.tag_call(
+                    {"ext_authz_status": "ext_authz_ok" if is_allowed else "ext_authz_unauthorized"}
+                )
             if verdict.metadata:
                 exchange.note({ENVOY_NAME: verdict.metadata})
             if verdict.reply is None and not verdict.failure:

@@ -114,6 +114,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("custom metrics (Telemetry)", 2, "Telemetry.measures", protects=False),
     Feature("custom access logs (Telemetry)", 2, "Telemetry.access_logs", protects=False),
     Feature("", 2, "Telemetry.served", protects=False),
+    Feature("", 9, "Registration.metrics", "Telemetry.node_id", protects=False),
     # These only explain errors.
     Feature("", 3, "Forward.missing", "TcpProxy.missing", "FilterChain.strict", protects=False),
     Feature("", 4, "AuthorizationPolicy.reason", "DirectResponse.reason", protects=False),

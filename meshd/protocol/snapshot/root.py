@@ -162,6 +162,8 @@ class Telemetry:
     """The access logs of Telemetry resources; None if only ``access_log`` applies."""
     served: tuple[ServedPort, ...] = ()
     """The services through which callers reach the ports of the workload."""
+    node_id: str = ""
+    """Istio's name for the proxy, if it sends spans."""
 
 
 FILE_CERTIFICATE: Final = "file-cert:"

@@ -110,6 +110,6 @@ class Tracing:
     """``meshId``."""
     naming: Naming = Naming.APP_AND_NAMESPACE
     service: str = ""
-    """The service name of the proxy; overrides ``naming``."""
+    """The service name by OpenTelemetry's conventions; overrides ``naming``, and adds their other attributes."""
     environment: bool = False
     """Read further attributes from ``OTEL_RESOURCE_ATTRIBUTES`` in the environment of the proxy."""

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol
 
+import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError
@@ -29,7 +30,16 @@ from meshd.proxy.http.replies import ClientGone, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
 from meshd.proxy.upstream.instances import OutsideDestination
-from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, SpoolSpace, Subrequest, SubrequestResult
+from meshd.request.exchange import (
+    ConnectionInfo,
+    Exchange,
+    Reply,
+    Response,
+    SpoolSpace,
+    Subrequest,
+    SubrequestResult,
+    Trace,
+)
 
 
 class Abortable(Protocol):
@@ -185,7 +195,19 @@ class ProxyExchange(Exchange):
         return self.config.upstream(name) is not None
 
     def send_subrequest(self, subrequest: Subrequest) -> Awaitable[SubrequestResult]:
+        if self.trace is not None and not (subrequest.optional or subrequest.opaque):
+            return self._send_traced(self.trace, attrs.evolve(subrequest, head=subrequest.head.copy()))
         return self.config.send_subrequest(self.config, self.connection, subrequest)
+
+    async def _send_traced(self, trace: Trace, subrequest: Subrequest) -> SubrequestResult:
+        call = trace.start_call(self, subrequest, trio.current_time())
+        try:
+            result = await self.config.send_subrequest(self.config, self.connection, subrequest)
+        except BaseException:
+            call.end(None, trio.current_time())
+            raise
+        call.end(result, trio.current_time())
+        return result
 
     def start_task(self, work: Callable[[], Awaitable[None]]) -> None:
         self.config.start_task(work)

@@ -24,6 +24,7 @@ from collections.abc import Awaitable
 from functools import lru_cache
 from typing import Final, cast
 
+import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
@@ -359,31 +360,34 @@ async def _send_http(
         head.headers.remove(b"host")
         head.headers.remove(b"expect")
         assert exchange.lease is not None
-        return await _read_response(head, exchange.lease.stream.body, subrequest)
+        return await _read_response(head, exchange.lease.stream.body, subrequest, exchange)
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
         result = _failure(error, exchange, subrequest)
         strip_traceback(error)
-        return result
+        return attrs.evolve(result, host=exchange.upstream_host, version=exchange.upstream_link[0])
     finally:
         attempts.settle()
         exchange.release()
 
 
-async def _read_response(head: ResponseHead, body: Body, subrequest: Subrequest) -> SubrequestResult:
+async def _read_response(
+    head: ResponseHead, body: Body, subrequest: Subrequest, exchange: Exchange
+) -> SubrequestResult:
     data = b""
     while not body.ended:
         data += await body.receive()
         if len(data) > subrequest.most:
             failure = f"the response (status {head.status}) has more than {subrequest.most} bytes"
             return SubrequestResult(failure=failure, too_large=True)
-    return SubrequestResult(head, data, body.trailers)
+    return SubrequestResult(head, data, body.trailers, host=exchange.upstream_host, version=exchange.upstream_link[0])
 
 
 def _failure(error: Exception, exchange: ProxyExchange, subrequest: Subrequest) -> SubrequestResult:
     if isinstance(error, DeadlineExceeded):
-        return SubrequestResult(failure=f"the service did not respond within {subrequest.timeout:g} s", timed_out=True)
+        failure = f"the service did not respond within {subrequest.timeout:g} s"
+        return SubrequestResult(failure=failure, timed_out=True, flags=(ResponseFlag.UPSTREAM_TIMEOUT,))
     reply = from_error(error if isinstance(error, MeshdError) else MeshdError(str(error)))
     if reply.status == 500:
         return SubrequestResult(failure=str(error))
     add_host(reply, exchange.upstream_host, is_application=False)
-    return SubrequestResult(failure=reply.reason)
+    return SubrequestResult(failure=reply.reason, flags=tuple(reply.flags))

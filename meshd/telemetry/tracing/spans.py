@@ -9,12 +9,15 @@ Sources: Envoy's ``finalizeDownstreamSpan`` and ``finalizeUpstreamSpan`` in ``so
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 from meshd.errors import ResponseFlag
 from meshd.net.grpc.wire import Code
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, operation_name
 from meshd.protocol.snapshot.tracing import Form, Naming, Tag, TagKind, Tracing
 from meshd.request.exchange import Exchange
@@ -24,7 +27,7 @@ from meshd.telemetry.metrics.labels import UNKNOWN
 from meshd.telemetry.observers import ObserverContext, Reader
 from meshd.telemetry.tracing.encoding import Batches, Span
 from meshd.telemetry.tracing.headers import TRACESTATE
-from meshd.telemetry.tracing.tracer import RequestTrace, Try
+from meshd.telemetry.tracing.tracer import Call, RequestTrace, Try
 
 MAX_TAG_LENGTH: Final = 1024
 """Maximum characters of one value, because clients choose many of them."""
@@ -47,16 +50,17 @@ class Tags:
         specification: The tracing settings of the chain.
         node: The workload of the proxy.
         environment: The environment variables of its process.
+        node_id: Istio's name for the proxy; "" from an older control plane.
 
     Raises (when created):
         ConfigError: the format of a tag is invalid.
     """
 
-    def __init__(self, specification: Tracing, node: Peer, environment: Mapping[str, str]) -> None:
+    def __init__(self, specification: Tracing, node: Peer, environment: Mapping[str, str], node_id: str = "") -> None:
         self._specification = specification
         self._constant = {
             "component": "proxy",
-            "node_id": f"{node.workload or UNKNOWN}.{node.namespace or UNKNOWN}",
+            "node_id": node_id or f"{node.workload or UNKNOWN}.{node.namespace or UNKNOWN}",
         }
         if specification.istio_tags:
             self._constant |= proxy_span_tags(specification, node)
@@ -74,7 +78,6 @@ class Tags:
         headers = request.headers
         path = _text(exchange.original_path or request.target)[: self._specification.longest_path]
         tags = {
-            **self._constant,
             "guid:x-request-id": _text(exchange.request_id),
             "http.url": f"{_text(request.scheme)}://{_text(request.authority)}{path}",
             "http.method": _text(request.method),
@@ -90,7 +93,12 @@ class Tags:
         if (by_client := headers.get(b"x-client-trace-id")) is not None:
             tags["guid:x-client-trace-id"] = _text(by_client)
         if exchange.grpc:
-            tags |= _grpc_tags(exchange, path)
+            tags |= _grpc_tags(exchange, _text(request.target)[: self._specification.longest_path])
+        return tags | self.of_workload(exchange, now, wall)
+
+    def of_workload(self, exchange: Exchange, now: float, wall: float) -> dict[str, str]:
+        """The tags of Istio and of the configuration, which the spans of attempts have, too."""
+        tags = dict(self._constant)
         if exchange.metadata and self._specification.istio_tags:
             tags |= _dry_run(exchange.metadata.get(_RBAC, {}))
         for name, read in self._custom:
@@ -144,7 +152,14 @@ def _grpc_tags(exchange: Exchange, path: str) -> dict[str, str]:
         tags["grpc.status"] = Code(status).name
     if status in _GRPC_ERRORS and ResponseFlag.DOWNSTREAM_TERMINATION not in exchange.flags:
         tags["error"] = "true"
-    return tags
+    return tags | _grpc_message(exchange)
+
+
+def _grpc_message(exchange: Exchange) -> dict[str, str]:
+    for fields in (exchange.response_trailers, exchange.response_headers):
+        if fields is not None and (message := fields.get(b"grpc-message")):
+            return {"grpc.message": _text(message)}
+    return {}
 
 
 def _dry_run(metadata: Mapping[str, Any]) -> dict[str, str]:
@@ -211,8 +226,9 @@ class Reporter:
     def __init__(self, specification: Tracing, context: ObserverContext, environment: Mapping[str, str]) -> None:
         self._specification = specification
         self._wall_clock = context.wall_clock
-        self._tags = Tags(specification, context.telemetry.node, environment)
-        resource = resource_of(specification, context.telemetry.node, environment)
+        node, node_id = context.telemetry.node, context.telemetry.node_id
+        self._tags = Tags(specification, node, environment, node_id)
+        resource = resource_of(specification, node, environment, node_id)
         collector = specification.collector
         key = ("spans", specification.provider, collector, tuple(sorted(resource.items())))
         self._batches = Batches(collector, resource, environment)
@@ -235,7 +251,9 @@ class Reporter:
         specification, incoming, wall = self._specification, trace.incoming, epoch + exchange.ended
         tags = self._tags.of_request(exchange, exchange.ended, wall)
         name = exchange.route.operation if exchange.route is not None else ""
-        name = name or specification.operation or operation(exchange, client=specification.client)
+        is_egress = specification.client or exchange.connection.direction is Direction.GATEWAY
+        is_zipkin = specification.collector.form is Form.ZIPKIN
+        name = name or specification.operation or operation(exchange, client=is_egress, zipkin=is_zipkin)
         state = b"" if incoming.b3 or not incoming.span else exchange.request.headers.get(TRACESTATE) or b""
         yield Span(
             incoming.trace,
@@ -247,50 +265,150 @@ class Reporter:
             ended=wall,
             tags=tags,
             # Source: OpenTelemetry's conventions for HTTP: an error of the client is no failure of the server.
-            failed="error" in tags or (specification.client and exchange.status >= 400),
+            failed="error" in tags or (specification.client and (exchange.status >= 400 or exchange.grpc_status > 0)),
             state=state.decode("ascii", "replace") if len(state) <= MAX_TRACESTATE_LENGTH else "",
         )
+        for call in trace.calls:
+            yield _call_span(call, trace, epoch, exchange.ended)
         if trace.upstream is not trace.span and exchange.attempts:
             yield from self._tries(exchange, trace, epoch)
 
     def _tries(self, exchange: Exchange, trace: RequestTrace, epoch: float) -> Iterator[Span]:
-        common = {"component": "proxy", "http.protocol": exchange.request.version}
-        last = Try(trace.upstream, trace.started, exchange.ended, exchange.upstream_host, exchange.status, "")
-        for number, each in enumerate((*trace.tries, last)):
-            flags = ",".join(exchange.flags) if each is last else ""
-            tags = common | response_span_tags(each.status, flags) | upstream_span_tags(exchange.cluster, each.host)
+        common = self._tags.of_workload(exchange, exchange.ended, epoch + exchange.ended)
+        start = max((call.ended for call in trace.calls if call.is_early), default=0.0)
+        # Without an endpoint, nothing was sent.
+        last = (_last_try(exchange, trace),) if exchange.upstream_host else ()
+        for number, each in enumerate((*trace.tries, *last)):
+            tags = _try_tags(each, exchange.cluster, exchange.upstream_link[0])
             if number:
                 # Envoy adds this tag to all attempts after the first.
                 tags["retry.count"] = str(number)
-            if each.failure:
-                tags["error.message"] = each.failure[:MAX_NAME_LENGTH]
-            if each.host:
-                tags["peer.address"] = each.host
+            if each in last and each.grpc_status is not None:
+                tags |= _grpc_message(exchange)
             yield Span(
                 trace.incoming.trace,
                 each.span,
                 trace.span,
                 f"router {exchange.cluster} egress"[:MAX_NAME_LENGTH],
                 client=True,
-                started=epoch + each.started,
+                started=epoch + max(start, each.started),
                 ended=epoch + each.ended,
-                tags=tags,
-                failed=each.status >= 400 or "error" in tags,
+                tags=tags | common,
+                failed=each.status >= 400 or bool(each.grpc_status) or "error" in tags,
             )
 
 
-def operation(exchange: Exchange, *, client: bool) -> str:
+_RESET_REASONS: Final = {
+    ResponseFlag.UPSTREAM_CONNECTION_FAILURE: "remote connection failure",
+    ResponseFlag.UPSTREAM_REMOTE_RESET: "remote reset",
+    ResponseFlag.UPSTREAM_TERMINATION: "connection termination",
+    ResponseFlag.UPSTREAM_PROTOCOL_ERROR: "protocol error",
+    ResponseFlag.UPSTREAM_OVERFLOW: "overflow",
+}
+"""Envoy's texts for the ways in which an attempt fails."""
+
+
+def _last_try(exchange: Exchange, trace: RequestTrace) -> Try:
+    """The exchange has the proxy's own response, if the server has sent none."""
+    responded = exchange.responded
+    has_response = responded is not None and all(responded > each.ended for each in trace.tries)
+    flags = tuple(each for each in exchange.flags if each in _RESET_REASONS)
+    is_timeout = ResponseFlag.UPSTREAM_TIMEOUT in exchange.flags
+    if is_timeout and exchange.detail != "response_timeout":
+        # The timeout of the route belongs to the whole request.
+        flags += (ResponseFlag.UPSTREAM_TIMEOUT,)
+    return Try(
+        trace.upstream,
+        trace.started,
+        exchange.ended,
+        exchange.upstream_host,
+        exchange.status if has_response else 0,
+        flags=flags,
+        grpc_status=exchange.grpc_status if has_response and exchange.grpc_status >= 0 else None,
+        is_cancelled=is_timeout or ResponseFlag.DOWNSTREAM_TERMINATION in exchange.flags,
+    )
+
+
+def _try_tags(attempt: Try, cluster: str, version: str) -> dict[str, str]:
+    tags = _upstream_request_tags(cluster, attempt.host, version, attempt.status, attempt.flags)
+    if reason := next((_RESET_REASONS[each] for each in attempt.flags if each in _RESET_REASONS), ""):
+        tags |= {"error": "true", "error.reason": reason}
+    if attempt.failure:
+        tags["error.message"] = attempt.failure[:MAX_NAME_LENGTH]
+    if attempt.grpc_status is not None:
+        tags["grpc.status_code"] = str(attempt.grpc_status)
+    if attempt.is_cancelled:
+        tags["canceled"] = "true"
+    if attempt.grpc_status in _GRPC_ERRORS and not attempt.is_cancelled:
+        tags["error"] = "true"
+    return tags
+
+
+def _upstream_request_tags(
+    cluster: str, host: str, version: str, status: int, flags: tuple[ResponseFlag, ...]
+) -> dict[str, str]:
+    is_connected = version and ResponseFlag.UPSTREAM_CONNECTION_FAILURE not in flags
+    return {
+        "component": "proxy",
+        "http.protocol": version if is_connected else "-",
+        **({"peer.address": host} if host else {}),
+        **response_span_tags(status, ",".join(flags)),
+        **upstream_span_tags(cluster, host),
+    }
+
+
+def _call_span(call: Call, trace: RequestTrace, epoch: float, request_end: float) -> Span:
+    """Source: the ``AsyncStreamImpl`` of Envoy's HTTP and gRPC clients."""
+    if call.grpc_method:
+        name = _text(call.grpc_method).removeprefix("/").replace("/", ".")
+        tags = {"component": "proxy", "upstream_cluster": call.cluster, "upstream_address": _text(call.authority)}
+        tags |= {"grpc.status_code": str(call.grpc_status)} if call.status else {}
+        tags |= {"error": "true"} if call.grpc_status else {}
+    else:
+        name = call.cluster
+        tags = _upstream_request_tags(call.cluster, call.host, call.version, call.status, call.flags)
+        if "ext_authz_status" in call.tags:
+            with suppress(ValueError):
+                tags["ext_authz_http_status"] = HTTPStatus(call.status).phrase
+    if not call.status:
+        tags["canceled"] = "true"
+    return Span(
+        trace.incoming.trace,
+        call.span,
+        trace.span,
+        f"async {name} egress"[:MAX_NAME_LENGTH],
+        client=True,
+        started=epoch + call.started,
+        # A script need not wait for its request.
+        ended=epoch + (call.ended or max(call.started, request_end)),
+        tags=tags | call.tags,
+        failed=call.status >= 400 or "error" in tags,
+    )
+
+
+def operation(exchange: Exchange, *, client: bool, zipkin: bool = False) -> str:
     """The name of a span: ``reviews.default.svc.cluster.local:9080/*``, when the route has one."""
     route = exchange.route
     if route is None or not isinstance(route.action, Forward):
         host = exchange.request.authority.decode("utf-8", "replace")
-        return f"egress {host}" if client else "ingress"
+        return host if zipkin else f"egress {host}" if client else "ingress"
     return operation_name(route, exchange.virtual_host)
 
 
-def resource_of(specification: Tracing, node: Peer, environment: Mapping[str, str]) -> dict[str, str]:
+def resource_of(
+    specification: Tracing, node: Peer, environment: Mapping[str, str], node_id: str = ""
+) -> dict[str, str]:
     """The attributes of the proxy, with OpenTelemetry's names."""
     attributes = {"service.name": specification.service or _service(specification.naming, node)}
+    if specification.service:
+        # Source: OpenTelemetry's "Specify resource attributes using Kubernetes annotations".
+        pod = environment.get("HOSTNAME") if "KUBERNETES_SERVICE_HOST" in environment else ""
+        conventional = {
+            "service.namespace": node.namespace,
+            "service.version": node.canonical_revision,
+            "service.instance.id": f"{node.namespace}.{pod}.istio-proxy" if pod else node_id,
+        }
+        attributes |= {name: value for name, value in conventional.items() if value}
     if specification.environment:
         # Source: OpenTelemetry's "Resource SDK", "Specifying resource information via an environment variable".
         from urllib.parse import unquote

@@ -14,17 +14,19 @@ measured with 1.40; Istio's ``pilot/pkg/networking/core/tracing.go``. The differ
 from __future__ import annotations
 
 from binascii import hexlify
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import repeat
 from typing import Final
 
 import attrs
 
-from meshd.net.http.headers import Headers, NameGroups, ResponseHead
+from meshd.errors import DeadlineExceeded, ResponseFlag, UpstreamError
+from meshd.net.grpc.wire import CallFailed, raise_for_grpc_status
+from meshd.net.http.headers import Headers, NameGroups, ResponseHead, read_grpc_status
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.tracing import Propagation, Tracing
-from meshd.request.exchange import Exchange
-from meshd.telemetry.tracing.headers import PropagatedTraceContext, read_b3, read_w3c, write_b3, write_w3c
+from meshd.request.exchange import Exchange, Subrequest, SubrequestResult
+from meshd.telemetry.tracing.headers import TRACESTATE, PropagatedTraceContext, read_b3, read_w3c, write_b3, write_w3c
 
 _BATCH: Final = 256
 _TRACE_ID_LENGTH: Final = 32
@@ -137,6 +139,8 @@ def set_trace_reason(request_id: bytes, reason: bytes) -> bytes:
 
 MAX_ATTEMPT_SPANS: Final = 16
 """Maximum number of earlier attempts with their own span. If there are more, the first ones have one."""
+MAX_CALL_SPANS: Final = 16
+"""The same for the requests of filters."""
 
 _TRACE_HEADERS: Final = NameGroups(rb".*trace.*|b3|x-b3-.*")
 """The headers that carry a trace, or ask for one."""
@@ -151,7 +155,7 @@ _UNSAMPLED: Final = {
 
 @attrs.frozen
 class Try:
-    """An attempt that was followed by another one."""
+    """One attempt of a gateway."""
 
     span: bytes
     started: float
@@ -159,7 +163,46 @@ class Try:
     host: str
     status: int
     """The status; 0 without a response. Then ``failure`` has the reason."""
-    failure: str
+    failure: str = ""
+    flags: tuple[ResponseFlag, ...] = ()
+    grpc_status: int | None = None
+    is_cancelled: bool = False
+    """Whether the proxy did not wait for the end of the response."""
+
+
+@attrs.define
+class Call:
+    """The request of a filter, for example to an authorizer."""
+
+    span: bytes
+    cluster: str
+    authority: bytes
+    grpc_method: bytes
+    """The path of a gRPC call; b"" for HTTP."""
+    is_early: bool
+    """Whether the first attempt of the request follows it."""
+    started: float
+    ended: float = 0.0
+    host: str = ""
+    version: str = ""
+    status: int = 0
+    """0 while it has no result. As in Envoy, a failure has the status of the proxy's own response."""
+    grpc_status: int = 0
+    flags: tuple[ResponseFlag, ...] = ()
+    tags: dict[str, str] = attrs.field(factory=dict)
+
+    def end(self, result: SubrequestResult | None, now: float) -> None:
+        self.ended = now
+        if result is None:
+            return
+        head = result.head
+        self.host, self.version, self.flags = result.host, result.version, result.flags
+        self.status = head.status if head is not None else 504 if result.timed_out else 503
+        if self.grpc_method:
+            try:
+                raise_for_grpc_status(self.status, result.trailers, None if head is None else head.headers)
+            except CallFailed as error:
+                self.grpc_status = int(error.code)
 
 
 class Tracer:
@@ -243,11 +286,11 @@ class Tracer:
         if sampled:
             exchange.trace = request_trace
 
-    def write_headers(self, headers: Headers, request_trace: RequestTrace, *, sampled: bool) -> None:
-        """Write the trace headers for the next host."""
+    def write_headers(self, headers: Headers, request_trace: RequestTrace, *, sampled: bool, span: bytes = b"") -> None:
+        """Write the trace headers for the next host. ``span``: the parent of its span, unless it is the attempt."""
         if not self.specification.propagates:
             return
-        incoming, span = request_trace.incoming, request_trace.upstream
+        incoming, span = request_trace.incoming, span or request_trace.upstream
         if self._w3c:
             continued = bool(incoming.span) and not incoming.b3
             write_w3c(headers, incoming.trace, span, sampled=sampled, continued=continued)
@@ -277,7 +320,7 @@ class Tracer:
 class RequestTrace:
     """The trace of one request: ``Exchange.trace``."""
 
-    __slots__ = ("incoming", "span", "started", "tracer", "tries", "upstream")
+    __slots__ = ("calls", "incoming", "span", "started", "tracer", "tries", "upstream")
 
     def __init__(self, tracer: Tracer, incoming: PropagatedTraceContext, span: bytes, started: float) -> None:
         self.tracer = tracer
@@ -290,15 +333,40 @@ class RequestTrace:
         """When the current attempt began. The first one begins with the request."""
         self.tries: list[Try] = []
         """The earlier attempts."""
+        self.calls: list[Call] = []
+
+    def start_call(self, exchange: Exchange, subrequest: Subrequest, now: float) -> Call:
+        head, method = subrequest.head, subrequest.head.path if subrequest.grpc else b""
+        call = Call(self.tracer.ids.span(), subrequest.cluster, head.authority, method, not exchange.attempts, now)
+        if len(self.calls) < MAX_CALL_SPANS:
+            self.calls.append(call)
+            state = exchange.request.headers.get(TRACESTATE)
+            if state is not None and self.tracer.specification.propagates:
+                head.headers.set(TRACESTATE, state)
+            self.tracer.write_headers(head.headers, self, sampled=True, span=call.span)
+        return call
+
+    def tag_call(self, tags: Mapping[str, str]) -> None:
+        if 0 < len(self.calls) < MAX_CALL_SPANS:
+            self.calls[-1].tags.update(tags)
 
     def start_retry(
         self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
     ) -> None:
         if self.upstream is self.span:
             return
-        status = outcome.status if isinstance(outcome, ResponseHead) else 0
-        failure = str(outcome) if isinstance(outcome, Exception) else ""
         if len(self.tries) < MAX_ATTEMPT_SPANS:
-            self.tries.append(Try(self.upstream, self.started, ended, host, status, failure))
+            self.tries.append(_with_outcome(Try(self.upstream, self.started, ended, host, 0), outcome))
         self.started, self.upstream = now, self.tracer.ids.span()
         self.tracer.write_headers(headers, self, sampled=True)
+
+
+def _with_outcome(attempt: Try, outcome: ResponseHead | Exception | None) -> Try:
+    if isinstance(outcome, ResponseHead):
+        grpc_status = read_grpc_status(outcome.headers)
+        has_body = outcome.length != 0 and grpc_status is None
+        return attrs.evolve(attempt, status=outcome.status, grpc_status=grpc_status, is_cancelled=has_body)
+    if isinstance(outcome, DeadlineExceeded):
+        return attrs.evolve(attempt, failure=str(outcome), flags=(ResponseFlag.UPSTREAM_TIMEOUT,), is_cancelled=True)
+    flags = (outcome.flag,) if isinstance(outcome, UpstreamError) else ()
+    return attrs.evolve(attempt, failure=str(outcome or ""), flags=flags)

@@ -163,7 +163,7 @@ def read_otlp(body: bytes) -> list[ReceivedSpan]:
     for group in MESSAGES.Request.FromString(body).resource_spans:
         service = {each.key: each.value.string_value for each in group.resource.attributes}["service.name"]
         for scope in group.scope_spans:
-            assert scope.scope.name == "meshd"
+            assert scope.scope.name in {"meshd", "envoy"}
             for span in scope.spans:
                 tags = {each.key: each.value.string_value for each in span.attributes}
                 assert len(tags) == len(span.attributes), "each once"

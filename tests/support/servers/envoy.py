@@ -127,6 +127,8 @@ def translated(
         clusters={each.name: each for each in snapshot.clusters},
         request_logs=logs,
         connection_logs=logs,
+        node=snapshot.telemetry.node,
+        node_id=snapshot.telemetry.node_id,
     )
     addresses = addresses or {
         each.name: ("127.0.0.1", FIRST_LISTENER_PORT + at) for at, each in enumerate(snapshot.listeners) if each.bound

@@ -130,9 +130,22 @@ def test_what_a_proxy_is_called(naming: Naming, name: str) -> None:
 
 def test_the_environment_says_more_of_a_proxy() -> None:
     said = {"OTEL_RESOURCE_ATTRIBUTES": "k8s.pod.name=a, host=b%20c,nonsense,=x"}
-    assert resource_of(tracing(service="s"), NODE, said) == {"service.name": "s"}
-    expected = {"service.name": "s", "k8s.pod.name": "a", "host": "b c"}
-    assert resource_of(tracing(service="s", environment=True), NODE, said) == expected
+    assert resource_of(tracing(), NODE, said) == {"service.name": "reviews.default"}
+    expected = {"service.name": "reviews.default", "k8s.pod.name": "a", "host": "b c"}
+    assert resource_of(tracing(environment=True), NODE, said) == expected
+
+
+@pytest.mark.parametrize(
+    ("environment", "instance"),
+    [({"HOSTNAME": "vm"}, "node"), ({"HOSTNAME": "pod", "KUBERNETES_SERVICE_HOST": "a"}, "default.pod.istio-proxy")],
+)
+def test_the_attributes_of_opentelemetrys_conventions(environment, instance) -> None:
+    assert resource_of(tracing(service="s"), NODE, environment, "node") == {
+        "service.name": "s",
+        "service.namespace": "default",
+        "service.version": "v1",
+        "service.instance.id": instance,
+    }
 
 
 @pytest.mark.parametrize(

@@ -268,7 +268,7 @@ async def test_a_try_that_reached_nobody(nursery, autojump_clock) -> None:
     whole, *tries = await traced.spans()
     assert (whole.failed, whole.tags["error"], whole.tags["response_flags"]) == (True, "true", "URX,UF")
     assert [each.parent for each in tries] == [whole.id] * 3
-    assert [each.tags["http.status_code"] for each in tries] == ["0", "0", "503"]
+    assert [each.tags["http.status_code"] for each in tries] == ["0", "0", "0"]
     assert tries[0].tags["error.message"].startswith("remote connection failure")
 
 

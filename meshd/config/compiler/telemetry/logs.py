@@ -108,7 +108,7 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
 
 
 def node_id(scope: ProxyAttributes) -> str:
-    """Istio's name for a proxy in Envoy's configuration, with which access log services identify the proxy."""
+    """Istio's name for a proxy in Envoy's configuration, by which access log services and Kiali identify it."""
     kind = "router" if scope.kind == GATEWAY else "sidecar"
     return f"{kind}~{scope.address}~{scope.name}.{scope.namespace}~{scope.namespace}.svc.{DOMAIN}"
 

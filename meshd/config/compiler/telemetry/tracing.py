@@ -13,6 +13,7 @@ import attrs
 from meshd.config.compiler.policies.selection import provider_named
 from meshd.config.compiler.policies.waypoints import telemetries_of
 from meshd.config.compiler.providers import TraceCollectorClusters, collector_at, collector_of
+from meshd.config.compiler.telemetry.logs import node_id
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.mesh.providers import ServiceAttributeEnrichment, TraceContextOption
 from meshd.config.kinds.mesh.proxy_config import CustomTag as ProxyTag
@@ -91,6 +92,7 @@ def add_tracing_to_snapshot(
     return attrs.evolve(
         snapshot,
         listeners=tuple(map(traced, snapshot.listeners)),
+        telemetry=attrs.evolve(snapshot.telemetry, node_id=node_id(view.scope)),
         clusters=by_name((*snapshot.clusters, *(item for each in used for item in each.clusters))),
         endpoints=by_cluster((*snapshot.endpoints, *(item for each in used for item in each.endpoints))),
     )
@@ -155,7 +157,7 @@ def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *,
             tracing,
             longest_path=telemetry.maxTagLength or tracing.longest_path,
             service=_conventional_name(view) if conventional else "",
-            environment=detectors is not None and detectors.environment is not None,
+            environment=conventional or (detectors is not None and detectors.environment is not None),
         )
     return SideTracing(tracing, target)
 
