@@ -14,7 +14,6 @@ from meshd.protocol.messages.scraping import ScrapingSettings
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.proxy import GatewayTopology
-    from meshd.protocol.snapshot.root import Probe
 
 
 DRAIN_TIMEOUT = 5.0
@@ -157,7 +156,8 @@ class SidecarSettings(ProxySettings):
     """
     app_probes: AppProbes = AppProbes()
     """The application's probes, which the sidecar sends for clients of the health port."""
-    app_metrics: Probe | None = None
+    app_metrics: str = ""
+    """``PORT/PATH`` of each page with metrics of the application, separated by commas."""
     """The application's metrics. The health port serves them together with the sidecar's."""
     istio_agent: ListenAddress = ListenAddress(None)
     """The address for the pages that scripts request from Istio's agent."""

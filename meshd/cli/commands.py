@@ -72,6 +72,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "tap": Entry("tap.command:tap", "Watch live requests"),
         "top": Entry("top.command:top", "Show the busiest, slowest or failing workloads"),
         "graph": Entry("graph.command:graph", "Show the service graph"),
+        "prometheus": Entry("prometheus.command:prometheus", "Configure Prometheus, with alert rules"),
         "quota": Entry("quota:quota", "Show quota usage by consumer"),
         "forget": Entry("forget:forget", "Remove services and proxies that will not return"),
     },
@@ -102,9 +103,9 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
 COMMANDS: Final[Mapping[str, Entry]] = {name: entry for group in GROUPS.values() for name, entry in group.items()}
 OPERATOR_COMMANDS: Final = frozenset(
     {*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"], *GROUPS["Secure a mesh"], "join", "state", "bug-report"}
-    - {"test", "schema", "login", "logout", "password"}
+    - {"test", "schema", "login", "logout", "password", "prometheus"}
 )
-"""The commands that use a running mesh or its state. The others run proxies, or need no mesh."""
+"""The commands that use a running mesh or its state. The others run proxies, need no mesh, or need root."""
 CONTEXT_SETTINGS: Final[Mapping[str, dict[str, Any]]] = {
     # All arguments after the application's name belong to the application, also without ``--``.
     "run": {"allow_interspersed_args": False}

@@ -15,14 +15,15 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.linux import require_linux
-from meshd.protocol.snapshot.root import Probe
 
 
-def metrics(text: str) -> Probe:
-    """Parse the port and path. See ``app/proxy/app_metrics.py``."""
-    from meshd.app.proxy.app_metrics import parse
+def metrics(text: str) -> str:
+    """Check the ports and paths. See ``app/proxy/app_metrics.py``."""
+    if text:
+        from meshd.app.proxy.app_metrics import parse
 
-    return parsers.flag_parser(parse, str)(text)
+        parsers.flag_parser(parse, str)(text)
+    return text
 
 
 def source_address(text: str) -> str:
@@ -185,15 +186,15 @@ class IntegrationFlags(NamedTuple):
         ),
     ] = None
     app_metrics: Annotated[
-        Probe | None,
+        str,
         typer.Option(
             "--app-metrics",
             parser=metrics,
             metavar="PORT/PATH",
             help="The application's Prometheus metrics. The sidecar serves them together with its own at --health, "
-            "path /stats/prometheus.",
+            "path /stats/prometheus. Separate several pages with commas.",
         ),
-    ] = None
+    ] = ""
 
 
 class SidecarFlags(NamedTuple):

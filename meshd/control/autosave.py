@@ -50,9 +50,9 @@ def save_json(path: Path, kind: type[T], value: T) -> None:
     files.write(path, encode_json(kind, value))
 
 
-def encode_json(kind: type[T], value: T) -> bytes:
-    """Return the content of a file for ``load_json``."""
-    return json.dumps(cached_codec(cast("Hashable", kind)).write(value)).encode()
+def encode_json(kind: type[T], value: T, reader: int | None = None) -> bytes:
+    """Return the content of a file for ``load_json``. With a format as ``reader``, optional fields are marked."""
+    return json.dumps(cached_codec(cast("Hashable", kind), reader).write(value)).encode()
 
 
 async def save_on_change(changed: Callable[[], trio.Event], prepare: Callable[[], Write], what: str) -> None:

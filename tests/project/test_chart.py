@@ -301,10 +301,10 @@ def test_the_values_of_operators_reach_their_objects() -> None:
         assert (each["metadata"]["labels"]["team"], each["metadata"]["annotations"]["owner"]) == ("mesh", "mesh")
 
 
-def test_prometheus_gets_monitors_and_the_rules_of_the_examples() -> None:
-    text = (ROOT / "examples" / "monitoring" / "alerts.yaml").read_text(encoding="utf-8")
+def test_prometheus_gets_monitors_and_the_alert_rules() -> None:
+    text = (ROOT / "meshd" / "cli" / "prometheus" / "alerts.yaml").read_text(encoding="utf-8")
     copy = (chart.CHART / "files" / "alerts.yaml").read_text(encoding="utf-8")
-    assert copy == text, "cp examples/monitoring/alerts.yaml deploy/chart/files"
+    assert copy == text, "cp meshd/cli/prometheus/alerts.yaml deploy/chart/files"
     values = {"podMonitors": True, "alertRules": True, "disabledAlerts": ["SlowRequests"], "labels": {"release": "p"}}
     found = rendered(monitoring=values)
     rules = [each for each in yaml.safe_load(text)["groups"][0]["rules"] if each.get("alert") != "SlowRequests"]

@@ -16,24 +16,24 @@ groups:
       histogram_quantile(0.99, sum by (destination_service, le) (
         rate(istio_request_duration_milliseconds_bucket{reporter="source"}[5m]))) > 1000
   - alert: ProxyDown
-    annotations: {summary: "The proxy {{ $labels.instance }} does not answer"}
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} does not answer"}
     for: 2m
     expr: up == 0 and on (job, instance) (up{job="meshd"} or last_over_time(meshd_build_info[1d]))
   - alert: ServiceDown
-    annotations: {summary: "The application beside {{ $labels.instance }} does not answer"}
+    annotations: {summary: "An instance of {{ or $labels.service $labels.pod $labels.instance }} does not answer"}
     for: 2m
     expr: meshd_application_healthy == 0
   - alert: WebsiteCertificateExpires
-    annotations: {summary: "{{ $labels.certificate }} of the gateway {{ $labels.instance }} expires in less than 14 days"}
+    annotations: {summary: "{{ $labels.certificate }} of the gateway {{ or $labels.service $labels.pod $labels.instance }} expires in less than 14 days"}
     expr: meshd_served_certificate_expiry_timestamp_seconds - time() < 14 * 86400
   - alert: CertificateNotRenewed
-    annotations: {summary: "The certificate of {{ $labels.instance }} expires in less than 6 hours"}
+    annotations: {summary: "The certificate of a proxy of {{ or $labels.service $labels.pod $labels.instance }} expires in less than 6 hours"}
     expr: meshd_cert_expiry_timestamp_seconds - time() < 6 * 3600
   - alert: ConfigurationRejected
-    annotations: {summary: "{{ $labels.instance }} cannot use the current configuration"}
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} cannot use the current configuration"}
     expr: increase(meshd_config_rejected_total[10m]) > 0
   - alert: ProxyOverloaded
-    annotations: {summary: "{{ $labels.instance }} has not enough memory and rejects requests"}
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} has not enough memory and rejects requests"}
     expr: meshd_overload_active == 1
   - alert: DependencyDown
     annotations: {summary: "Proxies cannot use {{ $labels.dependency }}"}
@@ -43,6 +43,10 @@ groups:
     annotations: {summary: "The control plane does not answer"}
     for: 5m
     expr: absent(citadel_server_root_cert_expiry_timestamp)
+  - alert: ServiceGone
+    annotations: {summary: "{{ $labels.destination_service }} has no instance; start one, or run `meshd forget`"}
+    for: 2m
+    expr: max by (destination_service) (meshd_control_service_gone) > 0
   - alert: RootCertificateExpires
     annotations: {summary: "The root certificate of the mesh expires in less than 30 days"}
     expr: citadel_server_root_cert_expiry_timestamp - time() < 30 * 86400

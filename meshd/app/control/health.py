@@ -50,12 +50,14 @@ STATES: Final = {OK: 0, WARNING: 1, ERROR: 2}
 Task = Callable[[], Awaitable[None]]
 
 
-def open_peers(settings: ControlSettings, components: Components, api: Address, deps: ProcessDependencies) -> Task:
-    """Open the roster of the control planes, and return the task that follows it. ``api``: the address of the API."""
+def open_peers(
+    settings: ControlSettings, components: Components, api: Address, console: Address | None, deps: ProcessDependencies
+) -> Task:
+    """Open the roster of the control planes, and return the task that follows it. The addresses are the bound ones."""
     peers = components.api_context.peers
     etcd = etcd_of(settings.store) if is_etcd(settings.store) else None
     roster = peers.roster = _open_roster(settings, etcd, components, api, deps)
-    local_peer = Peer(f"{_pod_name(deps)}:{api.port}", str(_peer_address(api)))
+    local_peer = Peer(f"{_pod_name(deps)}:{api.port}", str(_peer_address(api)), console=str(console or ""))
     peers.local = lambda: attrs.evolve(local_peer, roots=components.rotation.report.roots)
 
     async def follow_peers() -> None:
@@ -139,6 +141,7 @@ class CheckMetrics:
         self._members = gauge("meshd_control_etcd_member_up", "1 while a member of etcd works, else 0.", ("member",))
         self._proxies = gauge("meshd_control_proxies", "Proxies and node agents of this control plane.", ("status",))
         self._rollouts = RolloutMetrics(components.registry)
+        self._gone = gauge("meshd_control_service_gone", "1 while a service has no proxy.", ("destination_service",))
         components.registry.counter("process_cpu_seconds_total", "CPU time.").labels().follow(time.process_time)
         if resident_bytes():
             gauge("process_resident_memory_bytes", "Resident memory.").labels().follow(resident_bytes)
@@ -161,6 +164,9 @@ class CheckMetrics:
                 self._states.labels(check).set(state)
             for status in ("SYNCED", "STALE", "REFUSED", "NEVER"):
                 self._proxies.labels(status).set(sum(each.status == status for each in nodes.nodes))
+            self._gone.clear()
+            for host in nodes.gone:
+                self._gone.labels(host).set(1)
             self._update_parts()
             self._updated_at = trio.current_time()
 

@@ -238,13 +238,13 @@ class ControlPlane:
         members = open_etcd_members(etcd_of(self.settings.store), deps) if is_etcd(self.settings.store) else None
         health = self._health = self._create_health(listeners.console, members)
         self._check_metrics = CheckMetrics(health, components)
-        access = components.secret_access
+        access, console = components.secret_access, listeners.console.address if listeners.console else None
         tasks = (
             *self.extra_tasks,
             *components.tasks,
             *pipeline.tasks(deps),
             *self._state_tasks(),
-            open_peers(self.settings, components, listeners.api.address, deps),
+            open_peers(self.settings, components, listeners.api.address, console, deps),
             health.watch_changes,
             health.capture.run,
             *([members.run] if members is not None else ()),

@@ -253,7 +253,8 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> Proxy:
         health=ListenAddress.default("127.0.0.1", 15021),
     )
     role = SidecarRole(settings)
-    return Proxy(settings, role, extra_tasks=role.extra_tasks)
+    # A machine publishes only the tunnel ports of its containers.
+    return Proxy(settings, role, extra_tasks=role.extra_tasks, is_scrapable=state.registered_host == state.address)
 
 
 def _gateway(plan: ProxyPlan) -> Proxy:

@@ -26,7 +26,7 @@ from meshd.app.settings import DRAIN_TIMEOUT, ListenAddress, ProxySettings
 from meshd.errors import ConfigError, DirectoryError, StartError
 from meshd.net import open_files
 from meshd.net.abc import Listener, Network
-from meshd.net.address import Address
+from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.linux import require_linux
 from meshd.net.owners import process_problems, run_job
 from meshd.protocol.snapshot.root import Snapshot
@@ -124,8 +124,10 @@ class Proxy:
     """
     pages: Mapping[str, Action] = attrs.field(factory=dict)
     """The role's pages of the admin interface."""
-    health_pages: Callable[[ProcessDependencies], Mapping[str, Action]] = lambda _deps: {}
-    """The role's pages of the health port."""
+    health_pages: Callable[[ProcessDependencies, Action], Mapping[str, Action]] = lambda _deps, _metrics: {}
+    """The role's pages of the health port. It gets the proxy's own page with metrics."""
+    is_scrapable: bool = True
+    """Whether Prometheus can reach the proxy at the address that it registers."""
     istio_agent: ListenAddress = ListenAddress(None)
     """The address for the pages that scripts request from Istio's agent."""
     istio_metrics: ListenAddress = ListenAddress(None)
@@ -153,6 +155,8 @@ class Proxy:
     _log_writer: LogWriter | None = attrs.field(default=None, init=False)
     _server_addresses: dict[str, str] = attrs.field(factory=dict, init=False)
     """The addresses of the small servers, by flag."""
+    metrics_address: str = attrs.field(default="", init=False)
+    """The address for Prometheus, once it is bound; "" if there is none."""
     _admin_server: PageServer | None = attrs.field(default=None, init=False)
     _counter: OnDemandCallCounter | None = attrs.field(default=None, init=False)
     _metrics: ProcessMetrics | None = attrs.field(default=None, init=False)
@@ -177,6 +181,10 @@ class Proxy:
         """The metrics of the proxy. They exist as soon as the engine does."""
         assert self.engine is not None
         return self.engine.deps.registry
+
+    def server_ports(self) -> set[int]:
+        """The ports of the small servers."""
+        return {Address.parse(each).port for each in self._server_addresses.values()}
 
     async def run(self, deps: ProcessDependencies) -> None:
         """Start, and serve until cancelled or until a request of the admin interface stops it."""
@@ -598,7 +606,8 @@ class Proxy:
         admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, unready_reason, level)
         overrides = self._admin_pages(admin, feed, started)
         with_application = Action(lambda _query: ready_page(unready_reason() or self.application_unready_reason()))
-        health_pages = {**self.health_pages(deps), "/healthz/application": with_application}
+        metrics = overrides.get(STATS) or Action(lambda _query: metrics_page(engine.deps.registry))
+        health_pages = {**self.health_pages(deps, metrics), "/healthz/application": with_application}
         timers = deps.timers
         servers: list[tuple[str, ListenAddress, PageServer]] = [
             (
@@ -614,7 +623,7 @@ class Proxy:
             ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, overrides=overrides)),
         ]
         self._admin_server = servers[0][2]
-        servers += self._agent_servers(deps, admin, health_pages.get(STATS) or overrides.get(STATS))
+        servers += self._agent_servers(deps, admin, health_pages.get(STATS, metrics))
         scraping = self.settings.scraping
         for _, _, server in servers if scraping.localhost_only else ():
             server.restrict_metrics()
@@ -622,7 +631,20 @@ class Proxy:
             from meshd.app.proxy.scraping import secure_servers
 
             servers += secure_servers(scraping, engine, feed.identity, overrides, health_pages)
-        return self._listen(deps, servers)
+        bound = self._listen(deps, servers)
+        self.metrics_address = self._find_metrics_address(is_merged=STATS in health_pages)
+        return bound
+
+    def _find_metrics_address(self, *, is_merged: bool) -> str:
+        """The page of the health port also has the metrics of the application."""
+        addresses = self._server_addresses
+        address = (addresses.get("health") if is_merged else "") or addresses.get("stats")
+        if not (address and self.is_scrapable):
+            return ""
+        bound = Address.parse(address)
+        if self.settings.scraping.localhost_only and not is_loopback(bound.host):
+            return f"127.0.0.1:{bound.port}" if is_wildcard_host(bound.host) else ""
+        return address
 
     def _listen(
         self, deps: ProcessDependencies, servers: Sequence[tuple[str, ListenAddress, PageServer]]
@@ -665,10 +687,9 @@ class Proxy:
         }
 
     def _agent_servers(
-        self, deps: ProcessDependencies, admin: Admin, metrics: Action | None
+        self, deps: ProcessDependencies, admin: Admin, metrics: Action
     ) -> Iterator[tuple[str, ListenAddress, PageServer]]:
         """The servers at the port of Istio's agent. The one for other machines has no page that changes something."""
-        metrics = metrics or Action(lambda _query: metrics_page(self.registry()))
         pages = {} if self.settings.stats.address is None else {STATS: metrics, "/metrics": metrics}
         if self.istio_agent.address is not None:
             more = {**pages, "/quitquitquit": Action(admin.quitquitquit, changes=True)}

@@ -451,16 +451,18 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
         settings = discovery.with_joined_settings(settings, os.environ)
     role = SidecarRole(settings)
 
-    def health_pages(deps: ProcessDependencies) -> Mapping[str, Action]:
+    def health_pages(deps: ProcessDependencies, metrics: Action) -> Mapping[str, Action]:
         advertised = settings.advertise.host if settings.captured and settings.advertise else ""
         probe_pages = pages(settings.app_probes, deps, advertised if is_ip_literal(advertised) else "")
-        if settings.app_metrics is None:
+        if not settings.app_metrics:
             return probe_pages
-        from meshd.app.proxy import app_metrics
+        from meshd.app.proxy.app_metrics import MergedMetrics, parse
 
-        return {**probe_pages, **app_metrics.pages(settings.app_metrics, settings.stats.address, deps)}
+        own = None if settings.stats.address is None else metrics
+        merged = MergedMetrics(parse(settings.app_metrics), own, proxy.server_ports, proxy.registry(), deps)
+        return {**probe_pages, **merged.pages}
 
-    proxy = Proxy(
+    proxy: Proxy = Proxy(
         settings,
         role,
         extra_tasks=role.extra_tasks,

@@ -46,6 +46,8 @@ class Peer:
     """The IDs of the roots that it trusts."""
     stopped: bool = False
     """Whether it was stopped on purpose."""
+    console: str = ""
+    """The address at which its console listens; "" if it has none."""
 
 
 @attrs.frozen

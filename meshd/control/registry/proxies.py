@@ -271,7 +271,7 @@ class Nodes:
             # Without the previous reason, a rejection of this new proxy is logged as a change.
             node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
             node.start_deadline = now + START_PERIOD
-            if (left := self._unregistered.get(key)) is not None and left.workload == workload:
+            if (left := self._unregistered.get(key)) is not None and _is_same(left.workload, workload):
                 # A proxy that runs longer than its pod keeps the pod's last labels, and so its policies.
                 node.pod = left.pod
             self.silent.drop(key)
@@ -480,6 +480,12 @@ class Nodes:
         self.changed = trio.Event()
 
 
+def _is_same(first: Workload, second: Workload) -> bool:
+    """A registration lacks ``metrics`` until the proxy knows the format of the control plane."""
+    registration = attrs.evolve(first.registration, metrics=second.registration.metrics)
+    return attrs.evolve(first, registration=registration) == second
+
+
 def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
     """Log when the application of a proxy becomes unhealthy or healthy, or when its registration is rejected."""
     was, problem = before.registration.failure, now.registration.failure
@@ -531,7 +537,8 @@ class NodeFile:
         await save_on_change(lambda: self._nodes.changed, self._prepare_save, "registrations")
 
     def _prepare_save(self) -> Write:
-        data = encode_json(tuple[_SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes))
+        # After a rollback, the older release refuses the whole file if a new field is not marked as optional.
+        data = encode_json(tuple[_SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes), FORMAT)
         is_confirmed = self._nodes.is_from_backup and all(node.last_seen for node in self._nodes)
 
         def write() -> None:

@@ -18,6 +18,7 @@ from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, serv
 from meshd.control.autosave import Write, encode_json, load_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
+from meshd.control.registry.targets import Target, proxy_targets
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import NodeStatus, SilentNode
@@ -43,6 +44,8 @@ class _SilentProxy:
     """Its last registration, if it was injected into a pod."""
     noticed: float = 0.0
     """When the control plane began to miss it. After a sleep of the machine, this is long after ``since``."""
+    targets: tuple[Target, ...] = ()
+    """Where Prometheus has found it."""
 
     @property
     def listed_since(self) -> float:
@@ -90,6 +93,11 @@ class SilentNodes:
         workloads = (each.workload for each in self._silent.values() if each.listed_since > oldest)
         return tuple(each for each in workloads if each != NO_WORKLOAD)
 
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        """The silent proxies for Prometheus, which alerts about them. The one that was seen last is first."""
+        return tuple(target for each in reversed(self._silent.values()) for target in each.targets)
+
     def load(self) -> None:
         """Restore the list of the previous process."""
         if self._path is None:
@@ -113,6 +121,7 @@ class SilentNodes:
             (attrs.evolve(node.workload, silent=True),) if node.workload.serves else (),
             (node.workload,) if is_injected(node.workload) else (),
             self._wall_clock(),
+            tuple(proxy_targets((node,))),
         )
         self._prune()
         self._notify()

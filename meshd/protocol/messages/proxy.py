@@ -85,6 +85,7 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 _LABEL_NAME = re.compile(r"(?:[A-Za-z0-9][-A-Za-z0-9.]{0,252}/)?[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
 _LABEL_VALUE = re.compile(r"(?:[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?")
 _HOST = re.compile(r"[0-9A-Za-z:._-]{0,253}")
+_ADDRESS = re.compile(r"[][%0-9A-Za-z:._-]{0,255}:[0-9]{1,5}")
 
 
 class Headers(Protocol):
@@ -182,6 +183,8 @@ class Registration:
     topology: GatewayTopology | None = None
     password: str = attrs.field(default="", repr=False, validator=at_most(4 * KIB))
     """The label ``meshd.dev/password``, which protects ``sites``."""
+    metrics: str = attrs.field(default="", validator=matching(_ADDRESS, "[HOST]:PORT, or nothing", empty=True))
+    """The address at which it serves ``/stats/prometheus``."""
 
     @property
     def failure(self) -> str:

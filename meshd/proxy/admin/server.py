@@ -77,10 +77,13 @@ class Action:
 
     handler: Handler
     changes: bool = False
+    for_request: Callable[[Headers], Handler] | None = None
+    """Returns another handler, if the page depends on the headers of the request."""
 
-    async def page(self, query: Query) -> Page:
+    async def page(self, query: Query, headers: Headers | None = None) -> Page:
         """Run the handler."""
-        page = self.handler(query)
+        handler = self.handler if self.for_request is None or headers is None else self.for_request(headers)
+        page = handler(query)
         return page if isinstance(page, Page) else await page
 
 
@@ -216,13 +219,13 @@ class PageServer:
         allowed = ("POST",) if action.changes else ("GET", "HEAD")
         if head.method.decode("ascii", "replace") not in allowed:
             return Page(f"{path} needs the method {allowed[0]}\n".encode(), 405, allow=", ".join(allowed))
-        return await self.page(path, head.query.decode("ascii", "replace"))
+        return await self.page(path, head.query.decode("ascii", "replace"), head.headers)
 
-    async def page(self, path: str, query: str) -> Page:
+    async def page(self, path: str, query: str, headers: Headers | None = None) -> Page:
         """The page at a known path, for a client that is allowed to use it."""
         values = {name: each[0] for name, each in parse_qs(query).items()}
         switches = {name: "" for name in parse_qs(query, keep_blank_values=True) if name in SWITCHES}
-        return await self._routes[path].page(switches | values)
+        return await self._routes[path].page(switches | values, headers)
 
     def _refusal(self, head: RequestHead) -> str:
         names = self._names

@@ -529,6 +529,7 @@ async def test_the_operators_port_is_not_lent_to_a_browser(control: RunningContr
     """A page whose name points at 127.0.0.1 asks by its own name."""
     assert (await ask_operators(control, "/debug/nodes", b"evil.example:15014"))[0] == 421
     assert (await ask_operators(control, "/metrics", b"evil.example:15014"))[0] == 421
+    assert (await ask_operators(control, "/debug/prometheus", b"10.0.0.7:15014"))[0] == 421
     # Probes and Prometheus call it by its address.
     assert (await ask_operators(control, "/ready", b"10.0.0.7:15014"))[0] != 421
     assert (await ask_operators(control, "/debug/nodes", b"10.0.0.7:15014"))[0] == 421
@@ -540,6 +541,8 @@ async def test_a_private_console_answers_operators_only(tmp_path: Path, nursery:
     control = await start_control(tmp_path, nursery, private_console=True)
     _, credential = control.operators.add("alice", Role.VIEWER)
     assert (await ask_operators(control, "/debug/nodes"))[0] == 401
+    assert (await ask_operators(control, "/debug/prometheus"))[0] == 401
+    assert await ask_operators(control, "/debug/prometheus", credential=credential) == (200, b"[]")
     assert (await ask_operators(control, "/debug/nodes", credential="meshdop1.alice.x"))[0] == 401
     assert (await ask_operators(control, "/debug/nodes", b"mesh.example", credential=credential))[0] == 200
     for path in ("/ready", "/metrics"):

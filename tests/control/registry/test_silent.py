@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import MAX_SILENT_PROXIES, RETENTION_PERIOD, SilentNodes
+from meshd.control.registry.targets import Target
 from meshd.protocol.messages.proxy import PollStatus
 from tests.support.builders.workloads import V1, node_key, register
 from tests.support.mesh.control import WallClock
@@ -149,6 +150,16 @@ async def test_its_workload_stays_on_the_map_after_a_restart(
     assert [(each.id, each.kind) for each in again.workloads] == [("default/reviews-v1", "sidecar")]
     again.drop(node_key("a"))
     assert again.workloads == ()
+
+
+async def test_prometheus_keeps_its_target_after_a_restart(nodes, autojump_clock, tmp_path):
+    kept, again = (SilentNodes(tmp_path / "silent.json", wall) for _ in range(2))
+    kept.note(register(nodes, "a", labels=(("version", "v1"),), metrics="10.0.0.5:15091"), wall())
+    kept._prepare_save()()
+    again.load()
+    assert again.targets == (Target("10.0.0.5:15091", "a", "sidecar", "reviews", "default", "v1"),)
+    again.drop(node_key("a"))
+    assert again.targets == ()
 
 
 async def test_a_docker_machine_removes_only_the_proxies_of_its_ended_containers(nodes, autojump_clock):

@@ -17,7 +17,7 @@ from tests.support.system.programs import run_command
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")]
 
 ROOT = Path(__file__).parents[3]
-RULES = ROOT / "examples/monitoring/alerts.yaml"
+RULES = ROOT / "meshd/cli/prometheus/alerts.yaml"
 ALERTS = [rule["alert"] for rule in yaml.safe_load(RULES.read_text())["groups"][0]["rules"]]
 
 
@@ -67,6 +67,7 @@ async def test_the_alerts_of_a_mesh(tmp_path, monkeypatch, autojump_clock) -> No
         ([*root, f"up{proxy} 0", f"meshd_build_info{proxy} 1"], {"ProxyDown"}),
         ([*root, 'up{job="meshd",instance="never"} 0'], {"ProxyDown"}),
         ([*root, f"up{proxy} 0"], set()),
+        ([*root, 'meshd_control_service_gone{destination_service="web"} 1'], {"ServiceGone"}),
         ([*root, 'meshd_dependency_down{dependency="redis"} 2'], {"DependencyDown"}),
     ]
     expect_alerts(tmp_path, cases)

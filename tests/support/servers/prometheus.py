@@ -83,6 +83,13 @@ def real_prometheus(folder: Path, files: Sequence[Path]) -> Iterator[Prometheus]
     """Run one over the targets of these files."""
     folder.mkdir()
     (folder / "prometheus.yml").write_text(CONFIGURATION % json.dumps([str(file) for file in files]))
+    with start_prometheus(folder) as prometheus:
+        yield prometheus
+
+
+@contextlib.contextmanager
+def start_prometheus(folder: Path) -> Iterator[Prometheus]:
+    """Run one with the ``prometheus.yml`` in a folder."""
     address = f"127.0.0.1:{free_port()}"
     command = [PROGRAM, "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
     with ServerProcess(command, folder / "log", lambda: b"Server is ready" in (folder / "log").read_bytes()):

@@ -194,6 +194,7 @@ _POD_ANNOTATIONS: Final[dict[str, Check | None]] = {
     "istio.io/reroute-virtual-interfaces": _check_interfaces,
     "istio.io/rev": None,
     "prometheus.istio.io/merge-metrics": _check_boolean,
+    "prometheus.istio.io/scrape-targets": None,
     "proxy.istio.io/overrides": None,
     "readiness.status.sidecar.istio.io/applicationPorts": None,
     "readiness.status.sidecar.istio.io/failureThreshold": _check_number,

@@ -74,6 +74,8 @@ class ControlFeed:
         self.agent.load()
 
     async def run(self) -> None:
+        # The port is only known after the creation of the feed.
+        self.agent.set_metrics_address(self._proxy.metrics_address)
         await self.agent.run()
 
     def __attrs_post_init__(self) -> None:

@@ -39,6 +39,7 @@ from meshd.control.api.server import (
     serve_request,
 )
 from meshd.control.ca.signing.rotation import Report
+from meshd.control.registry.targets import control_targets, encode_targets, proxy_targets
 from meshd.control.sources.supervisor import SourceStatus
 from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ServerStream
@@ -265,6 +266,8 @@ class OperatorApi:
                 )
             case "/debug/nodes":
                 return Response(200, write(await self._api.list_nodes()))
+            case "/debug/prometheus":
+                return self._list_targets(stream)
             case "/debug/health":
                 return await self._for_mesh(stream, self._health)
             case "/debug/history" if self._api.operator_handlers.changes is not None:
@@ -288,11 +291,25 @@ class OperatorApi:
                 "not_found",
                 "the available paths are / (the console), /ready, /metrics, /debug/nodes, /debug/graph, "
                 "/debug/calls, /debug/health, /debug/findings, /debug/certificates, /debug/sources, "
-                f"/debug/authority, /debug/quotas, /debug/rollouts, /debug/statistics, {', '.join((*self._others, ''))}"
+                "/debug/authority, /debug/quotas, /debug/rollouts, /debug/statistics, /debug/prometheus, "
+                f"{', '.join((*self._others, ''))}"
                 "and (POST) /debug/explain, /debug/describe, /debug/configuration, /debug/requests, "
                 "/debug/traffic",
             )
         )
+
+    def _list_targets(self, stream: ServerStream) -> Response:
+        """Respond to Prometheus' HTTP service discovery."""
+        nodes, peers = self._context.nodes, self._context.peers
+        # Until its registration expires, a crashed proxy may have the same address as a new one.
+        newest_first = sorted(nodes.local_and_remote, key=lambda node: node.registered_at, reverse=True)
+        targets = (
+            *control_targets(peers.local(), (*peers.running, *peers.lost)),
+            *proxy_targets(newest_first),
+            *nodes.silent.targets,
+        )
+        caller = Caller(stream.connection.peer, reached=stream.connection.local.host)
+        return uncached_response(encode_targets(targets, caller.reached, is_local=not caller.from_outside))
 
     def statistics(self) -> dict[str, object]:
         """Return the counters of the control plane's parts."""

@@ -24,6 +24,7 @@ from meshd.control.graph.builder import report_interval
 from meshd.control.publisher import PublishedConfig, Publisher
 from meshd.control.registry.proxies import Nodes, TooManyNodes
 from meshd.control.registry.status import Node, NodeKey
+from meshd.control.registry.targets import locate_metrics
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
@@ -164,7 +165,8 @@ class ProxyApi:
     async def register(self, request: Request) -> Response:
         """``PUT /v1/registration``."""
         spiffe, key = self._identify(request)
-        registration = read(Registration, request.body)
+        origin = request.caller.peer.host if request.caller.from_outside else ""
+        registration = locate_metrics(read(Registration, request.body), origin)
         workload = Workload(spiffe.namespace, spiffe.service_account, key.name, registration)
         workload = attrs.evolve(workload, refused=self._refusal(workload))
         before = self._nodes.get(key)

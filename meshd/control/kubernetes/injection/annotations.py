@@ -53,10 +53,10 @@ USED_VARIABLES: Final = frozenset(
 """The entries of ``proxyMetadata`` that have an effect, besides the variables of flags."""
 DRAIN_VARIABLES: Final = frozenset({"EXIT_ON_ZERO_ACTIVE_CONNECTIONS", "MINIMUM_DRAIN_DURATION"})
 """Istio's other way to keep a proxy running while its application stops."""
+SCRAPE_TARGETS: Final = "prometheus.istio.io/scrape-targets"
 WITHOUT_EFFECT: Final = frozenset(
     {
         "readiness.status.sidecar.istio.io/applicationPorts",
-        "prometheus.istio.io/scrape-targets",
         "sidecar.istio.io/agentLogLevel",
         "sidecar.istio.io/bootstrapOverride",
         "sidecar.istio.io/componentLogLevel",
@@ -338,6 +338,15 @@ def named_objects(annotations: Annotations, name: str) -> list[dict[str, Any]]:
     return objects
 
 
+def scrape_targets(annotations: Annotations) -> tuple[str, ...]:
+    """The application's pages with metrics as ``PORT/PATH``. An annotation with an invalid entry names none."""
+    entries = [each.partition(":") for each in annotations.get(SCRAPE_TARGETS, "").split(",") if each.strip()]
+    targets = [(port.strip(), (path.strip() or "/metrics").removeprefix("/")) for port, _, path in entries]
+    if not all(port.isascii() and port.isdigit() and len(port) < 6 and 0 < int(port) < 65536 for port, _ in targets):
+        return ()
+    return tuple(map("/".join, targets))
+
+
 def unused_settings(annotations: Annotations, *, is_tproxy: bool = False) -> Iterator[tuple[str, str]]:
     """Yield each annotation that does not have its effect of Istio, and a sentence about it.
 
@@ -349,6 +358,8 @@ def unused_settings(annotations: Annotations, *, is_tproxy: bool = False) -> Ite
     for name in annotations:
         if name in WITHOUT_EFFECT or name.startswith(_STATISTICS):
             yield name, "it has no effect in meshd"
+    if SCRAPE_TARGETS in annotations and not scrape_targets(annotations):
+        yield SCRAPE_TARGETS, "it is ignored: write ports and paths, as in 8080:/metrics,9102:/stats"
     for template in _templates(annotations):
         if template not in {"sidecar", "gateway"}:
             yield TEMPLATES, f"meshd has no template {template}, so the pod gets the usual proxy"

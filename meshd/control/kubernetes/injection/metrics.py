@@ -12,12 +12,13 @@ from typing import Final
 
 import attrs
 
-from meshd.control.kubernetes.injection.annotations import Annotations, parse_bool
+from meshd.control.kubernetes.injection.annotations import Annotations, parse_bool, scrape_targets
 from meshd.control.kubernetes.injection.selection import AGENT_PORT, HEALTH_PORT, STATS_PORT
 
 SCRAPE, PORT, PATH, SCHEME = (f"prometheus.io/{each}" for each in ("scrape", "port", "path", "scheme"))
 MERGE: Final = "prometheus.istio.io/merge-metrics"
 PAGE: Final = "/stats/prometheus"
+MERGED: Final = {SCRAPE: "true", PORT: str(HEALTH_PORT), PATH: PAGE}
 
 
 @attrs.frozen
@@ -27,7 +28,7 @@ class MetricsSettings:
     annotations: Mapping[str, str] = attrs.field(factory=dict)
     """The annotations that override the existing ones."""
     application: str = ""
-    """``PORT/PATH`` of the application's metrics; "": the sidecar does not read them."""
+    """``PORT/PATH`` of the application's metrics, or several with commas; "": the sidecar does not read them."""
 
 
 def metrics_settings(annotations: Annotations, *, merge: bool) -> MetricsSettings:
@@ -35,6 +36,8 @@ def metrics_settings(annotations: Annotations, *, merge: bool) -> MetricsSetting
     port = annotations.get(PORT, "80")
     if not parse_bool(annotations.get(SCRAPE), default=True):
         return MetricsSettings()
+    if (targets := scrape_targets(annotations)) and parse_bool(annotations.get(MERGE), default=merge):
+        return MetricsSettings(MERGED, ",".join(targets))
     # Istio's gateway chart names the port of its agent.
     if port == str(AGENT_PORT) or not any(each in annotations for each in (SCRAPE, PORT, PATH, SCHEME)):
         return MetricsSettings({SCRAPE: "true", PORT: str(STATS_PORT), PATH: PAGE})
@@ -46,4 +49,4 @@ def metrics_settings(annotations: Annotations, *, merge: bool) -> MetricsSetting
     ):
         return MetricsSettings()
     path = annotations.get(PATH) or "/metrics"
-    return MetricsSettings({SCRAPE: "true", PORT: str(HEALTH_PORT), PATH: PAGE}, f"{port}/{path.removeprefix('/')}")
+    return MetricsSettings(MERGED, f"{port}/{path.removeprefix('/')}")

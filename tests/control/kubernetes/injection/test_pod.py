@@ -137,6 +137,8 @@ SCRAPE = {"prometheus.io/scrape": "true", "prometheus.io/port": "9102", "prometh
         ({"prometheus.io/scrape": "true"}, "80/metrics", "15021/stats/prometheus"),
         (SCRAPE | {"prometheus.istio.io/merge-metrics": "false"}, "", "9102/own"),
         (SCRAPE | {"prometheus.io/scrape": "false"}, "", "9102/own"),
+        ({"prometheus.istio.io/scrape-targets": "80:/a, 81"}, "80/a,81/metrics", "15021/stats/prometheus"),
+        (SCRAPE | {"prometheus.istio.io/scrape-targets": "80:/a,web"}, "9102/own", "15021/stats/prometheus"),
         (SCRAPE | {"prometheus.io/port": "web"}, "", "web/own"),
     ],
 )

@@ -1,0 +1,100 @@
+"""The proxies and control planes as targets of Prometheus' HTTP service discovery. Pure.
+
+In the address of a target, an empty host means all addresses of the control plane's machine.
+
+Source: Prometheus' "Writing HTTP Service Discovery".
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+
+import attrs
+
+from meshd.config.model.proxy import peer_of
+from meshd.control.peers.table import Peer
+from meshd.control.registry.status import Node
+from meshd.net.address import Address, is_loopback, is_wildcard_host
+from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
+
+CONTROL_JOB = "meshd-control"
+
+
+@attrs.frozen
+class Target:
+    """A page with metrics, and the labels for its series."""
+
+    address: str
+    name: str
+    kind: str
+    """``sidecar``, ``gateway`` or ``control``."""
+    service: str
+    namespace: str
+    version: str = ""
+
+
+def locate_metrics(registration: Registration, caller: str) -> Registration:
+    """Return a registration whose ``metrics`` is valid on the control plane's machine.
+
+    ``caller``: the address from which the proxy connects; "" if it runs on this machine.
+
+    Raises:
+        ConfigError: the address is invalid.
+    """
+    if not registration.metrics:
+        return registration
+    address = Address.parse(registration.metrics)
+    if is_wildcard_host(address.host):
+        host = registration.address if registration.address and not is_loopback(registration.address) else caller
+        return attrs.evolve(registration, metrics=str(Address(host, address.port)))
+    # Here, this address belongs to another process.
+    return attrs.evolve(registration, metrics="") if caller and is_loopback(address.host) else registration
+
+
+def proxy_targets(nodes: Iterable[Node]) -> Iterator[Target]:
+    """Yield the proxies that have registered an address for their metrics."""
+    for node in nodes:
+        scope, registration = node.scope, node.workload.registration
+        if registration.metrics:
+            peer = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal="")
+            service = registration.service or peer.app or registration.group or scope.service_account
+            yield Target(registration.metrics, node.key.name, registration.kind, service, scope.namespace, peer.version)
+
+
+def control_targets(local: Peer, others: Iterable[Peer]) -> Iterator[Target]:
+    """Yield the control planes whose consoles this machine can reach."""
+    for peer in (local, *others):
+        if not peer.console:
+            continue
+        address = Address.parse(peer.console)
+        is_here = peer.name.rpartition(":")[0] == local.name.rpartition(":")[0]
+        if is_wildcard_host(address.host):
+            address = Address("" if is_here else Address.parse(peer.address).host, address.port)
+        if is_here or not is_loopback(address.host):
+            yield Target(str(address), peer.name, "control", CONTROL_JOB, CONTROL_NAMESPACE)
+
+
+def encode_targets(targets: Iterable[Target], reached: str, *, is_local: bool) -> bytes:
+    """Return the response for one Prometheus.
+
+    Args:
+        targets: If several have one address, the first one counts: a new proxy may have the port of a crashed one.
+        reached: The address at which Prometheus has reached the control plane.
+        is_local: Whether Prometheus runs on the control plane's machine.
+    """
+    groups: dict[str, dict[str, str]] = {}
+    for target in targets:
+        address = Address.parse(target.address)
+        if is_local or not is_loopback(address.host):
+            groups.setdefault(str(Address(address.host or reached, address.port)), _labels(target))
+    return json.dumps([{"targets": [address], "labels": labels} for address, labels in sorted(groups.items())]).encode()
+
+
+def _labels(target: Target) -> dict[str, str]:
+    labels = {"service": target.service, "namespace": target.namespace, "version": target.version}
+    if target.kind == "control":
+        labels |= {"job": CONTROL_JOB, "__metrics_path__": "/metrics"}
+    else:
+        labels |= {"proxy": target.name, "__metrics_path__": "/stats/prometheus"}
+    return {name: value for name, value in labels.items() if value}
