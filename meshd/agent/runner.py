@@ -257,10 +257,6 @@ class Agent:
             attrs.evolve(self._registration, address=address, ports=ports, sites=sites, password=password)
         )
 
-    def set_metrics_address(self, address: str) -> None:
-        """Report where Prometheus finds the metrics of this proxy."""
-        self._set_registration(attrs.evolve(self._registration, metrics=address))
-
     def _set_registration(self, registration: Registration) -> None:
         if registration != self._registration:
             self._registration = registration

@@ -45,7 +45,7 @@ def trace(cluster, protocol, **fields):
         return roots == [""] and {span["service"] for span in spans} >= SERVICES
 
     spans = next(filter(is_whole, eventually(read, lambda traces: any(map(is_whole, traces)))))
-    # The spans for the attempts of a gateway have no custom tags.
+    # The spans for the attempts of a gateway lack tags such as http.url.
     return [span for span in spans if not span["name"].startswith("router ")]
 
 

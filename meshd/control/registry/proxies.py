@@ -271,7 +271,7 @@ class Nodes:
             # Without the previous reason, a rejection of this new proxy is logged as a change.
             node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
             node.start_deadline = now + START_PERIOD
-            if (left := self._unregistered.get(key)) is not None and _is_same(left.workload, workload):
+            if (left := self._unregistered.get(key)) is not None and left.workload == workload:
                 # A proxy that runs longer than its pod keeps the pod's last labels, and so its policies.
                 node.pod = left.pod
             self.silent.drop(key)
@@ -478,12 +478,6 @@ class Nodes:
     def _notify(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
-
-
-def _is_same(first: Workload, second: Workload) -> bool:
-    """A registration lacks ``metrics`` until the proxy knows the format of the control plane."""
-    registration = attrs.evolve(first.registration, metrics=second.registration.metrics)
-    return attrs.evolve(first, registration=registration) == second
 
 
 def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:

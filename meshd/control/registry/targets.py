@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 import attrs
 
 from meshd.config.model.proxy import peer_of
 from meshd.control.peers.table import Peer
 from meshd.control.registry.status import Node
+from meshd.errors import ConfigError
 from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
 
@@ -34,22 +36,23 @@ class Target:
     version: str = ""
 
 
-def locate_metrics(registration: Registration, caller: str) -> Registration:
-    """Return a registration whose ``metrics`` is valid on the control plane's machine.
+def locate_metrics(registration: Registration, bound: str, caller: str) -> Registration:
+    """Return the registration with an address for Prometheus that is valid on the control plane's machine, or none.
 
-    ``caller``: the address from which the proxy connects; "" if it runs on this machine.
-
-    Raises:
-        ConfigError: the address is invalid.
+    Args:
+        registration: The registration of a proxy.
+        bound: The address at which the proxy listens; "" if it has none.
+        caller: The address from which the proxy connects; "" if it runs on this machine.
     """
-    if not registration.metrics:
-        return registration
-    address = Address.parse(registration.metrics)
-    if is_wildcard_host(address.host):
-        host = registration.address if registration.address and not is_loopback(registration.address) else caller
-        return attrs.evolve(registration, metrics=str(Address(host, address.port)))
-    # Here, this address belongs to another process.
-    return attrs.evolve(registration, metrics="") if caller and is_loopback(address.host) else registration
+    with suppress(ConfigError):
+        address = Address.parse(bound)
+        if is_wildcard_host(address.host):
+            host = registration.address if registration.address and not is_loopback(registration.address) else caller
+            return attrs.evolve(registration, metrics=str(Address(host, address.port)))
+        # Here, the loopback address of another machine belongs to another process.
+        if not (caller and is_loopback(address.host)):
+            return attrs.evolve(registration, metrics=str(address))
+    return attrs.evolve(registration, metrics="")
 
 
 def proxy_targets(nodes: Iterable[Node]) -> Iterator[Target]:

@@ -147,11 +147,7 @@ class ExternalAuthorizer:
         specification = self._specification
         try:
             verdict = self._protocol.verdict(exchange, result)
-            if exchange.trace is not None and not (specification.grpc and verdict.failure):
-                is_allowed = verdict.reply is None and not verdict.failure
-                exchange.trace.tag_call(
-                    {"ext_authz_status": "ext_authz_ok" if is_allowed else "ext_authz_unauthorized"}
-                )
+            _tag_span(exchange, verdict, grpc=specification.grpc)
             if verdict.metadata:
                 exchange.note({ENVOY_NAME: verdict.metadata})
             if verdict.reply is None and not verdict.failure:
@@ -265,6 +261,12 @@ class CustomRules:
             )
             return None
         return None
+
+
+def _tag_span(exchange: Exchange, verdict: Verdict, *, grpc: bool) -> None:
+    if exchange.trace is not None and not (grpc and verdict.failure):
+        is_allowed = verdict.reply is None and not verdict.failure
+        exchange.trace.tag_call({"ext_authz_status": "ext_authz_ok" if is_allowed else "ext_authz_unauthorized"})
 
 
 def _describe_call(specification: ExternalAuthorization) -> str:

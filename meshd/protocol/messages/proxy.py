@@ -71,6 +71,8 @@ TAP_SUPPORT_HEADER = b"meshd-tells"
 """On polls of proxies that support ``TAP_HEADER``: ``requests``."""
 STATUS_HEADER = b"meshd-status"
 """On every poll: a ``PollStatus`` as JSON in ASCII."""
+METRICS_HEADER = b"meshd-metrics"
+"""On registrations: the address at which the proxy listens for ``/stats/prometheus``."""
 GENERATION_HEADER = b"meshd-generation"
 """On every response to a poll: ``<epoch>.<count>``. The epoch changes with each start of the control plane; within one
 epoch, the count never decreases."""
@@ -184,7 +186,7 @@ class Registration:
     password: str = attrs.field(default="", repr=False, validator=at_most(4 * KIB))
     """The label ``meshd.dev/password``, which protects ``sites``."""
     metrics: str = attrs.field(default="", validator=matching(_ADDRESS, "[HOST]:PORT, or nothing", empty=True))
-    """The address at which it serves ``/stats/prometheus``."""
+    """The address for Prometheus. The control plane sets it from ``METRICS_HEADER``."""
 
     @property
     def failure(self) -> str:

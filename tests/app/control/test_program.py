@@ -14,6 +14,7 @@ from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.config.documents.source import SourceSet
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConnectionLost
+from meshd.net.address import Address
 from meshd.testing import Mesh
 from meshd.testing.processes import CONSOLE
 from tests.support.builders.resources import app_service, virtual_service
@@ -40,6 +41,17 @@ async def ask_console(mesh: Mesh, path: str, status: int = 200) -> bytes:
     answer = await FakeClient(mesh.network).get(CONSOLE, path, host="localhost:15014")
     assert answer.status == status
     return answer.body
+
+
+async def test_prometheus_finds_the_proxies_of_other_machines(mesh: Mesh) -> None:
+    await mesh.service("reviews", v1=200)
+    await mesh.gateway()
+    found = {}
+    for group in json.loads(await ask_console(mesh, "/debug/prometheus")):
+        address, labels = Address.parse(group["targets"][0]), group["labels"]
+        page = await FakeClient(mesh.network).get(address, labels["__metrics_path__"], host=str(address))
+        found[labels["service"], labels.get("version")] = page.status
+    assert found == {("meshd-control", None): 200, ("reviews", "v1"): 200, ("istio-ingressgateway", None): 200}
 
 
 async def put_route(mesh: Mesh, text: str = ROUTE) -> None:

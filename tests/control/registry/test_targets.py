@@ -15,6 +15,7 @@ from meshd.protocol.messages.proxy import Registration
     ("bound", "registered", "caller", "located"),
     [
         ("", "10.0.0.5", "10.0.0.5", ""),
+        ("a/b:80", "10.0.0.5", "10.0.0.5", ""),
         ("0.0.0.0:15091", "10.0.0.5", "192.0.2.1", "10.0.0.5:15091"),
         ("[::]:15090", "", "fd00::5", "[fd00::5]:15090"),
         ("0.0.0.0:15090", "127.0.0.1", "10.0.0.5", "10.0.0.5:15090"),
@@ -25,7 +26,7 @@ from meshd.protocol.messages.proxy import Registration
     ],
 )
 def test_the_address_of_a_proxy(bound, registered, caller, located):
-    assert locate_metrics(Registration(address=registered, metrics=bound), caller).metrics == located
+    assert locate_metrics(Registration(address=registered), bound, caller).metrics == located
 
 
 def test_the_addresses_of_control_planes():

@@ -13,7 +13,7 @@ from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import envoy_filter
 from tests.support.builders.resources import mesh_config, resource
 from tests.support.fakes.backends import answer
-from tests.support.mesh.filters import APP, TracingProxy, tracing, tracing_snapshot
+from tests.support.mesh.filters import APP, TracingProxy, ext_authz, tracing, tracing_snapshot
 from tests.support.mesh.proxies import start_proxy
 
 TRACE, SPAN = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -270,6 +270,18 @@ async def test_a_try_that_reached_nobody(nursery, autojump_clock) -> None:
     assert [each.parent for each in tries] == [whole.id] * 3
     assert [each.tags["http.status_code"] for each in tries] == ["0", "0", "0"]
     assert tries[0].tags["error.message"].startswith("remote connection failure")
+
+
+async def test_a_check_has_a_span_before_the_first_try(nursery, autojump_clock) -> None:
+    authorizer = attrs.evolve(ext_authz(), cluster="app", timeout=5)
+    traced = await TracingProxy.open(nursery, tracing(tries=True), "gateway", authorizer)
+    traced.app.script(answer(200, delay=0.5))
+    await traced.ask({"traceparent": PARENT, "tracestate": "a=1"})
+    whole, check, attempt = await traced.spans()
+    headers = traced.app.requests[0].headers
+    assert (headers.get(b"traceparent").decode(), headers.get(b"tracestate")) == (f"00-{TRACE}-{check.id}-01", b"a=1")
+    assert (check.name, check.parent, check.tags["ext_authz_status"]) == ("async app egress", whole.id, "ext_authz_ok")
+    assert check.began + 0.499 < check.ended <= attempt.began
 
 
 async def test_an_answer_of_the_gateway_itself_has_no_try(nursery, autojump_clock) -> None:

@@ -28,7 +28,7 @@ from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.graph import CALLS_HEADER
 from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OWN_LISTENER, REFUSED_CALLER
-from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, Registration, read, write
+from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, METRICS_HEADER, Registration, read, write
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
@@ -74,8 +74,6 @@ class ControlFeed:
         self.agent.load()
 
     async def run(self) -> None:
-        # The port is only known after the creation of the feed.
-        self.agent.set_metrics_address(self._proxy.metrics_address)
         await self.agent.run()
 
     def __attrs_post_init__(self) -> None:
@@ -119,7 +117,8 @@ class ControlFeed:
         capabilities = () if self._proxy.settings.envoy else CAPABILITY_HEADERS
         reporter, link_problem = self._proxy.certificate_reporter, self.agent.link_problem
         link = ((LINK_PROBLEM_HEADER, _header_text(link_problem)),) if link_problem else ()
-        headers = (*ejected, *capabilities, *link, *(() if reporter is None else reporter.headers))
+        metrics = ((METRICS_HEADER, _header_text(address)),) if (address := self._proxy.metrics_address) else ()
+        headers = (*ejected, *capabilities, *link, *metrics, *(() if reporter is None else reporter.headers))
         problems = [
             *self._own_problems(),
             *((resource, problem) for (resource, _), problem in self._problems.items() if resource != REFUSED_CALLER),

@@ -39,6 +39,7 @@ from meshd.protocol.messages.proxy import (
     GENERATION_HEADER,
     MAX_BATCH_PARTS,
     MAX_SECRET_BATCH_SIZE,
+    METRICS_HEADER,
     STATUS_HEADER,
     TAP_SUPPORT_HEADER,
     PartsRequest,
@@ -165,8 +166,9 @@ class ProxyApi:
     async def register(self, request: Request) -> Response:
         """``PUT /v1/registration``."""
         spiffe, key = self._identify(request)
+        metrics = (request.headers.get(METRICS_HEADER) or b"").decode("latin-1")
         origin = request.caller.peer.host if request.caller.from_outside else ""
-        registration = locate_metrics(read(Registration, request.body), origin)
+        registration = locate_metrics(read(Registration, request.body), metrics, origin)
         workload = Workload(spiffe.namespace, spiffe.service_account, key.name, registration)
         workload = attrs.evolve(workload, refused=self._refusal(workload))
         before = self._nodes.get(key)
