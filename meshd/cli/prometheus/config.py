@@ -58,7 +58,8 @@ def _job(console: Address, *, has_credential: bool) -> dict[str, object]:
 
 
 def _node(value: object) -> yaml.Node:
-    node: yaml.Node = yaml.compose(yaml.safe_dump(value, sort_keys=False), yaml.SafeLoader)
+    node: yaml.Node | None = yaml.compose(yaml.safe_dump(value, sort_keys=False), yaml.SafeLoader)
+    assert node is not None
     return node
 
 
