@@ -243,8 +243,8 @@ def _describe(span: ReceivedSpan, names, parents, places) -> dict[str, str]:
 def envoy_input(proxy: Proxy, folder: Path) -> object:
     """All that the result of ``by_envoy`` depends on. Listeners have a free port, which does not matter."""
     resources = static_resources(snapshot_of(proxy, PLACES), folder / "access.log")
-    listeners = [each | {"address": None} for each in resources["listeners"]]
-    return json.dumps([listeners, resources["clusters"]]).replace(str(folder), ""), sys.modules[__name__]
+    listeners = re.sub(r"\b\d{4,5}\b", "PORT", json.dumps(resources["listeners"]))
+    return (listeners + json.dumps(resources["clusters"])).replace(str(folder), ""), sys.modules[__name__]
 
 
 @in_trio(virtual_time=True)
