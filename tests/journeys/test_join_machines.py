@@ -17,7 +17,7 @@ from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
 from tests.support.system.machines import MACHINE_STEP, NetworkMachine
 from tests.support.system.namespaces import reason_against
-from tests.support.system.pages import read_page
+from tests.support.system.pages import example, read_page
 from tests.support.system.paths import ROOT
 from tests.support.system.programs import until
 
@@ -144,3 +144,37 @@ def test_a_machine_gets_a_new_address(machines: tuple[NetworkMachine, NetworkMac
     first.run(CALL, GREETING)
     # The sidecar's open connection to `shop` has the old address. The first request must not wait for it forever.
     assert second.namespace.run(*CALL_BACK.split()).startswith("Hello")
+
+
+def test_a_good_and_a_bad_release(machines):
+    first, second = machines
+    play(first, second)
+    # A busy machine delays one process more than another.
+    quick = "steps: [50], stepDuration: 2s, maxErrorIncrease: 30, maxLatencyFactor: 1000"
+    (first.home / "rollout.yaml").write_text(
+        example("traffic/canary.md", "kind: Rollout").replace("service: shop", quick).replace("shop", "reviews")
+    )
+    first.run(
+        "meshd apply -f rollout.yaml >/dev/null && meshd rollout status reviews",
+        "reviews: the version without a label is stable",
+    )
+    first.start(f"for i in $(seq 6000); do {CALL} >/dev/null; sleep 0.05; done")
+
+    def release(version, port, application):
+        second.start(f"exec python {application}")
+        ports = f"--upstream :{port} --inbound :{port + 1000} --outbound 127.0.0.1:{port + 2000}"
+        second.start(
+            f"exec meshd sidecar --service reviews --version {version} {ports} --admin off --health off --stats off"
+        )
+        return first.output(f"meshd rollout status reviews --wait --version {version} --timeout 100s 2>&1; echo $?")
+
+    text = release("v2", 8082, "examples/quickstart/hello.py 8082 Welcome")
+    assert "v2 was promoted" in text
+    assert text.endswith("\n0\n"), text
+    # It responds to every request with 501.
+    broken = "from http.server import *; HTTPServer(('127.0.0.1', 8083), BaseHTTPRequestHandler).serve_forever()"
+    text = release("v3", 8083, f'-c "{broken}"')
+    assert "v3 was rolled back to v2" in text
+    assert text.endswith("\n1\n"), text
+    first.run(f"for i in $(seq 10); do {CALL} | cut -d , -f 1; done | uniq", "Welcome")
+    first.run("meshd backup mesh.tar.gz >/dev/null && tar -tf mesh.tar.gz | grep -c rollouts/.*json", "1")

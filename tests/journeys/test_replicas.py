@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import socket
 import threading
 import time
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import resource
 from tests.support.mesh.control_client import audit_lines
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.system.http import Load, application
@@ -222,3 +224,48 @@ def test_a_state_moves_into_an_etcd_and_out_again(sites: Sites, tmp_path: Path) 
         assert "used" in finished(other.home, "token", "list")[1]
     code, text = finished(other.home, "state", "load", "backup", *access)
     assert (code, "already has a state" in text) == (78, True), text
+
+
+def test_another_control_plane_continues_a_release(sites, tmp_path):
+    both = sorted(sites[:2], key=lambda each: str(each.port))
+    deciding, other = both
+    outbound = free_port()
+
+    def status(site):
+        code, text = finished(site.home, "rollout", "status", "-o", "json")
+        return next(iter(json.loads(text)), {}) if code == 0 and text.startswith("[") else {}
+
+    def start(stack, version, code):
+        port = free_port()
+        stack.enter_context(application(port=port, text=version, status=code))
+        flags = ("--upstream", f":{port}", "--inbound", f"127.0.0.1:{free_port()}", "--outbound", "127.0.0.1:0")
+        proxy(stack, tmp_path / version, both, other.token("shop"), "--service", "shop", "--version", version, *flags)
+
+    with ExitStack() as stack:
+        first = deciding.start(stack)
+        other.start(stack)
+        (other.home / "rollout.yaml").write_text(resource("Rollout", "shop", "{steps: [50], stable: v1}"))
+        assert finished(other.home, "apply", "-f", "rollout.yaml")[0] == 0
+        start(stack, "v1", 200)
+        proxy(
+            stack,
+            tmp_path / "client",
+            both,
+            other.token("client"),
+            "--service",
+            "client",
+            "--outbound",
+            f"127.0.0.1:{outbound}",
+        )
+        start(stack, "v2", 500)
+        until(lambda: status(other).get("percent") == 50)
+        first.kill()
+        with Load(f"127.0.0.1:{outbound}", "http://shop/", pause=0.1):
+            until(lambda: status(other).get("phase") == "failed")
+        assert finished(other.home, "rollout", "retry", "shop")[0] == 0
+        assert finished(other.home, "rollout", "abort", "shop")[0] == 0
+        deciding.start(stack)
+        until(lambda: status(deciding).get("cause") == "operator")
+    events = [each for each in audit_lines(other.home / STATE) if each["event"] == "rollout"]
+    expected = [("stable", False), ("progressing", False), ("failed", False), ("progressing", True), ("failed", True)]
+    assert [(each["phase"], "by" in each) for each in events] == expected
