@@ -16,7 +16,7 @@ from meshd.certs.x509.parser import CERT_SIGN, CRL_SIGN, DIGITAL_SIGNATURE, read
 from meshd.errors import IdentityError, TlsFault
 from meshd.internals.tls_chain import has_chains, verified_certificates
 from meshd.net.tls.connection import Verify
-from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext, decode_peer
+from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext, decode_peer, resumed_chain
 
 if TYPE_CHECKING:
     # Only few proxies have revocation lists.
@@ -115,8 +115,7 @@ def verify_times(
         if leaf is None:
             return
         now = wall_clock()
-        # A resumed session has only the leaf. Its chain was checked some minutes before.
-        is_checked = tls.session_reused or (revocations is None and _has_openssl_checked_times(tls))
+        is_checked = revocations is None and _has_openssl_checked_times(tls)
         chain = [leaf] if is_checked else verified_chain(tls)
         for depth, der in enumerate(chain):
             fields = read_certificate(der)
@@ -142,10 +141,12 @@ def _has_openssl_checked_times(tls: ssl.SSLObject) -> bool:
 def verified_chain(tls: ssl.SSLObject) -> list[bytes]:
     """Return the peer's chain as OpenSSL has verified it, leaf first, root last, in DER.
 
+    For a resumed session, this is the chain of its full handshake.
+
     Raises:
         IdentityError: there is none, or it is unknown.
     """
-    chain = verified_certificates(tls)
+    chain = list(resumed_chain(tls)) or verified_certificates(tls)
     if chain is None and isinstance(context := tls.context, VerifyingSslContext):
         from meshd.certs.tls.chains import rebuild_chain
 

@@ -37,7 +37,7 @@ from meshd.internals.tls_records import record_methods
 from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo, interrupt
 from meshd.net.address import Address
 from meshd.net.linger import undelivered, wait_delivered
-from meshd.net.tls.context import MAX_CACHED_PEERS, VerifyingSslContext
+from meshd.net.tls.context import MAX_CACHED_PEERS, VerifyingSslContext, resumed_chain
 from meshd.net.tls.subject import render
 from meshd.units import KIB, SECONDS
 
@@ -358,6 +358,9 @@ class TlsConnection:
             received += len(data)
             self._incoming.write(data)
             done = self._continue_handshake()
+        context = self.ssl_object.context
+        if server_side and isinstance(context, VerifyingSslContext):
+            context.follow_client(self.ssl_object)
         self._undecrypted = self._incoming.pending
         unsent: int = self._outgoing.pending
         # With TLS 1.3, the last output of a server contains only tickets. A client that has sent nothing more gets them
@@ -410,7 +413,8 @@ class TlsConnection:
         certificate: dict[str, Any] = ssl_object.getpeercert() or {}
         names = certificate.get("subjectAltName", ())
         # If Python reports no chain, the handshake has accepted only issuers that this process has itself.
-        chain = verified_certificates(self.ssl_object) if self.ssl_object.server_side and not identity else None
+        is_outside_mesh = ssl_object.server_side and not identity
+        chain = (list(resumed_chain(ssl_object)) or verified_certificates(ssl_object)) if is_outside_mesh else None
         return TlsInfo(
             *negotiated,
             server_name=server_name,

@@ -11,12 +11,26 @@ from functools import cached_property
 from typing import Any
 
 from meshd.caches import put_newest
+from meshd.internals.tls_chain import has_chains, verified_certificates
 from meshd.net.abc import TlsInfo
 
 NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
 MAX_CACHED_PEERS = 64
 """For each context. A peer needs about 5 KiB."""
+MAX_CLIENT_CHAINS = 20_480
+"""For each context; as many as OpenSSL keeps sessions of TLS 1.2. A chain needs about 1 KiB."""
+
+
+class ResumableSslObject(ssl.SSLObject):
+    """An ``SSLObject`` that also has the client's chain after a resumed handshake."""
+
+    resumed_chain: tuple[bytes, ...] = ()
+
+
+def resumed_chain(tls: object) -> tuple[bytes, ...]:
+    """The chain of a resumed session, leaf first, in DER. Empty after a full handshake, or if it is unknown."""
+    return tls.resumed_chain if isinstance(tls, ResumableSslObject) else ()
 
 
 class VerifyingSslContext(ssl.SSLContext):
@@ -26,6 +40,8 @@ class VerifyingSslContext(ssl.SSLContext):
     (``certs/tls/contexts.py``).
     """
 
+    sslobject_class = ResumableSslObject
+
     check_peer: Callable[[ssl.SSLObject], None] | None = None
     """Checks a finished handshake. Raises IdentityError."""
     identify_peer: Callable[[ssl.SSLObject], None] | None = None
@@ -33,6 +49,27 @@ class VerifyingSslContext(ssl.SSLContext):
     roots_pem = ""
     chain_pem = ""
     """The trusted roots and the context's own certificates, for ``certs/tls/chains.py``."""
+
+    @cached_property
+    def _client_chains(self) -> dict[bytes, tuple[bytes, ...]]:
+        """The last verified chain of each client certificate."""
+        return {}
+
+    def follow_client(self, tls: ssl.SSLObject) -> None:
+        """Keep a client's chain after a full handshake, or restore it after a resumed one.
+
+        With TLS 1.2, clients can resume by session ID, even those that ``check_peer`` has refused. ``ssl`` cannot
+        switch this off, and reports only the leaf of such a session.
+        """
+        if self.check_peer is None or tls.version() != "TLSv1.2" or not has_chains():
+            return
+        leaf = tls.getpeercert(binary_form=True)
+        if leaf is None:
+            return
+        if not tls.session_reused:
+            put_newest(self._client_chains, leaf, (leaf, *(verified_certificates(tls) or ())[1:]), MAX_CLIENT_CHAINS)
+        elif isinstance(tls, ResumableSslObject):
+            tls.resumed_chain = self._client_chains.get(leaf, ())
 
     # These caches save only the decoding. They hold no verdict, so each handshake runs all checks. They belong to a
     # context, because one that does not verify its peers decodes nothing.

@@ -54,6 +54,5 @@ def _keys_of(bundles: Iterable[str]) -> set[str]:
 
 
 def _root_of(connection: TlsConnection) -> str:
-    """The key hash of the root that verified the peer; "" for a resumed session, which the mesh does not use."""
-    tls = connection.ssl_object
-    return "" if tls.session_reused else read_leaf(verified_chain(tls)[-1]).key_hash
+    """The key hash of the root that verified the peer."""
+    return read_leaf(verified_chain(connection.ssl_object)[-1]).key_hash

@@ -6,7 +6,6 @@ import os
 import ssl
 import time
 from pathlib import Path
-from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -26,7 +25,7 @@ from meshd.certs.tls.contexts import (
     new_context,
     secret_file,
 )
-from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe, verify_times
+from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.memory import memory_pair
@@ -336,7 +335,7 @@ async def test_mutual_at_a_gateway(ca, contexts):
     )
 
 
-async def test_a_resumed_session_is_judged_by_its_leaf(ca, clock):
+async def test_a_resumed_session_ends_with_its_certificate(ca, clock):
     """TLS 1.2 resumes by session id, which ``ssl`` cannot switch off."""
     contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock)
     server = contexts.mesh_server(maximum_version="TLSv1_2")
@@ -548,14 +547,6 @@ def test_a_gateway_that_requests_certificates_gives_no_tickets(ca, contexts):
     for settings in ({"client_roots_pem": ca.pem}, {"anyone": True}):
         context = server_of(contexts, web, **settings)
         assert (context.num_tickets, bool(context.options & ssl.OP_NO_TICKET)) == (0, True)
-
-
-def test_a_resumed_session_ends_with_its_certificate(ca, clock):
-    leaf = ssl.PEM_cert_to_DER_cert(ca.issue(REVIEWS, not_after=clock.now + 10).chain_pem)
-    tls = SimpleNamespace(session_reused=True, getpeercert=lambda binary_form: leaf if binary_form else {})
-    verify_times(clock)(tls)
-    with pytest.raises(IdentityError, match="has expired"):
-        verify_times(lambda: clock.now + 11)(tls)
 
 
 def test_the_defaults_of_a_server_in_the_mesh() -> None:
