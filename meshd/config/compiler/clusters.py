@@ -33,7 +33,6 @@ from meshd.config.kinds.networking.destination_rule import (
     TunnelSettings,
 )
 from meshd.config.model.discovery.services import Port, Protocol, Service, Source
-from meshd.config.model.discovery.split import CANARY_SUBSET, STABLE_SUBSET
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation.destination_rule import MIN_WEIGHT_UPDATE_PERIOD
@@ -366,7 +365,8 @@ class _ClusterBuilder:
         balances = discovery is not Discovery.ORIGINAL_DESTINATION
         outliers = policy.outlierDetection or self.client.outliers if balances else None
         # The server name has the subset, and the gateway of another network may not know those of a Rollout.
-        tls, reason = self._tls(port.number, "" if subset in (STABLE_SUBSET, CANARY_SUBSET) else subset, policy)
+        is_of_rollout = subset in (names.STABLE_SUBSET, names.CANARY_SUBSET)
+        tls, reason = self._tls(port.number, "" if is_of_rollout else subset, policy)
         http2 = port.http2 or self._upgrades_to_http2(port, pool)
         client_protocol = keeps_protocol(pool) or (self._uses_client_version(port) and not http2)
         return Cluster(

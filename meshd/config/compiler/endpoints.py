@@ -22,7 +22,7 @@ from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_c
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Locality, format_locality, split_locality
 from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.services import Service, Source
-from meshd.config.model.discovery.split import CANARY_SUBSET, STABLE_SUBSET, Split, version_of
+from meshd.config.model.discovery.split import Split, version_of
 from meshd.config.model.discovery.workloads import Backend, Backends, selects
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
@@ -37,6 +37,8 @@ UNREADY_ENDPOINTS_SINCE: Final = 6
 """The snapshot format. An older proxy would send balanced requests to them."""
 WEIGHT_PER_PERCENT: Final = 100
 """The weight that the endpoints of a version share for each percent of its traffic."""
+UNKNOWN_VERSION: Final = Peer(version="unknown")
+"""Calls to an endpoint without telemetry data would count for the version of their subset."""
 
 
 def knows_unready_endpoints(scope: ProxyAttributes) -> bool:
@@ -228,6 +230,7 @@ def compile_endpoints(
                 chosen = _split_endpoints(chosen, split, subset)
             if network_access is not None:
                 chosen = replace_remote_endpoints(chosen, network_access, headless=service.headless)
+                chosen = _with_unknown_versions(chosen, endpoints, split, network_access.networks)
             locality = localities.get(name)
             ordered = prioritize_endpoints(chosen, locality) if locality else tuple(each for _, each in chosen)
             if network_access is not None:
@@ -248,7 +251,7 @@ def _split_endpoints(
 
     if subset or split.canary is None:
         return select(subset)
-    stable, canary = select(STABLE_SUBSET), select(CANARY_SUBSET)
+    stable, canary = select(names.STABLE_SUBSET), select(names.CANARY_SUBSET)
     if stable == canary:
         return stable
     return [*_with_share(stable, 100 - split.percent), *_with_share(canary, split.percent)]
@@ -257,6 +260,24 @@ def _split_endpoints(
 def _with_share(endpoints: list[tuple[Backend, Endpoint]], percent: int) -> Iterable[tuple[Backend, Endpoint]]:
     scale = percent * WEIGHT_PER_PERCENT / sum(endpoint.weight for _, endpoint in endpoints)
     return ((backend, attrs.evolve(each, weight=max(1, round(each.weight * scale)))) for backend, each in endpoints)
+
+
+def _with_unknown_versions(
+    chosen: list[tuple[Backend, Endpoint]],
+    endpoints: list[tuple[Backend, Endpoint]],
+    split: Split | None,
+    networks: Networks,
+) -> list[tuple[Backend, Endpoint]]:
+    """The gateway of a network with both versions chooses one itself, so its calls must count for neither."""
+    if split is None or split.canary is None:
+        return chosen
+    ready = (backend for backend, _ in endpoints if not backend.unready)
+    versions = grouped((networks.network_of(each.labels, each.host, each.cluster), version_of(each)) for each in ready)
+    mixed = [Map({NETWORK: network}) for network, found in versions.items() if {split.stable, split.canary} <= {*found}]
+    return [
+        (backend, attrs.evolve(each, peer=UNKNOWN_VERSION) if backend.labels in mixed and not backend.name else each)
+        for backend, each in chosen
+    ]
 
 
 def _is_unresolved(service: Service, backend: Backend) -> bool:

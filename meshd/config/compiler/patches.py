@@ -57,7 +57,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.names import parse_cluster_name, without_rollout
 from meshd.protocol.snapshot.root import BothAccessLogs, LogTarget, Snapshot
 from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 
@@ -163,7 +163,7 @@ def _matches_cluster(patch: Patch, cluster: Cluster) -> bool:
     assert isinstance(match, Clusters)
     name = parse_cluster_name(cluster.name)
     if match.name or name is None:
-        return match.name == cluster.name or match == Clusters()
+        return match.name in {cluster.name, without_rollout(cluster.name)} or match == Clusters()
     # Istio ignores the service for inbound clusters, whose names have none.
     services = {"", name.host, match.service if name.direction == "inbound" else ""}
     return match.service in services and match.subset in {"", name.subset} and str(match.port) in {"0", name.port}

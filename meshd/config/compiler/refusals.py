@@ -405,7 +405,7 @@ def _refuse_clusters(snapshot: Snapshot, refusal: TrafficRefusal, clusters: Clus
 
 def _matches_cluster(clusters: Clusters, cluster: Cluster) -> bool:
     if clusters.name:
-        return clusters.name == cluster.name
+        return clusters.name in {cluster.name, names.without_rollout(cluster.name)}
     name = parse_cluster_name(cluster.name)
     return (
         name is not None

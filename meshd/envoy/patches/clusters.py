@@ -12,7 +12,7 @@ from meshd.envoy.resources import encode_resource
 from meshd.envoy.values import Json
 from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.names import parse_cluster_name, without_rollout
 from meshd.protocol.snapshot.root import ServedPort
 
 
@@ -47,7 +47,7 @@ def patch_clusters(
 
 def _matches(condition: ClusterCondition, name: str, services: set[str]) -> bool:
     if condition.name:
-        return condition.name == name
+        return condition.name in {name, without_rollout(name)}
     parsed = parse_cluster_name(name)
     if parsed is None:
         return condition == ClusterCondition()

@@ -29,6 +29,9 @@ ALLOW_ANY_DYNAMIC_DNS: Final = "allow_any_dynamic_dns"
 """The name of the virtual host and route table for HTTP to unknown ports."""
 DYNAMIC_DNS: Final = "AllowAnyDynamicDNSCluster"
 DEFAULT_ROUTE: Final = "default"
+STABLE_SUBSET: Final = "rollout_stable"
+CANARY_SUBSET: Final = "rollout_canary"
+"""The subsets of a Rollout during a release. No DestinationRule can have a subset with an underscore."""
 SPECIAL: Final = {
     BLACK_HOLE: "no destination",
     PASSTHROUGH: "the original address of the call, which the mesh does not know",
@@ -61,6 +64,11 @@ proxy has checked the headers. The first bytes show the HTTP version."""
 def outbound_cluster(port: int, subset: str, host: str) -> str:
     """``outbound|9080|v1|reviews.default.svc.cluster.local``."""
     return f"outbound|{port}|{subset}|{host}"
+
+
+def without_rollout(cluster: str) -> str:
+    """The service's own cluster for a subset of a Rollout, which stands for it during a release. Others stay."""
+    return cluster.replace(f"|{STABLE_SUBSET}|", "||").replace(f"|{CANARY_SUBSET}|", "||")
 
 
 def inbound_cluster(port: int) -> str:

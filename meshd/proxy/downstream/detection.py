@@ -15,7 +15,7 @@ from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, HttpOverrides
 from meshd.protocol.snapshot.matches import Direction, RouteMatch
-from meshd.protocol.snapshot.names import ALLOW_ANY, BLOCK_ALL, HTTP1_OFFER, TCP_OFFER
+from meshd.protocol.snapshot.names import ALLOW_ANY, BLOCK_ALL, HTTP1_OFFER, TCP_OFFER, without_rollout
 from meshd.protocol.snapshot.route import Forward, Route
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
@@ -84,7 +84,7 @@ def _only_forwards(config: CompiledSnapshot, entry: RouteEntry | Reply, tcp: Fil
     filters = tuple(each for each in route.filters if not isinstance(each, Tracing))
     if attrs.evolve(route, filters=filters, upgrades=(), operation="") != default:
         return False
-    cluster = forward.clusters[0].cluster
+    cluster = without_rollout(forward.clusters[0].cluster)
     upstream = config.upstream(cluster)
     # The chain of a service has the name of its cluster, also if ``tcp`` rules change the destination.
     if upstream is None or (cluster != tcp.name and tcp.tcp.clusters != ((cluster, 1),)):

@@ -11,6 +11,7 @@ import trio
 from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, name_of, run_owned
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint
+from meshd.protocol.snapshot.names import without_rollout
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.metrics import export_circuit_breaker_metrics, forget_cluster_metrics
@@ -69,7 +70,8 @@ class Upstreams:
             forget_cluster_metrics(removed, self._deps.registry)
 
     def _find(self, name: str) -> Upstream | None:
-        return self.present.get(name)
+        # When a release ends, the retries and waiting calls of its subsets continue with the service's own cluster.
+        return self.present.get(name) or self.present.get(without_rollout(name))
 
     def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         upstream = self.present.get(cluster.name)
@@ -104,6 +106,10 @@ class Upstreams:
 
     def in_use(self, *, sweep: bool) -> list[str]:
         """The clusters that a configuration with packs must load. ``sweep``: without those idle since the last sweep."""
+        names = self._active_clusters(sweep=sweep)
+        return list(dict.fromkeys((*names, *map(without_rollout, names))))
+
+    def _active_clusters(self, *, sweep: bool) -> list[str]:
         if self._loaded is None:
             return [name for name, each in self.present.items() if _attempt_count(each) or _is_busy(each)]
         if not sweep:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import attrs
 import pytest
 
 from meshd.app.envoy.translation import SnapshotTranslator
 from meshd.app.proxy.ipv6 import with_ipv6_outbound
 from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.discovery.split import Split
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.envoy.context import EnvoyLimits, EnvoySockets
@@ -60,12 +62,15 @@ spec:
   tcp: [{route: [{destination: {host: web.example.com, port: {number: 9080}}}]}]
 ---
 """
+RELEASE = guard("meshd.dev/v1", "Rollout", {"service": "web.example.com"})
 POLICY = guard("security.istio.io/v1", "AuthorizationPolicy", {"rules": [{}]})
 
 
 def compiled(text: str, kind: Any = "gateway", *, envoy: bool = True) -> Snapshot:
     scope = ProxyAttributes(kind, app_ports=(8080,), envoy=envoy)
-    return compile_snapshot(Mesh.of(documents(MESH + text)), scope)
+    status = Split("", "v2", 10).to_status()
+    found = (attrs.evolve(each, status=status) if each.kind == "Rollout" else each for each in documents(MESH + text))
+    return compile_snapshot(Mesh.of(tuple(found)), scope)
 
 
 class Result:
@@ -255,6 +260,13 @@ def test_clusters():
     assert (clusters[WEB]["transport_socket"], WEB.replace("9080", "9090") in clusters) == (socket, False)
     assert not {WEB, "new"} & Result(text, rejected=("EnvoyFilter default/guard",)).clusters.keys()
     assert "new" in clusters
+
+
+def test_a_patch_for_the_name_of_a_cluster_applies_during_a_release():
+    subsets = [WEB.replace("||", f"|{each}|") for each in ("rollout_stable", "rollout_canary")]
+    text = envoy_filter(patch("CLUSTER", "MERGE", {"alt_stat_name": "own"}, "GATEWAY", cluster={"name": WEB}))
+    clusters = Result(RELEASE + text).clusters
+    assert [clusters[each]["alt_stat_name"] for each in subsets] == ["own", "own"]
 
 
 def test_plugins_follow_their_phases_and_priorities():

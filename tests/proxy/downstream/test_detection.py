@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import attrs
 import pytest
 import trio
 
 from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.discovery.split import Split
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost
@@ -114,6 +116,14 @@ async def test_the_application_gets_the_bytes_of_its_client(nursery, autojump_cl
     assert (await sidecars.send(USUAL.replace(b"/ ", b"/%00 "))).startswith(b"GET /%00 ")
     offer = await sidecars.send(USUAL[:-2] + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
     assert (b"x-request-id" in offer, b"h2c" in offer) == (True, False)
+
+
+async def test_a_release_changes_nothing(nursery, autojump_clock):
+    sidecars = await Sidecars().start(nursery, service())
+    (rollout,) = documents(resource("Rollout", "web", "{service: web.test}"))
+    mesh = Mesh.of((*documents(service()), attrs.evolve(rollout, status=Split("", "v2", 10).to_status())))
+    sidecars.proxies[0].apply(compile_snapshot(mesh, CALLER))
+    assert await sidecars.send(CONNECT) == CONNECT
 
 
 async def test_low_memory_does_not_end_a_tunnel_as_an_idle_connection(nursery, autojump_clock):

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.model.discovery.split import CANARY_SUBSET, STABLE_SUBSET
+from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET
 from meshd.protocol.snapshot.route import Forward, Route, WeightedCluster
 
 MAX_TOTAL_WEIGHT: Final = 2**32 - 1

@@ -10,21 +10,18 @@ The control plane passes its decision to the model as the status of the Rollout.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET
 
 if TYPE_CHECKING:
     from meshd.config.model.discovery.workloads import Backend, Backends
 
 T = TypeVar("T")
-
-STABLE_SUBSET: Final = "rollout_stable"
-CANARY_SUBSET: Final = "rollout_canary"
-"""No DestinationRule can have a subset with an underscore."""
 
 
 @attrs.frozen

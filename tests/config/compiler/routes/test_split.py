@@ -9,6 +9,7 @@ from meshd.config.model.discovery.split import Split
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, SIDECAR, cluster, compiled, endpoints, shares
 from tests.support.builders.documents import documents
+from tests.support.builders.envoy_filters import envoy_filter
 from tests.support.builders.resources import (
     app_service,
     http_gateway,
@@ -123,3 +124,35 @@ def test_a_client_that_chooses_its_endpoint_finds_all():
     rule = resource("DestinationRule", "shop", "{host: shop, trafficPolicy: {loadBalancer: {simple: PASSTHROUGH}}}")
     snapshot = snapshot_of(rule)
     assert (shop_shares(snapshot), versions_of(snapshot, SHOP)) == ({SHOP: 1}, set(ADDRESSES.values()))
+
+
+def cluster_patch(operation, **value):
+    patch = {"operation": operation, **({"value": value} if value else {})}
+    return envoy_filter(
+        {"applyTo": "CLUSTER", "match": {"context": "SIDECAR_OUTBOUND", "cluster": {"name": SHOP}}, "patch": patch}
+    )
+
+
+def test_a_patch_of_the_own_cluster_applies_during_a_release():
+    snapshot = snapshot_of(cluster_patch("MERGE", connect_timeout="3s"))
+    assert [cluster(snapshot, each).limits.connect_timeout for each in (SHOP, STABLE, CANARY)] == [3.0] * 3
+
+
+def test_a_refusal_of_the_own_cluster_applies_during_a_release():
+    socket = {"name": "tls", "typed_config": {"@type": "a.v3.Tls"}}
+    snapshot = snapshot_of(cluster_patch("MERGE", transport_socket=socket))
+    assert [endpoints(snapshot, each) for each in (SHOP, STABLE, CANARY)] == [()] * 3
+
+
+@pytest.mark.parametrize(("remote", "version"), [(("v1", "v2"), "unknown"), (("v2",), "")])
+def test_the_gateway_of_a_network_with_both_versions_counts_for_neither(remote, version):
+    network = "topology.istio.io/network"
+    labels = f"app: shop, security.istio.io/tlsMode: istio, {network}: west"
+    entries = (
+        workload_entry(f"far-{each}", f"10.1.0.{each[1]}", f"{labels}, version: {each}", "shop") for each in remote
+    )
+    spec = "{externalIPs: [10.9.0.1], ports: [{name: tls, port: 15443}]}"
+    entry = resource("Service", "entry", spec, labels={network: "west"})
+    scope = attrs.evolve(SIDECAR, labels=((network, "east"),))
+    (gateway,) = endpoints(snapshot_of(entry, *entries, scope=scope, versions=("v1",)), CANARY)
+    assert (gateway.port, gateway.peer.version) == (15443, version)
