@@ -178,7 +178,7 @@ def wait_for_verdict(
                 raise
         else:
             if printed != (state := (row.since, row.warning)) or now - printed_at >= PRINT_INTERVAL:
-                print_message(f"{row.name}: {row.message}")
+                print_message(f"{row.name}: {_progress_text(row, version)}")
                 _print_warning(row)
                 printed, printed_at = state, now
             if version is None and (row.percent or now - started >= min(START_TIMEOUT, timeout)):
@@ -186,8 +186,17 @@ def wait_for_verdict(
             if (problem := _problem(row, version)) is not None:
                 return row, problem
             if now - started >= timeout:
-                return row, f"the release has not ended within {timeout:g} s: {row.message}"
+                return row, f"the release has not ended within {timeout:g} s: {_progress_text(row, version)}"
         sleep(POLL_INTERVAL)
+
+
+def _progress_text(row: RolloutRow, version: str | None) -> str:
+    """Return the state, and whether the version has not started. Its name may be misspelt."""
+    from meshd.protocol.messages.rollouts import version_name
+
+    if version in (None, row.stable, row.canary, *(each.version for each in row.inactive)):
+        return row.message
+    return f"{row.message}; waiting for the release of {version_name(version)} to begin"
 
 
 def _problem(row: RolloutRow, version: str | None) -> str | None:

@@ -54,6 +54,10 @@ def test_the_end_of_the_time_is_no_success(state):
     assert "has not ended within 5 s" in wait([state], "v2", 5)
 
 
+def test_a_version_that_has_not_started_is_named():
+    assert wait([OLD], "v22", 5).endswith("waiting for the release of v22 to begin")
+
+
 @pytest.mark.parametrize("states", [[DOWN], [RUNNING, DOWN]])
 def test_a_lost_control_plane_is_an_error(states):
     with pytest.raises(StartError):

@@ -22,6 +22,8 @@ from meshd.errors import ConfigError
 
 LABEL: Final = "meshd.dev/rollout"
 """The label with which a container or a sidecar asks for a Rollout of its service."""
+LABEL_PROBLEM: Final = "meshd.dev/rollout-problem"
+"""The annotation of a label's Rollout with the reason why the value is not valid."""
 MAX_STEPS: Final = 20
 MIN_STEP_DURATION: Final = 1.0
 
@@ -80,7 +82,7 @@ def rollout_of_label(value: str, service: str) -> Rollout | None:
     except ValueError:
         seconds = 0.0
     if seconds < MIN_STEP_DURATION:
-        raise ConfigError(f'{LABEL}: {value[:40]!r} is not valid: write "true", or the duration of a step, such as 30s')
+        raise ConfigError(f"the label {LABEL} has the invalid value {value[:40]!r}")
     return Rollout(service, stepDuration=Duration(seconds))
 
 

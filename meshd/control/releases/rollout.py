@@ -142,6 +142,9 @@ def _end_step(rollout: Rollout, progress: Progress, evidence: Evidence, comparis
         if step < len(rollout.percentages) and comparison.verdict < Verdict.SUSPECT:
             return Decision(attrs.evolve(progress, step=step, percent=rollout.percentages[step], since=now))
         if comparison.verdict is Verdict.GOOD:
+            if calls.canary.requests - calls.canary.failed - calls.canary.rejected < MIN_STEP_REQUESTS:
+                # A policy may have kept all requests from the application.
+                return Decision(progress, "waiting for successful requests, because nearly all got an error status")
             return Decision(progress.promote(progress.canary, "passed", _figures(calls), now))
     return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
 

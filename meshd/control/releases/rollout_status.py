@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from meshd.config.extensions.rollout import LABEL_PROBLEM
 from meshd.config.yaml.document import Document
 from meshd.control.releases.rollout import Decision
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
@@ -31,6 +32,9 @@ def rollout_row(
         serving = _names(split.select(sorted(ready), str))
         warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
         hint = f"start {stable} again, or accept another version with {promote}"
+    elif document.derived and LABEL_PROBLEM in document.annotations:
+        warning = f"{document.annotations[LABEL_PROBLEM]}, so the defaults apply"
+        hint = 'write "true", "false", or the duration of a step, such as 30s'
     message = f"{progress.summary}; {decision.waiting}" if decision.waiting else progress.summary
     return RolloutRow(
         name,

@@ -34,7 +34,7 @@ from meshd.control.releases.verdict import Sample
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
-from meshd.protocol.messages.graph import SERVER, Signals, TrafficRow
+from meshd.protocol.messages.graph import LOST, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, RolloutRequest, RolloutRow
 
@@ -272,7 +272,13 @@ def _is_of_a_version(row: TrafficRow) -> bool:
 
 
 def _sample(rows: Sequence[TrafficRow], version: str | None) -> Sample:
-    return sum((Sample.of(counters_of(row)) for row in rows if row.version == version), Sample())
+    return sum((_sample_of(row) for row in rows if row.version == version), Sample())
+
+
+def _sample_of(row: TrafficRow) -> Sample:
+    """A request that the caller's proxy did not send can only count against a version. A refusal says nothing."""
+    sample = Sample.of(counters_of(row))
+    return Sample(sample.failed, sample.failed) if row.way == LOST else sample
 
 
 def _find(watches: Mapping[ServiceKey, _Watch], request: RolloutRequest) -> ServiceKey:

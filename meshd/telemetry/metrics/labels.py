@@ -126,8 +126,8 @@ class PeerLabels:
             destination.namespace or UNKNOWN,
             _principal(destination_principal, secure=secure),
             destination.app or UNKNOWN,
-            # A request that reached no endpoint counts for the version of its subset.
-            destination.version or version or UNKNOWN,
+            # A request that reached no known workload counts for the version of its subset.
+            destination.version or ("" if destination.workload else version) or UNKNOWN,
             service or UNKNOWN,
             destination.canonical_service or UNKNOWN,
             destination.canonical_revision or ("latest" if destination.canonical_service else UNKNOWN),

@@ -12,7 +12,14 @@ from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.rollouts import RolloutRequest
 from meshd.testing import hang, respond
-from tests.support.builders.resources import http_gateway, ingress_policy, resource, route_to, virtual_service
+from tests.support.builders.resources import (
+    app_policy,
+    http_gateway,
+    ingress_policy,
+    resource,
+    route_to,
+    virtual_service,
+)
 from tests.support.mesh.control_client import audit_lines
 
 pytestmark = pytest.mark.slow
@@ -175,6 +182,63 @@ async def test_a_gateway_with_a_rate_limit_and_a_quota(mesh):
     results = await shop.load()
     assert (shop.row.phase, set(results)) == ("promoted", {"v1", "v2", 429})
     assert len(shop.service.requests) == results["v1"] + results["v2"]
+
+
+async def test_requests_that_the_caller_refuses_prove_nothing(mesh):
+    site = (
+        http_gateway("web", namespace="istio-system"),
+        route_to("shop", "shop.example.com", "shop", gateway="istio-system/web", port=80),
+    )
+    limit = ingress_policy("RateLimit", "all", "limits: [{requests: 1, per: hour}]")
+    gateway = mesh.gateway()
+    shop = await Shop.open(mesh, QUICK, *site, limit, v2=500)
+    shop.send = lambda: gateway.call("GET http://shop.example.com/")
+    await shop.start("v2")
+    await shop.served(80)
+    await mesh.sleep(15)
+    assert (shop.row.phase, shop.row.percent) == ("progressing", 25)
+
+
+async def test_requests_that_the_server_refuses_prove_nothing(mesh):
+    shop = await Shop.open(mesh, QUICK, app_policy("AuthorizationPolicy", "shop"), v2=500)
+    await shop.start("v2")
+    for _ in range(3):
+        assert await shop.served(70) == {403: 70}
+        await mesh.sleep(11)
+    assert (shop.row.phase, "waiting for successful requests" in shop.row.message) == ("progressing", True)
+
+
+async def test_the_calls_of_a_version_without_a_label_count_for_no_other(mesh):
+    mesh.service("front")
+    shop = Shop(mesh, await mesh.service("shop", versions={"": "old", "v2": "v2"}))
+    await mesh.apply(resource("Rollout", "shop", LONG))
+    await shop.command("promote", "")
+    await shop.command("retry", "v2")
+    await shop.service["v2"].proxy.stop()
+    await mesh.sleep(1)
+    assert await shop.served() == {"old": 20}
+    await mesh.sleep(6)
+    shop.service["v2"].proxy.start()
+    await shop.service["v2"].proxy.ready()
+    await mesh.sleep(1)
+    assert "no requests to both versions" in shop.row.message
+
+
+async def test_a_retry_after_the_rollback_reaches_the_stable_version(mesh):
+    shop = await Shop.open(mesh, LONG)
+    await shop.start("v2")
+    results = Counter()
+
+    async def send():
+        results.update(await shop.served(1, timeout=60))
+
+    with mesh.unplugged(shop.service["v2"].ip):
+        async with trio.open_nursery() as nursery:
+            for _ in range(12):
+                nursery.start_soon(send)
+            await mesh.sleep(1)
+            await shop.command("abort")
+    assert results == {"v1": 12}
 
 
 async def test_too_few_requests_mean_waiting(mesh):
@@ -366,6 +430,13 @@ async def test_a_label_is_a_rollout(mesh):
     await shop.command("retry")
     assert (shop.row.name, shop.row.percent) == ("written", 50)
     assert [each for each in mesh.control.findings if each.level.name != "INFO"] == []
+
+
+async def test_an_invalid_label_is_reported(mesh):
+    shop = Shop(mesh, await mesh.service("shop", v1="v1", labels={"meshd.dev/rollout": "30"}))
+    await mesh.sleep(2)
+    (warning,) = await shop.warnings()
+    assert (shop.row.stable, "invalid value '30', so the defaults apply" in warning) == ("v1", True)
 
 
 async def test_explain_and_the_metrics_have_the_reason(mesh):

@@ -22,7 +22,7 @@ import attrs
 
 from meshd.config.documents.source import Entry, GeneratedEntries
 from meshd.config.extensions.rollout import LABEL as ROLLOUT_LABEL
-from meshd.config.extensions.rollout import Rollout, rollout_of_label
+from meshd.config.extensions.rollout import LABEL_PROBLEM, Rollout, rollout_of_label
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
@@ -219,12 +219,13 @@ def _labelled_rollout(namespace: str, service: str, members: Sequence[Workload])
     values = {value for member in members for name, value in member.registration.labels if name == ROLLOUT_LABEL}
     for value in sorted(values):
         try:
-            rollout = rollout_of_label(value, service)
-        except ConfigError:
-            # An older agent does not check the label. A typing error must not release a version without a check.
-            rollout = Rollout(service)
+            rollout, annotations = rollout_of_label(value, service), {}
+        except ConfigError as error:
+            # A typing error must not release a version without a check.
+            rollout, annotations = Rollout(service), {LABEL_PROBLEM: str(error)}
         if rollout is not None:
-            return (Document("Rollout", f"{MESHD}/v1", namespace, f"{service}.label", rollout, ORIGIN, derived=True),)
+            document = Document("Rollout", f"{MESHD}/v1", namespace, f"{service}.label", rollout, ORIGIN, derived=True)
+            return (attrs.evolve(document, annotations=Map(annotations)),)
     return ()
 
 
