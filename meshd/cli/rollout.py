@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Annotated, Final
 
+import attrs
 import typer
 
 from meshd.cli.options import parsers, shared
@@ -137,8 +138,6 @@ def _find(rows: tuple[RolloutRow, ...], name: str, namespace: str) -> RolloutRow
 
 
 def _plain(row: RolloutRow) -> dict[str, object]:
-    import attrs
-
     return {**attrs.asdict(row), "inactive": [attrs.asdict(each) for each in row.inactive]}
 
 

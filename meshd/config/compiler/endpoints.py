@@ -22,8 +22,8 @@ from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_c
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Locality, format_locality, split_locality
 from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.services import Service, Source
-from meshd.config.model.discovery.split import Split, version_of
-from meshd.config.model.discovery.workloads import Backend, Backends, selects
+from meshd.config.model.discovery.split import Split
+from meshd.config.model.discovery.workloads import Backend, Backends, selects, version_of
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id

@@ -19,7 +19,8 @@ import trio
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
 from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.endpoints import ServiceKey
-from meshd.config.model.discovery.split import Split, ready_versions
+from meshd.config.model.discovery.split import Split
+from meshd.config.model.discovery.workloads import ready_versions
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document

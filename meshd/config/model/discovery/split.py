@@ -9,17 +9,14 @@ The control plane passes its decision to the model as the status of the Rollout.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 
 import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET
-
-if TYPE_CHECKING:
-    from meshd.config.model.discovery.workloads import Backend, Backends
 
 T = TypeVar("T")
 
@@ -62,15 +59,3 @@ def split_of(document: Document) -> Split | None:
         return Split(**document.status)
     stable = document.resource.stable
     return Split(stable, summary=f"{stable} is stable") if stable else None
-
-
-def version_of(backend: Backend) -> str:
-    """Its version; "" without the label."""
-    return backend.labels.get("version", "")
-
-
-def ready_versions(backends: Backends) -> frozenset[str]:
-    """The versions of the instances that callers would use without a split."""
-    ready = [each for _, listed in backends for each in listed if not each.unready]
-    preferred: Iterable[Backend] = [each for each in ready if not each.last_choice] or ready
-    return frozenset(map(version_of, preferred))

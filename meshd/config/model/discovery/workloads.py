@@ -269,3 +269,15 @@ def backends_of_entry(
     if service.selector:
         return backends_of_workloads(service, selected)
     return backends_of_names(service, (service.host,))
+
+
+def version_of(backend: Backend) -> str:
+    """Its version; "" without the label."""
+    return backend.labels.get("version", "")
+
+
+def ready_versions(backends: Backends) -> frozenset[str]:
+    """The versions of the instances that callers would use without a split."""
+    ready = [each for _, listed in backends for each in listed if not each.unready]
+    preferred = [each for each in ready if not each.last_choice] or ready
+    return frozenset(map(version_of, preferred))
