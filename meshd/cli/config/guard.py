@@ -14,6 +14,7 @@ from meshd.cli.config.output import NOT_DONE
 from meshd.cli.options.traffic import WOULD_FAIL
 from meshd.cli.output import print_message
 from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import (
     MAX_GUARD_TIME,
@@ -34,6 +35,7 @@ REPLAY_LIMITS: Final = attrs.evolve(CONTROL_LIMITS, answer=4.0, total=4.0, tries
 """A busy control plane must not delay the change for long."""
 MAX_REPLAY_SIZE: Final = 256 * KIB
 """The control plane needs more than the time of a replay to read larger files."""
+SERVER_ERROR: Final = 500
 RETRY_DELAY: Final = 2.0
 MAX_RETRIES: Final = 30
 """A restart of the control plane takes less time than these retries."""
@@ -47,16 +49,18 @@ def guard_seconds(duration: float) -> int:
 
 
 def replay_recent_calls(request: ChangeRequest, control: str) -> TrafficResponse:
-    """What a change would do to the calls of the last hour. Without a result in time, the response is empty."""
+    """What a change would do to the calls of the last hour. A replay that fails or is late has ``left_out``."""
     if sum(len(each.text) for each in request.texts) > MAX_REPLAY_SIZE or not request.texts:
         return TrafficResponse()
     replay = TrafficRequest(REPLAY_PERIOD, request.texts, request.namespace, time_limit=REPLAY_TIME)
     try:
         service = resolve_control_plane(control, fallback_hint="", limits=REPLAY_LIMITS)
         return query_control_plane(service, TrafficResponse, "traffic", replay)
-    except MeshdError:
+    except MeshdError as error:
         # The change itself reports invalid files and a missing control plane. An older one has no such replay.
-        return TrafficResponse()
+        cause = error.__cause__
+        has_failed = isinstance(cause, ServiceError) and (not cause.status or cause.status >= SERVER_ERROR)
+        return TrafficResponse(left_out=int(has_failed))
 
 
 def warn_of_failing_calls(replay: TrafficResponse, response: ChangeResponse, *, dry_run: bool) -> None:
@@ -83,6 +87,7 @@ def follow_guard(response: ChangeResponse, control: str) -> None:
         print_message(f"the change stays: {reason}")
     elif result.state == GuardState.TAKEN_BACK:
         print_message(f"the change was taken back: {reason}")
+        print_message("if the change is meant to refuse these calls, apply it without --guard")
         raise typer.Exit(WOULD_FAIL)
     else:
         print_message(f"the guard has {'ended early' if result.state == GuardState.REPLACED else 'failed'}: {reason}")

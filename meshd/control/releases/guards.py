@@ -98,6 +98,12 @@ class Guard:
     failing_since: float = 0.0
     """When the guard decided to take the change back."""
     is_resumed: bool = False
+    is_read_back: bool = True
+    """Whether the control plane has seen the change in its store. The watch of a cluster can be late."""
+
+    def differing(self, digests: Mapping[str, str]) -> list[str]:
+        """Return the names of the texts that are not as the change has written them."""
+        return [name for name, (_, after) in self.texts.items() if digests.get(name, "") != after]
 
 
 @attrs.define(eq=False)
@@ -180,6 +186,7 @@ class ChangeGuards:
         watch = await self._begin_watch(result.previous, self.scope_of(old, new), seconds)
         texts = {name: (plan.expected.get(name, ""), digest_of(text)) for name, text in plan.texts.items()}
         guard = Guard(token_hex(8), self.name(), operator.name, watch, texts)
+        guard = attrs.evolve(guard, is_read_back=not guard.differing(self.changer.deps.content().digests))
         self._audit("guard_started", guard, seconds=seconds)
         await self._store(guard)
         self._added.set()
@@ -292,16 +299,28 @@ class ChangeGuards:
         return rises
 
     async def _decide(self, guard: Guard) -> None:
-        deps, watch, now = self.changer.deps, guard.watch, self.wall_clock()
+        deps, watch = self.changer.deps, guard.watch
         if not self.changer.history.version:
             return
         digests = deps.content().digests
-        changed = [name for name, (_, after) in guard.texts.items() if digests.get(name, "") != after]
+        changed = guard.differing(digests)
+        if not guard.is_read_back:
+            if not changed and deps.settled() and self.changer.history.settled:
+                watch = attrs.evolve(watch, version=self.changer.history.version)
+                await self._store(guard := attrs.evolve(guard, watch=watch, is_read_back=True))
+            changed = [name for name in changed if digests.get(name, "") != guard.texts[name][0]]
+        await self._judge(guard, changed, digests)
+
+    async def _judge(self, guard: Guard, changed: Sequence[str], digests: Mapping[str, str]) -> None:
+        deps, watch, now = self.changer.deps, guard.watch, self.wall_clock()
         if guard.failing_since and all(digests.get(name, "") == old for name, (old, _) in guard.texts.items()):
             # The control plane has stopped during the undo, or the store's response was lost.
             await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
         elif changed and deps.settled() and not deps.source_problem():
             await self._end(guard, GuardState.REPLACED, f"a later change has replaced {first_names(changed)}")
+        elif now > watch.ends + MAX_INTERRUPTION:
+            reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
+            await self._end(guard, GuardState.FAILED, reason)
         elif guard.failing_since:
             await self._take_back(guard)
         elif reasons := [each.text for each in await self._rises(watch)] or await self._stopped_calls(guard):
@@ -331,11 +350,16 @@ class ChangeGuards:
 
     async def _take_back(self, guard: Guard) -> None:
         # The old resources may have errors, but they were in force together with all the present ones.
-        is_last = self.changer.history.version == guard.watch.version
-        how = f"rollback by the guard of {guard.watch.version}"
+        history, version = self.changer.history, guard.watch.version
+        since = version if history.version == version else ""
+        how = f"rollback by the guard of {version}"
+        options = ChangeOptions(Operator(guard.by, Role.EDITOR), how, force=bool(since), since=since)
         try:
-            await self.changer.undo(guard.texts, ChangeOptions(Operator(guard.by, Role.EDITOR), how, force=is_last))
+            await self.changer.undo(guard.texts, options)
         except MeshdError as error:
+            if since and history.version != since:
+                # Another change came first. The next attempt validates the undo against it.
+                return
             problem = str(error)
             if isinstance(error, ChangeRefused):
                 errors = (each for each in error.findings if each.level is Level.ERROR)
@@ -425,7 +449,9 @@ class ChangeGuards:
             if guard.state == GuardState.WATCHING:
                 yield Line(TRAFFIC, OK, f"a guard watches {subject} until {utc_text(guard.watch.ends)}")
             elif guard.state == GuardState.TAKEN_BACK and now < guard.ended + REPORT_PERIOD:
-                yield Line(TRAFFIC, OK, f"a guard has taken back {subject}", (guard.reason,))
+                # Its author may have disconnected, and rely on a policy that is no longer in force.
+                hint = "correct the change, or apply it without --guard if it is meant to refuse these calls"
+                yield Line(TRAFFIC, WARNING, f"a guard has taken back {subject}", (guard.reason,), hint)
             elif guard.state == GuardState.FAILED and now < guard.ended + REPORT_PERIOD:
                 hint = f"if calls fail, correct the change, or use `meshd rollback {guard.watch.previous}`"
                 yield Line(TRAFFIC, WARNING, f"the guard of {subject} has failed", (guard.reason,), hint)
@@ -434,7 +460,7 @@ class ChangeGuards:
 def _resumed(guard: Guard, now: float) -> Guard:
     """Return a running guard after a restart of its control plane."""
     if now > guard.watch.ends + MAX_INTERRUPTION:
-        reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
-        return attrs.evolve(guard, state=GuardState.FAILED, reason=reason, ended=now)
-    watch = attrs.evolve(guard.watch, ends=max(guard.watch.ends, now + RESUME_PERIOD))
+        return guard
+    # The earlier reports are lost. Their successful calls must not count as missing.
+    watch = attrs.evolve(guard.watch, started=now, ends=max(guard.watch.ends, now + RESUME_PERIOD))
     return attrs.evolve(guard, watch=watch, is_resumed=True)

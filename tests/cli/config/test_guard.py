@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 import typer
 
+from meshd.cli.clients import control
 from meshd.cli.config import guard
 from meshd.cli.config.client import RequestRejected
 from meshd.errors import StartError
+from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.evaluation import TrafficResponse
-from meshd.protocol.messages.operator import ChangeResponse, GuardResponse, ObjectChange
+from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, GuardResponse, ObjectChange, SentText
 
 CHANGE = ChangeResponse("new", (ObjectChange("created", "AccessList default/keys"),), previous="old", guard="1")
 UNKNOWN, UNREACHABLE = RequestRejected("unknown", (), 1), StartError("no response", exit_code=69)
@@ -21,6 +23,7 @@ UNKNOWN, UNREACHABLE = RequestRejected("unknown", (), 1), StartError("no respons
         (["watching", "passed"], 0, "the change stays: reason"),
         (["uncertain"], 0, "the change stays: reason"),
         ([UNREACHABLE] * 30 + ["watching", UNKNOWN, "taken_back"], 3, "the change was taken back: reason"),
+        (["taken_back"], 3, "apply it without --guard"),
         (["replaced"], 1, "the guard has ended early: reason"),
         (["failed"], 1, "the guard has failed: reason"),
         ([UNKNOWN] * 31, 1, "the change has no guard any more"),
@@ -43,6 +46,16 @@ def test_a_pipeline_gets_the_result(monkeypatch, capsys, responses, code, text) 
     except (typer.Exit, StartError) as error:
         found, message = error.exit_code, str(error)
     assert (found, text in capsys.readouterr().err + message) == (code, True)
+
+
+@pytest.mark.parametrize(("status", "left_out"), [(0, 1), (500, 1), (503, 1), (400, 0), (403, 0), (404, 0)])
+def test_a_late_or_failed_replay_does_not_look_like_a_good_result(monkeypatch, status, left_out) -> None:
+    def fail(_: object) -> None:
+        raise ServiceError("the control plane", "has no result", status=status)
+
+    monkeypatch.setattr(control, "run_async", fail)
+    request = ChangeRequest((SentText("new.yaml", "kind: Gateway"),))
+    assert guard.replay_recent_calls(request, "http://127.0.0.1:1") == TrafficResponse(left_out=left_out)
 
 
 def test_only_a_change_with_failing_calls_has_a_warning(capsys) -> None:

@@ -12,6 +12,7 @@ import trio
 
 from meshd.control.api.requests import Refusal
 from meshd.control.ca.authority import AUDIT_LOG
+from meshd.control.store.apply import ChangeResult, ConfigurationChanger, DryRunResult
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.health import Line
@@ -32,6 +33,9 @@ DOOR = http_gateway("door", HOST)
 DENY = app_policy("AuthorizationPolicy", "reviews", "action: DENY", "rules: [{}]")
 KEYS = ingress_policy("AccessList", "keys", 'action: ALLOW, by: "request.headers[x-api-key]", entries: [abc]')
 OTHER = resource("VirtualService", "other", "{hosts: [other.example.com], http: [{directResponse: {status: 200}}]}")
+SUBSET_USER = resource(
+    "VirtualService", "user", "{hosts: [productpage], http: [{route: [{destination: {host: reviews, subset: v1}}]}]}"
+)
 
 
 def site(rule: str = TO_REVIEWS) -> str:
@@ -121,7 +125,7 @@ async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: A
         ("configuration_changed", "anna", None),
         ("guard_ended", "anna", "taken_back"),
     ]
-    assert {each.state for each in await site.lines("a guard has taken back")} == {"ok"}
+    assert {each.state for each in await site.lines("a guard has taken back")} == {"warning"}
 
 
 async def test_a_good_change_stays(mesh: Mesh, open_site: Any) -> None:
@@ -170,8 +174,7 @@ async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:
     await site.serve(20)
 
     guard = await site.guard(DENY + subsets("reviews", "v1"))
-    user = "{hosts: [productpage], http: [{route: [{destination: {host: reviews, subset: v1}}]}]}"
-    assert "version" in await site.shop.apply(resource("VirtualService", "user", user), force=True)
+    assert "version" in await site.shop.apply(SUBSET_USER, force=True)
     assert await site.serve(15) == 403
     state, reason = await site.state(guard)
     assert (state, "it cannot be taken back" in reason) == ("failed", True), reason
@@ -184,6 +187,51 @@ async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:
         "replaced",
         "a later change has replaced applied/default/VirtualService-shop.yaml",
     )
+
+
+async def test_a_change_just_before_the_undo_is_not_broken(mesh: Mesh, open_site: Any, monkeypatch) -> None:
+    site, undo = await open_site(mesh), ConfigurationChanger.undo
+
+    async def edit_and_undo(*arguments: Any) -> ChangeResult:
+        (site.shop.store / "user.yaml").write_text(SUBSET_USER)
+        return await undo(*arguments)
+
+    monkeypatch.setattr(ConfigurationChanger, "undo", edit_and_undo)
+    guard = await site.guard(DENY + subsets("reviews", "v1"))
+    await site.serve(20)
+    state, reason = await site.state(guard)
+    assert (state, "that would cause errors" in reason) == ("failed", True), reason
+
+
+async def test_a_change_that_is_read_back_late_keeps_its_guard(mesh: Mesh, open_site: Any, monkeypatch) -> None:
+    """The watch of a cluster can be late, and the store then seems to have the old resources."""
+    site, writes = await open_site(mesh), []
+
+    async def write_later(_: object, result: DryRunResult, __: object) -> tuple[()]:
+        writes.append(result.write)
+        return ()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ConfigurationChanger, "_write", write_later)
+        guard = await site.guard(DENY)
+    await site.serve(4)
+    await writes[0]()
+    assert await site.serve(25) == 200
+    assert (await site.state(guard))[0] == "taken_back"
+
+
+async def test_a_scanner_after_a_restart_causes_no_rollback(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    guard = await site.guard(HARMLESS, 120)
+    await site.serve(20)
+    await mesh.control.kill()
+    await site.serve(20)
+    await mesh.control.restart()
+    for _ in range(30):
+        await site.serve(1)
+        for _ in range(2):
+            assert (await mesh.call(site.gateway, "GET http://other.example.com/")).status == 404
+    assert await site.state(guard) == ("watching", "")
 
 
 async def test_a_guard_outlives_its_operator_and_a_restart(mesh: Mesh, open_site: Any) -> None:
@@ -202,8 +250,14 @@ async def test_a_guard_outlives_its_operator_and_a_restart(mesh: Mesh, open_site
     await mesh.control.kill()
     await mesh.sleep(620)
     await mesh.control.restart()
+    await mesh.sleep(5)
     state, reason = await site.state(guard)
     assert (state, "the change stays in force" in reason) == ("failed", True)
+    await mesh.sleep(620)
+    await mesh.control.restart()
+    await mesh.sleep(5)
+    assert await site.lines("has failed") == [], "a guard ends only once"
+    assert [each["result"] for each in site.audit() if "result" in each] == ["taken_back", "failed"]
 
     file.write_text(json.dumps({**json.loads(file.read_text()), "owner": "another:15012"}))
     await mesh.control.restart()
