@@ -39,7 +39,7 @@ from meshd.control.store.plan import Action, ChangeNotPossible, digest_of
 from meshd.errors import MeshdError
 from meshd.incremental.persistent import difference
 from meshd.net.writes import run_write
-from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line, first_details, report
+from meshd.protocol.messages.health import CONTROL, OK, TRAFFIC, WARNING, Line, first_details, report
 from meshd.protocol.messages.operator import GuardResponse, GuardState
 from meshd.text import first_names
 from meshd.units import MIB
@@ -276,7 +276,8 @@ class ChangeGuards:
                 self._added = trio.Event()
                 await self._added.wait()
             await trio.sleep(self.interval() / 2)
-            await self._find_failing_callers()
+            if self._running or any(self.wall_clock() < each.watch.ends for each in self._suspects):
+                await self._find_failing_callers()
             async with self._lock:
                 for guard in self._running:
                     await self._decide(guard)
@@ -432,7 +433,7 @@ class ChangeGuards:
         ]
 
     def check(self) -> Iterator[Line]:
-        """Yield the lines for ``meshd check``."""
+        """Yield the lines for ``meshd check``. Other control planes show only the warnings of the part ``CONTROL``."""
         for suspect in self._suspects:
             change, previous = suspect.change, suspect.watch.previous
             author = change.by or first_names(change.files) or change.how
@@ -451,10 +452,10 @@ class ChangeGuards:
             elif guard.state == GuardState.TAKEN_BACK and now < guard.ended + REPORT_PERIOD:
                 # Its author may have disconnected, and rely on a policy that is no longer in force.
                 hint = "correct the change, or apply it without --guard if it is meant to refuse these calls"
-                yield Line(TRAFFIC, WARNING, f"a guard has taken back {subject}", (guard.reason,), hint)
+                yield Line(CONTROL, WARNING, f"a guard has taken back {subject}", (guard.reason,), hint)
             elif guard.state == GuardState.FAILED and now < guard.ended + REPORT_PERIOD:
                 hint = f"if calls fail, correct the change, or use `meshd rollback {guard.watch.previous}`"
-                yield Line(TRAFFIC, WARNING, f"the guard of {subject} has failed", (guard.reason,), hint)
+                yield Line(CONTROL, WARNING, f"the guard of {subject} has failed", (guard.reason,), hint)
 
 
 def _resumed(guard: Guard, now: float) -> Guard:

@@ -10,12 +10,13 @@ import attrs
 import pytest
 import trio
 
+from meshd.control.api.operator.merge import merge_health
 from meshd.control.api.requests import Refusal
 from meshd.control.ca.authority import AUDIT_LOG
 from meshd.control.store.apply import ChangeResult, ConfigurationChanger, DryRunResult
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
-from meshd.protocol.messages.health import Line
+from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.operator import ChangeRequest, GuardRequest, RollbackRequest, SentText
 from meshd.protocol.messages.proxy import read, write
 from meshd.testing import Mesh, respond
@@ -125,7 +126,9 @@ async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: A
         ("configuration_changed", "anna", None),
         ("guard_ended", "anna", "taken_back"),
     ]
-    assert {each.state for each in await site.lines("a guard has taken back")} == {"warning"}
+    peer = HealthResponse(0.0, tuple(await site.lines("a guard has taken back")))
+    assert {each.state for each in merge_health(HealthResponse(0.0), {"peer": peer}).lines} == {"warning"}
+    assert await site.lines("succeed")
 
 
 async def test_a_good_change_stays(mesh: Mesh, open_site: Any) -> None:

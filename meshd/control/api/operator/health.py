@@ -52,6 +52,7 @@ from meshd.protocol.messages.health import (
     OWN_STATE,
     PROXIES,
     RESTART_PERIOD,
+    TRAFFIC,
     WARNING,
     Check,
     HealthResponse,
@@ -336,7 +337,7 @@ class Health:
         """Add the lines about recent changes. Their failures include refusals, which the other lines do not count."""
         guards = self.context.guards
         changes = tuple(label(Check.REQUESTS, guards.check() if guards is not None else ()))
-        is_failing = any(each.state != OK for each in changes)
+        is_failing = any(each.state != OK and each.part == TRAFFIC for each in changes)
         yield from (each for each in traffic if each.state != OK or not is_failing)
         yield from changes
 
