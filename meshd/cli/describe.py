@@ -109,7 +109,8 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     # A request to a control plane does not need these modules. Without them it takes a third of the time.
     from meshd.analysis.describe.subject import describe
     from meshd.analysis.explain.config import MeshConfiguration
-    from meshd.analysis.repository.runner import Request, analyse
+    from meshd.analysis.repository.runner import analyse
+    from meshd.analysis.repository.selection import Request
     from meshd.cli.analyze.remote import fetch_registered_services
     from meshd.cli.explain.local import load_mesh_configuration
     from meshd.control.sources.sidecars.workloads import drop_redeclared_services, join_groups

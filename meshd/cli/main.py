@@ -18,6 +18,7 @@ import signal
 
 signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
 
+import atexit
 import errno
 import os
 import select
@@ -58,7 +59,7 @@ def main() -> NoReturn:
 def run_command() -> NoReturn:
     """Run the command and exit. Only a bug raises another exception."""
     # No library is imported before this line, so that a failed import gets a report, too.
-    from meshd.cli.commands import COMMANDS, OPERATOR_COMMANDS, build_application
+    from meshd.cli.commands import COMMANDS, INTERACTIVE_COMMANDS, OPERATOR_COMMANDS, build_application
 
     try:
         try:
@@ -67,7 +68,10 @@ def run_command() -> NoReturn:
             if os.geteuid() == 0 and command in OPERATOR_COMMANDS:
                 switch_to_service_user()
             if command and command != "version":
-                BYTECODE.recall()
+                BYTECODE.recall(collects=command not in INTERACTIVE_COMMANDS)
+            if command in INTERACTIVE_COMMANDS:
+                # Python would collect the garbage of all modules before it exits, which takes a tenth of the command.
+                atexit.register(gc.freeze)
             build_application([command] if command else ())(prog_name="meshd")
         finally:
             BYTECODE.keep()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import importlib
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -87,6 +89,7 @@ def run_tests(
 
     Example: meshd test config/ --junit results.xml
     """
+    _load_trio_testing()
     from meshd.testing.cases.reader import read_suites
     from meshd.testing.cases.runner import Options
 
@@ -110,6 +113,18 @@ def run_tests(
         options = Options(tuple(flags.config or ()), flags.mesh_config, flags.mesh_networks, flags.seed)
         code = _run_suites(selected, options, flags.output, flags.junit)
     raise typer.Exit(UNUSABLE if loaded.findings else code)
+
+
+def _load_trio_testing() -> None:
+    """Load ``trio.testing`` without pytest. It would use an installed one, which takes a tenth of the command."""
+    if "pytest" in sys.modules:
+        return
+    # None makes the import fail.
+    sys.modules["pytest"] = None  # type: ignore[assignment]
+    try:
+        importlib.import_module("trio.testing")
+    finally:
+        del sys.modules["pytest"]
 
 
 def _selected_cases(suite: Suite, keyword: str) -> list[Case]:

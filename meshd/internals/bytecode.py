@@ -4,7 +4,8 @@ attrs generates the source of a class's methods and compiles it when the class i
 sidecar this takes a quarter of the start, also with compiled modules. With this module, the methods are compiled only
 once. The module stores the bytecode in one file in ``__pycache__``, and finds it again by the source text. If the file
 cannot be written or found, attrs compiles as usual. ``python -m meshd.internals.bytecode`` creates the file before
-the first start. The module also frees what attrs leaves behind while it creates classes, which saves 5 MB.
+the first start. The module also frees what attrs leaves behind while it creates classes, which saves 5 MB
+in a long-running process.
 
 This module depends on two internals of attrs: ``attr._make`` calls ``compile`` and ``eval`` by these names, and uses
 ``_SALT``. If the probe fails, attrs compiles as usual.
@@ -101,9 +102,15 @@ class Bytecode:
         """The digests of this start."""
         self._missed: dict[bytes, bytes] = {}
         """The bytecode that this start has compiled."""
+        self._collects = True
 
-    def recall(self) -> None:
-        """Give attrs the bytecode of earlier starts. Call this before any module with attrs classes is loaded."""
+    def recall(self, *, collects: bool = True) -> None:
+        """Give attrs the bytecode of earlier starts. Call this before any module with attrs classes is loaded.
+
+        Args:
+            collects: Whether to free what attrs leaves behind. This takes a tenth of the start.
+        """
+        self._collects = collects
         if sys.implementation.cache_tag and INTERNAL.is_active:
             self._path = Path(importlib.util.cache_from_source(__file__)).with_suffix(".classes")
             self._stored = _CacheFile(self._path)
@@ -115,7 +122,7 @@ class Bytecode:
         # attrs stores the source for debuggers, and replaces each class by one with slots. A process does not get
         # smaller when both are freed after the start, but the next classes can use memory that is freed now.
         linecache.cache.pop(filename, None)
-        if self._used and len(self._used) % _CLASSES_PER_GC == 0:
+        if self._collects and self._used and len(self._used) % _CLASSES_PER_GC == 0:
             # The class under construction survives each collection, so some include the next generation.
             gc.collect(0 if len(self._used) % (4 * _CLASSES_PER_GC) else 1)
         source = _SALT.sub("hash((0,", source)

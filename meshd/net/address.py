@@ -72,3 +72,16 @@ def is_wildcard_host(host: str) -> bool:
 def is_loopback(host: str) -> bool:
     """Whether only this machine can reach the host ("" means all interfaces)."""
     return host.startswith("127.") or host in ("::1", "localhost", "localhost.")
+
+
+def client_address_key(host: str) -> str:
+    """The value that represents a client's address in counters: an IPv4 address itself, for IPv6 its /64 network."""
+    if ":" not in host:
+        return host or "unknown"
+    try:
+        address = ipaddress.IPv6Address(host)
+    except ValueError:
+        return host
+    if address.ipv4_mapped is not None:
+        return str(address.ipv4_mapped)
+    return str(ipaddress.IPv6Network((int(address) >> 64 << 64, 64)))

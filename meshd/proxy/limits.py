@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
-from meshd.request.exchange import client_address_key
+from meshd.net.address import client_address_key
 from meshd.request.filter_state import OneProcess, Processes
 from meshd.units import KIB, MIB, SECONDS
 

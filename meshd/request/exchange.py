@@ -11,7 +11,6 @@ neighbouring head filters share one loop, and only filters that wait add an ``aw
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping
-from ipaddress import IPv6Address, IPv6Network
 from typing import Any, Final, Protocol, TypeVar
 
 import attrs
@@ -72,19 +71,6 @@ class ConnectionInfo:
     def __attrs_post_init__(self) -> None:
         text = f"{self.local} {self.peer} {self.server_name or '-'}"
         object.__setattr__(self, "logged", text.encode("utf-8", "surrogateescape"))
-
-
-def client_address_key(host: str) -> str:
-    """The value that represents a client's address in counters: an IPv4 address itself, for IPv6 its /64 network."""
-    if ":" not in host:
-        return host or "unknown"
-    try:
-        address = IPv6Address(host)
-    except ValueError:
-        return host
-    if address.ipv4_mapped is not None:
-        return str(address.ipv4_mapped)
-    return str(IPv6Network((int(address) >> 64 << 64, 64)))
 
 
 def namespace_of(principal: str) -> str:

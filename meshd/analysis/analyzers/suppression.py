@@ -11,8 +11,6 @@ from fnmatch import fnmatchcase
 
 import attrs
 
-from meshd.analysis.analyzers.istio.annotations import SUPPRESS
-from meshd.analysis.analyzers.registry import CODES
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
@@ -32,6 +30,8 @@ class Suppression:
         Raises:
             ConfigError: The text contains no code.
         """
+        from meshd.analysis.analyzers.registry import CODES
+
         code, _, resource = text.partition("=")
         code, resource = code.strip().upper(), resource.strip() or "*"
         if not any(fnmatchcase(known, code) for known in CODES):
@@ -56,6 +56,8 @@ def _resource_spellings(resource: str) -> tuple[str, ...]:
 
 def suppressions_from_annotations(documents: Iterable[Document]) -> dict[str, frozenset[str]]:
     """The codes that each resource suppresses, by the name of the resource in findings."""
+    from meshd.analysis.analyzers.istio.annotations import SUPPRESS
+
     suppressions: dict[str, frozenset[str]] = {}
     for document in documents:
         value = document.annotations.get(SUPPRESS)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from datetime import datetime
-from pathlib import Path
-from types import MappingProxyType
 from typing import Final
 
 import attrs
@@ -14,10 +12,18 @@ from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
-from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
+from meshd.analysis.analyzers.suppression import suppressions_from_annotations
 from meshd.analysis.repository.content import read_content, read_store
 from meshd.analysis.repository.lists import findings_of_lists
 from meshd.analysis.repository.references import downgrade_external_references
+from meshd.analysis.repository.selection import (
+    Report,
+    Request,
+    filter_namespace,
+    is_shown,
+    is_unreadable,
+    select_findings,
+)
 from meshd.analysis.repository.skipped import SkippedInput
 from meshd.analysis.repository.variants import configures_mesh
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
@@ -25,7 +31,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
 from meshd.config.kinds.registry import INGRESS
-from meshd.config.model.findings import CANNOT_BE_READ, DEFINED_TWICE, Finding
+from meshd.config.model.findings import DEFINED_TWICE, Finding
 from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
 from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.sidecars.workloads import (
@@ -50,50 +56,6 @@ ISTIOCTL_NAMES: Final = {
     "sidecar.DefaultSelectorAnalyzer": "sidecar.SelectorAnalyzer",
 }
 """Analyzers for which istioctl has another name."""
-
-
-@attrs.frozen
-class Request:
-    """What to analyze, and which findings to return.
-
-    ``namespace``: the namespace of resources that do not name one. Unless ``everywhere`` is set, only findings of
-    this namespace are returned. "" is the default namespace, with all findings. ``analyzers``: the names of the
-    analyzers to run, () for the default ones. ``packages``: whether charts, kustomizations and templates are
-    recognized, unlike in a store. ``render``: whether the first two are rendered or skipped.
-    """
-
-    paths: tuple[Path, ...] = ()
-    mesh_config: Path | None = None
-    mesh_networks: Path | None = None
-    namespace: str = ""
-    everywhere: bool = False
-    suppress: tuple[Suppression, ...] = ()
-    analyzers: tuple[str, ...] = ()
-    recursive: bool = True
-    ignore_unknown: bool = False
-    packages: bool = False
-    render: bool = False
-
-
-@attrs.frozen
-class Report:
-    """The findings. ``unreadable``: a part of the input could not be read.
-
-    ``unsuppressed`` is for the verdict, and also has suppressed findings. ``resources`` are the analyzed resources that configure a mesh.
-    ``of_repository``: the input is the source of a project.
-    """
-
-    findings: tuple[Finding, ...]
-    documents: int
-    files: int
-    suppressed: int = 0
-    unreadable: bool = False
-    unsuppressed: tuple[Finding, ...] = ()
-    resources: frozenset[str] = frozenset()
-    of_repository: bool = False
-    checked: int = 0
-    unchecked: Mapping[str, int] = attrs.field(factory=dict)
-    """The number of resources that were not checked, by reason."""
 
 
 def analyse(request: Request, now: datetime | None = None, registered: tuple[Document, ...] = ()) -> Report:
@@ -133,7 +95,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         *(each for each in findings if not isinstance(each, SkippedInput)),
         *{each for each in findings if isinstance(each, SkippedInput)},
     ]
-    resources = {str(key) for key in analyzed if configures_mesh(key) and _is_shown(key.namespace, request)}
+    resources = {str(key) for key in analyzed if configures_mesh(key) and is_shown(key.namespace, request)}
     if of_repository:
         # Examples and alternatives repeat their workloads.
         findings = [
@@ -150,7 +112,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         content.files + len({request.mesh_config, request.mesh_networks} - {None, *request.paths}),
         suppressed,
         any(map(is_unreadable, findings)),
-        tuple(_filter_namespace(sorted(for_verdict, key=lambda finding: finding.sort_key), request)),
+        tuple(filter_namespace(sorted(for_verdict, key=lambda finding: finding.sort_key), request)),
         frozenset(resources),
         of_repository,
         content.checked,
@@ -188,25 +150,6 @@ def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple
     return attrs.evolve(context, expected=loaded.expected)
 
 
-def select_findings(
-    findings: Iterable[Finding], request: Request, by_annotation: Mapping[str, frozenset[str]] = MappingProxyType({})
-) -> tuple[tuple[Finding, ...], int]:
-    """The findings that the request selects, in order, and the number of suppressed ones."""
-    listed = _filter_namespace(sorted(findings, key=lambda finding: finding.sort_key), request)
-    selected = tuple(
-        finding
-        for finding in listed
-        if not is_suppressed_by_annotation(finding, by_annotation)
-        and not any(each.covers(finding) for each in request.suppress)
-    )
-    return selected, len(listed) - len(selected)
-
-
-def is_unreadable(finding: Finding) -> bool:
-    """Whether a finding says that a part of the input could not be read."""
-    return finding.code in {SYNTAX_ERROR, CANNOT_BE_READ}
-
-
 def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Finding, ...]:
     """The findings from reading and validating each resource alone."""
     findings: Iterable[Finding] = loaded.findings
@@ -230,20 +173,6 @@ def _select_analyzers(names: tuple[str, ...]) -> tuple[Analyzer, ...]:
     if not names:
         return ANALYZERS
     return tuple(analyzer for analyzer in ALL_ANALYZERS if analyzer.name in names)
-
-
-def _filter_namespace(findings: list[Finding], request: Request) -> list[Finding]:
-    """Remove findings of other namespaces, if a namespace was named. Findings without a namespace stay."""
-    return [each for each in findings if _is_shown(_namespace(each.resource), request)]
-
-
-def _is_shown(namespace: str, request: Request) -> bool:
-    return not request.namespace or request.everywhere or namespace in {"", request.namespace}
-
-
-def _namespace(resource: str) -> str:
-    name = resource.partition(" ")[2]
-    return name.partition("/")[0] if "/" in name else ""
 
 
 def catalog() -> tuple[Analyzer, ...]:

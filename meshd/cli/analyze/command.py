@@ -16,7 +16,7 @@ from meshd.errors import UNUSABLE
 
 if TYPE_CHECKING:
     from meshd.analysis.analyzers.suppression import Suppression
-    from meshd.analysis.repository.runner import Report, Request
+    from meshd.analysis.repository.selection import Report, Request
     from meshd.config.model.findings import Finding
 
 PROBLEMS_FOUND = 1
@@ -123,7 +123,7 @@ class AnalysisFlags(NamedTuple):
 
     def request(self, paths: list[Path] | None) -> Request:
         """What to analyze, from these flags."""
-        from meshd.analysis.repository.runner import Request
+        from meshd.analysis.repository.selection import Request
 
         return Request(
             paths=tuple(paths or ()),
@@ -252,13 +252,11 @@ def _list_analyzers(output: str) -> None:
 
 def _print_report(report: Report, subject: str, findings: list[Finding], output: str, *, complete: bool) -> None:
     """Print the findings. Only a ``complete`` analysis, with all resources and all analyzers, has a verdict."""
-    from meshd.cli.analyze.report import Style, grouped_lines, log_lines, summary
+    from meshd.cli.analyze.report import CODES, Style, grouped_lines, log_lines, summary
     from meshd.cli.analyze.verdict import coverage_lines, has_verdict, skipped_text, verdict_lines, without_repetition
 
     match output:
         case "table":
-            from meshd.analysis.analyzers.registry import CODES
-
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
             style = Style(use_colour(sys.stdout), width)
             with_verdict = complete and (report.of_repository or has_verdict(report.unsuppressed))

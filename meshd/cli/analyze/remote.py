@@ -11,12 +11,11 @@ from typing import Any
 
 import attrs
 
-from meshd.analysis.repository.runner import Report, Request, is_unreadable, select_findings
+from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Origin
-from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import FindingRow
@@ -52,6 +51,8 @@ def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
     descriptor = find_local_control_plane()
     if descriptor is None:
         return ()
+    from meshd.control.sources.sidecars.workloads import Workload, documents
+
     try:
         plain = query_control_plane(api_service(descriptor, SHORT_LIMITS), dict[str, Any], "registrations")
         response = read(RegistrationsResponse, json.dumps(plain).encode(), limit=SHORT_LIMITS.body * 2, lenient=True)

@@ -32,6 +32,28 @@ MAX_LISTED_FILES = 3
 """The number of files that the line about such resources names."""
 
 
+class _KnownCodes(Mapping[str, Code]):
+    """All codes. Only their first use loads the analyzers, which takes longer than the rest of a command."""
+
+    @property
+    def _codes(self) -> Mapping[str, Code]:
+        from meshd.analysis.analyzers import registry
+
+        return registry.CODES
+
+    def __getitem__(self, code: str) -> Code:
+        return self._codes[code]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._codes)
+
+    def __len__(self) -> int:
+        return len(self._codes)
+
+
+CODES = _KnownCodes()
+
+
 @attrs.frozen
 class Style:
     """The style of the report. ``width`` is the length of a line, 0 for no limit."""

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeGuard
 
-from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.analysis.repository.skipped import SkippedInput
 from meshd.cli.analyze.report import BOLD, Style, printable_names, wrap_text
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level
@@ -17,11 +16,12 @@ from meshd.text import format_count, printable
 MAX_REASONS: Final = 4
 """The number of reasons that each part shows, so that the verdict fits a screen."""
 
+_NO_CLASS: Final = "MD0071"
 _NO_PROVIDER: Final = "MD0097"
 REFUSAL_CODES: Final = frozenset({_NO_PROVIDER, "MD0160", "MD0170", SUBSTITUTE_IN_FORCE})
 """The codes of resources whose traffic the proxies refuse."""
 DIFFERENCE_CODES: Final = frozenset(
-    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, NO_CLASS.code, "MD0161", "MD0162", "MD0163", "MD0166", "MD0169"}
+    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, _NO_CLASS, "MD0161", "MD0162", "MD0163", "MD0166", "MD0169"}
 )
 """The codes of resources that have less effect than they had with Istio or with their ingress controller."""
 

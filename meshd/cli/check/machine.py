@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -187,12 +187,17 @@ class Machine:
         standalone = [each.findings is not None or each.agent is not None for each in self.proxies]
         return bool(self.links) or (all(standalone) if standalone else bool(self.agent))
 
-    @property
-    def is_changing(self) -> bool:
-        """Whether a problem may end within seconds: a start, or a link that has just returned."""
+    def is_changing(self, reported: Collection[str]) -> bool:
+        """Whether a problem may end within seconds: a start, or a link that has just returned.
+
+        Args:
+            reported: The proxies that the control plane has already reported about, including their applications.
+        """
         reachable = any(not link.problem for link in self.links)
         return any(
-            each.is_starting or (each.is_new and each.application) or (reachable and each.agent and each.agent.problem)
+            each.is_starting
+            or (each.is_new and each.application and (each.unready or each.node not in reported))
+            or (reachable and each.agent and each.agent.problem)
             for each in self.proxies
         )
 

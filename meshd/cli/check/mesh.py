@@ -113,7 +113,7 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
     # The proxies of this machine do not belong to a mesh on another machine.
     if not control:
         fetch = partial(trio.run, partial(inspect_machine, now, links=not is_operator))
-        machine = _fetch_until_stable(fetch, lambda machine: machine.is_changing)
+        machine = _fetch_until_stable(fetch, lambda machine: machine.is_changing(reported.proxies))
         if not is_operator:
             lines += _check_as_member(machine, now)
         lines += _check_machine(machine, lines, reported)

@@ -168,8 +168,7 @@ def show_findings(findings: Sequence[Finding]) -> None:
     """Print the findings and how to fix them."""
     if not findings:
         return
-    from meshd.analysis.analyzers.registry import CODES
-    from meshd.cli.analyze.report import Style, report_lines
+    from meshd.cli.analyze.report import CODES, Style, report_lines
 
     width = shutil.get_terminal_size().columns if sys.stderr.isatty() else 0
     for line in report_lines(findings, CODES, Style(use_colour(sys.stderr), width)):

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
 from meshd.config.kinds.problems import Level, MissingTarget, Problem
 from meshd.config.model.codes import documentation_url
 from meshd.config.yaml.document import Document, Origin, format_path
-from meshd.config.yaml.loader import LoadResult
 from meshd.text import printable
+
+if TYPE_CHECKING:
+    from meshd.config.yaml.loader import LoadResult
 
 DEFINED_TWICE = "MD0006"
 CANNOT_BE_READ = "MD0007"

@@ -15,7 +15,6 @@ from typing import Any
 import attrs
 
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels, Map
-from meshd.config.kinds.registry import kind_of
 from meshd.config.yaml.positions import Positions
 from meshd.text import printable
 
@@ -118,6 +117,9 @@ class Document:
     @classmethod
     def of(cls, resource: object, name: str, *, namespace: str = DEFAULT_NAMESPACE, **others: Any) -> Document:
         """A document around a resource, for sources and tests that have no YAML."""
+        # A command that only prints findings needs this module, but not the kinds.
+        from meshd.config.kinds.registry import kind_of
+
         kind = kind_of(resource)
         return cls(kind.name, kind.api_version, namespace if kind.namespaced else "", name, resource, **others)
 

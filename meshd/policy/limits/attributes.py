@@ -11,9 +11,10 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from meshd.errors import ConfigError
+from meshd.net.address import client_address_key
 from meshd.policy.authz import attributes
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES
-from meshd.request.exchange import Exchange, client_address_key
+from meshd.request.exchange import Exchange
 
 Reader = Callable[[Exchange], bytes]
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.errors import ResponseFlag
+from meshd.net.address import client_address_key
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
 from meshd.policy.nginx.request import NginxRequest
 from meshd.protocol.snapshot.filters import RateLimit, RateLimits
 from meshd.protocol.snapshot.nginx import NginxLocation
-from meshd.request.exchange import Exchange, Reply, client_address_key
+from meshd.request.exchange import Exchange, Reply
 
 _MIN_REQUESTS_PER_SWEEP: Final = 64
 

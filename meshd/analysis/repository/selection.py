@@ -1,0 +1,94 @@
+"""The request and the report of an analysis, and the findings that a request selects. Pure.
+
+This module loads no analyzer, because it also selects among the findings of a control plane.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from types import MappingProxyType
+
+import attrs
+
+from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation
+from meshd.config.kinds.problems import SYNTAX_ERROR
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+
+
+@attrs.frozen
+class Request:
+    """What to analyze, and which findings to return.
+
+    ``namespace``: the namespace of resources that do not name one. Unless ``everywhere`` is set, only findings of
+    this namespace are returned. "" is the default namespace, with all findings. ``analyzers``: the names of the
+    analyzers to run, () for the default ones. ``packages``: whether charts, kustomizations and templates are
+    recognized, unlike in a store. ``render``: whether the first two are rendered or skipped.
+    """
+
+    paths: tuple[Path, ...] = ()
+    mesh_config: Path | None = None
+    mesh_networks: Path | None = None
+    namespace: str = ""
+    everywhere: bool = False
+    suppress: tuple[Suppression, ...] = ()
+    analyzers: tuple[str, ...] = ()
+    recursive: bool = True
+    ignore_unknown: bool = False
+    packages: bool = False
+    render: bool = False
+
+
+@attrs.frozen
+class Report:
+    """The findings. ``unreadable``: a part of the input could not be read.
+
+    ``unsuppressed`` is for the verdict, and also has suppressed findings. ``resources`` are the analyzed resources that configure a mesh.
+    ``of_repository``: the input is the source of a project.
+    """
+
+    findings: tuple[Finding, ...]
+    documents: int
+    files: int
+    suppressed: int = 0
+    unreadable: bool = False
+    unsuppressed: tuple[Finding, ...] = ()
+    resources: frozenset[str] = frozenset()
+    of_repository: bool = False
+    checked: int = 0
+    unchecked: Mapping[str, int] = attrs.field(factory=dict)
+    """The number of resources that were not checked, by reason."""
+
+
+def select_findings(
+    findings: Iterable[Finding], request: Request, by_annotation: Mapping[str, frozenset[str]] = MappingProxyType({})
+) -> tuple[tuple[Finding, ...], int]:
+    """The findings that the request selects, in order, and the number of suppressed ones."""
+    listed = filter_namespace(sorted(findings, key=lambda finding: finding.sort_key), request)
+    selected = tuple(
+        finding
+        for finding in listed
+        if not is_suppressed_by_annotation(finding, by_annotation)
+        and not any(each.covers(finding) for each in request.suppress)
+    )
+    return selected, len(listed) - len(selected)
+
+
+def is_unreadable(finding: Finding) -> bool:
+    """Whether a finding says that a part of the input could not be read."""
+    return finding.code in {SYNTAX_ERROR, CANNOT_BE_READ}
+
+
+def filter_namespace(findings: list[Finding], request: Request) -> list[Finding]:
+    """Remove findings of other namespaces, if a namespace was named. Findings without a namespace stay."""
+    return [each for each in findings if is_shown(_namespace(each.resource), request)]
+
+
+def is_shown(namespace: str, request: Request) -> bool:
+    """Whether the request selects the findings of a namespace."""
+    return not request.namespace or request.everywhere or namespace in {"", request.namespace}
+
+
+def _namespace(resource: str) -> str:
+    name = resource.partition(" ")[2]
+    return name.partition("/")[0] if "/" in name else ""
