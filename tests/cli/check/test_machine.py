@@ -116,3 +116,9 @@ def test_an_outage_at_a_proxy_with_files_is_no_error_of_its_configuration() -> N
     finding = FindingRow(code="", level="Error", origin=OPTIONAL_SERVICE, message="Redis: connection refused")
     lines = check_local_proxies(Machine((LocalProxy("web", "web.default", findings=(finding,)),)), (), reachable=True)
     assert [(line.state, line.details) for line in lines if line.state != "ok"] == [("warning", (finding.message,))]
+
+
+def test_an_application_that_the_control_plane_has_reported_causes_no_wait() -> None:
+    new = attrs.evolve(proxy(uptime=2), application="no application listens at 127.0.0.1:8080")
+    assert Machine((new,)).is_changing(reported=())
+    assert not Machine((new,)).is_changing(reported={new.node})
