@@ -106,14 +106,14 @@ OPERATOR_COMMANDS: Final = frozenset(
     - {"test", "schema", "login", "logout", "password", "prometheus"}
 )
 """The commands that use a running mesh or its state. The others run proxies, need no mesh, or need root."""
-INTERACTIVE_COMMANDS: Final = frozenset({*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"]})
-"""A user waits for these commands, so their time matters more than their memory."""
 CONTEXT_SETTINGS: Final[Mapping[str, dict[str, Any]]] = {
     # All arguments after the application's name belong to the application, also without ``--``.
     "run": {"allow_interspersed_args": False}
 }
 ALIASES: Final[Mapping[str, str]] = {"status": "proxy-status", "ps": "proxy-status", "pc": "proxy-config"}
 """Short names. Those with two letters are from istioctl."""
+INTERACTIVE_COMMANDS: Final = frozenset({*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"]})
+"""A user waits for these commands, so their time matters more than their memory."""
 INTRO_TEXT: Final = """\
 A service mesh in one program. It uses Istio's configuration.
 

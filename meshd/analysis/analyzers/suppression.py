@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING
 
 import attrs
 
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
+
+if TYPE_CHECKING:
+    from meshd.config.yaml.document import Document
 
 
 @attrs.frozen

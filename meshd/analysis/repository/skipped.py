@@ -9,7 +9,7 @@ import attrs
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import NOT_ANALYZED
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import Origin
+from meshd.config.yaml.origins import Origin
 
 
 @attrs.frozen

@@ -7,7 +7,7 @@ import logging
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -15,11 +15,14 @@ from meshd.analysis.repository.selection import Report, Request, is_unreadable, 
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.origins import Origin
 from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import RegistrationsResponse, read
+
+if TYPE_CHECKING:
+    from meshd.config.yaml.document import Document
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import attrs
 
-from meshd.config.yaml.document import Path, format_path
+from meshd.config.yaml.origins import Path, format_path
 from meshd.text import printable
 
 _Item = TypeVar("_Item")

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from meshd.config.kinds.problems import Level, MissingTarget, Problem
-from meshd.config.yaml.document import Path
+from meshd.config.yaml.origins import Path
 
 ISTIO_DOCUMENTATION: Final = "https://istio.io/latest/docs/reference/config/analysis/"
 OWN_DOCUMENTATION: Final = "docs/reference/analysis.md"

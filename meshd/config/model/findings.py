@@ -8,10 +8,11 @@ import attrs
 
 from meshd.config.kinds.problems import Level, MissingTarget, Problem
 from meshd.config.model.codes import documentation_url
-from meshd.config.yaml.document import Document, Origin, format_path
+from meshd.config.yaml.origins import Origin, format_path
 from meshd.text import printable
 
 if TYPE_CHECKING:
+    from meshd.config.yaml.document import Document
     from meshd.config.yaml.loader import LoadResult
 
 DEFINED_TWICE = "MD0006"

@@ -7,67 +7,21 @@ sidecar) create them too. The control plane passes ``Document`` values on; ``res
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
 from functools import cached_property
 from typing import Any
 
 import attrs
 
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels, Map
+from meshd.config.kinds.registry import kind_of
+from meshd.config.yaml.origins import Origin, Path, format_path, parse_path
 from meshd.config.yaml.positions import Positions
 from meshd.text import printable
 
-Path = tuple[str | int, ...]
-"""Steps into a document, with the names of the document: ``("spec", "http", 0, "timeout")``."""
-
-_STEP = re.compile(r"\[(\d+)\]|\[\"((?:[^\"\\]|\\.)*)\"\]|([^.\[\]]+)")
-_PLAIN = re.compile(r"[^.\[\]\"]+")
+__all__ = ["CLUSTER_PREFIX", "Document", "Key", "Origin", "Path", "format_path", "parse_path"]
 
 CLUSTER_PREFIX = "kubernetes://"
 """The beginning of the file name in the origin of a Kubernetes object."""
-
-
-@attrs.frozen(order=True)
-class Origin:
-    """A position: file (or the name of another source), line and column. Both start at 1; 0 means unknown."""
-
-    file: str = ""
-    line: int = 0
-    column: int = 0
-
-    def __str__(self) -> str:
-        if not self.line:
-            return self.file
-        return f"{self.file}:{self.line}:{self.column}" if self.column else f"{self.file}:{self.line}"
-
-
-def format_path(path: Sequence[str | int]) -> str:
-    """``("spec", "http", 0, "headers", "a.b")`` as ``spec.http[0].headers["a.b"]``."""
-    text = ""
-    for step in path:
-        if isinstance(step, int):
-            text += f"[{step}]"
-        elif not _PLAIN.fullmatch(step):
-            quoted = step.replace("\\", "\\\\").replace('"', '\\"')
-            text += f'["{quoted}"]'
-        else:
-            text += f".{step}" if text else step
-    return text
-
-
-def parse_path(text: str) -> Path:
-    """The opposite of ``format_path``."""
-    steps: list[str | int] = []
-    for match in _STEP.finditer(text):
-        index, quoted, unquoted = match.groups()
-        if index is not None:
-            steps.append(int(index))
-        elif quoted is not None:
-            steps.append(re.sub(r"\\(.)", r"\1", quoted))
-        else:
-            steps.append(unquoted)
-    return tuple(steps)
 
 
 @attrs.frozen(cache_hash=True)
@@ -117,9 +71,6 @@ class Document:
     @classmethod
     def of(cls, resource: object, name: str, *, namespace: str = DEFAULT_NAMESPACE, **others: Any) -> Document:
         """A document around a resource, for sources and tests that have no YAML."""
-        # A command that only prints findings needs this module, but not the kinds.
-        from meshd.config.kinds.registry import kind_of
-
         kind = kind_of(resource)
         return cls(kind.name, kind.api_version, namespace if kind.namespaced else "", name, resource, **others)
 
