@@ -88,14 +88,21 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=1, help="of one run")
     parser.add_argument("--starts", type=int, default=1, help="how often to begin anew with other processes")
     parser.add_argument("--mix", type=int, default=0, help="another number gives other mixed traffic")
+    parser.add_argument(
+        "--baseline",
+        type=lambda text: Path(text).resolve(),
+        help="a directory with the package of another release, whose sidecar pairs are measured too",
+    )
     parser.add_argument("--json", action="store_true", help="the figures for programs; tables go to stderr")
     arguments = parser.parse_args()
     beginnings = tuple(name for name in arguments.only.split(",") if name)
     chosen = [name for name in MEASUREMENTS if not beginnings or name.startswith(beginnings)]
     if not chosen:
         parser.error(f"--only {arguments.only}: nothing begins so; there are {', '.join(MEASUREMENTS)}")
+    if arguments.baseline is not None and not (arguments.baseline / "meshd" / "__main__.py").is_file():
+        parser.error(f"--baseline {arguments.baseline}: this directory has no package meshd")
     peers = frozenset(filter(None, arguments.peers.split(",")))
-    terms = Terms(arguments.rounds, arguments.seconds, peers, arguments.mix)
+    terms = Terms(arguments.rounds, arguments.seconds, peers, arguments.mix, arguments.baseline)
     figures = {
         name: medians([measure(name, terms, quiet=arguments.json) for _ in range(arguments.starts)]) for name in chosen
     }

@@ -38,6 +38,8 @@ class Terms:
     """Whom to measure; empty: everybody."""
     mix: int = 0
     """The seed of the mixed traffic."""
+    baseline: Path | None = None
+    """A directory with the package of another release, whose sidecar pair is measured too."""
 
     def wants(self, name: str) -> bool:
         """Is this one of them?"""

@@ -15,10 +15,10 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from benchmarks import counters
-from benchmarks.figures import Figure, Goal, Sample, ratio, table
+from benchmarks.figures import Figure, Goal, Sample, Samples, ratio, table
 from benchmarks.lab import LOAD_CPU, Lab, cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS, Door
-from benchmarks.pair import grpc_load, grpc_pairs, pairs
+from benchmarks.pair import BASELINE, grpc_load, grpc_pairs, pairs
 from benchmarks.targets import gateways
 
 TITLES: Final = {
@@ -75,7 +75,12 @@ def burst(lab: Lab, name: str, round_trip: float = 0) -> list[Figure]:
     figures = [Figure(f"{what}: p99 of {target}", each.p99_ms, "ms") for target, (each,) in samples.items()]
     if (share := ratio(samples, "meshd", "envoy")) is not None:
         figures.append(Figure(what, share, "of envoy's", Goal(target=None if round_trip else PAIR_GOALS.get(name))))
-    return figures
+    return figures + _baseline_figures(what, samples)
+
+
+def _baseline_figures(what: str, samples: Samples) -> list[Figure]:
+    share = ratio(samples, BASELINE, "envoy")
+    return [] if share is None else [Figure(f"{what}, baseline", share, "of envoy's")]
 
 
 def wakeups(lab: Lab) -> list[Figure]:
@@ -140,6 +145,7 @@ def _compare(lab: Lab, where: str, loads: Mapping[str, Mapping[str, Door]], goal
         lab.say(table(f"{where}, {TITLES[name]}", samples))
         if (share := ratio(samples, "meshd", "envoy")) is not None:
             figures.append(Figure(f"{where}, {TITLES[name]}", share, "of envoy's", Goal(target=goals.get(name))))
+        figures += _baseline_figures(f"{where}, {TITLES[name]}", samples)
     return figures
 
 

@@ -25,6 +25,8 @@ from benchmarks.targets import backend, envoy, fill, meshd, program
 
 HTTP1_OVER_ENVOY = Goal(0.85, 1.2)
 GRPC_OVER_ENVOY = Goal(target=1.2)
+BASELINE = "baseline"
+"""The name of the pair of ``--baseline``."""
 _GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
 
@@ -78,6 +80,8 @@ def pairs(lab: Lab, port: int, protocol: str = "http", *, round_trip: float = 0)
         round_trip: Seconds between the two sidecars.
     """
     ways = {"meshd": _meshd_pair, "envoy": _envoy_pair}
+    if lab.terms.baseline is not None:
+        ways[BASELINE] = partial(_meshd_pair, baseline=lab.terms.baseline)
     doors = {}
     for name, start in ways.items():
         if not lab.terms.wants(name):
@@ -103,19 +107,27 @@ def _template(name: str, protocol: str) -> str:
     return f"{name}-tcp.yaml" if protocol == "tcp" else f"{name}.yaml"
 
 
-def _meshd_pair(lab: Lab, protocol: str, ports: Mapping[str, int]) -> tuple[int, ...]:
-    store = lab.folder / "store"
-    store.mkdir()
+def _meshd_pair(lab: Lab, protocol: str, ports: Mapping[str, int], baseline: Path | None = None) -> tuple[int, ...]:
+    name, home, prefix = "meshd", lab.folder, []
+    if baseline is not None:
+        # Sidecars find their control plane in these directories.
+        name, home = BASELINE, lab.folder / BASELINE
+        prefix = ["env", f"PYTHONPATH={baseline}", f"HOME={home}", f"MESHD_RUNTIME_DIR={home / 'run'}"]
+    store = home / "store"
+    store.mkdir(parents=True)
     fill(_template("mesh", protocol), store, {"PROTOCOL": protocol, **ports})
     control = free_port()
-    command = [sys.executable, "-m", "meshd", "control", "--store", str(store), "--console", "off"]
-    lab.start("control", [*command, "--listen", f"127.0.0.1:{control}"], control, cpu=LOAD_CPU)
-    at = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
+    command = [*prefix, sys.executable, "-m", "meshd", "control", "--store", str(store), "--console", "off"]
+    lab.start(f"{name}-control", [*command, "--listen", f"127.0.0.1:{control}"], control, cpu=LOAD_CPU)
+    at = {key: f"127.0.0.1:{port}" for key, port in ports.items()}
     server = meshd("sidecar", "--service", "backend", "--upstream", at["BACKEND"], "--outbound", "127.0.0.1:0")
     server += ["--inbound", at["INBOUND"], "--advertise", at["ENDPOINT"]]
     outbound = ["127.0.0.1:0", "--bind", f"backend:80={at['OUTBOUND']}"] if protocol == "tcp" else [at["OUTBOUND"]]
     client = meshd("sidecar", "--service", "client", "--inbound", "127.0.0.1:0", "--outbound", *outbound)
-    return lab.start("meshd-server", server, ports["INBOUND"]), lab.start("meshd-client", client, ports["OUTBOUND"])
+    return (
+        lab.start(f"{name}-server", [*prefix, *server], ports["INBOUND"]),
+        lab.start(f"{name}-client", [*prefix, *client], ports["OUTBOUND"]),
+    )
 
 
 def _envoy_pair(lab: Lab, protocol: str, ports: Mapping[str, int]) -> tuple[int, ...]:
