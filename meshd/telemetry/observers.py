@@ -205,8 +205,7 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext) -
 
     return Observers(
         _combine([observe for _, observe in created], context.backlog, failed),
-        # TCP connections are few, and end when all data was sent.
-        _combine([observe for each, observe in created if each.connections], None, failed, before=context.backlog),
+        _combine([observe for each, observe in created if each.connections], context.backlog, failed),
         {} if context.backlog is None else context.backlog.running,
     )
 
@@ -215,7 +214,6 @@ def _combine(
     created: Sequence[Observe | Reader],
     backlog: Backlog | None,
     on_failure: Callable[[Observe | Reader, Exception], None],
-    before: Backlog | None = None,
 ) -> Observe:
     """Combine the observers into one function.
 
@@ -223,7 +221,6 @@ def _combine(
         created: The observers.
         backlog: Stores exchanges until they are processed in batches; None: they are processed immediately.
         on_failure: Called for each failure.
-        before: Exchanges that must be processed first.
     """
     observers = tuple([each for each in created if not isinstance(each, Reader)])
     readers = tuple([each for each in created if isinstance(each, Reader)])
@@ -240,8 +237,6 @@ def _combine(
                     break
 
     def read_now(exchange: Exchange, now: float) -> None:
-        if before is not None:
-            before.catch_up()
         exchange.ended = now
         read((exchange,), now)
 

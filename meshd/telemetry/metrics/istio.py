@@ -349,6 +349,10 @@ class _LiveCounters:
         return side.counters(exchange, labels)
 
 
+_OpenedSeries = tuple[TcpSeries, list[Counter]]
+"""The metrics of a new connection, and the counters of its transports."""
+
+
 class TcpMetrics:
     """``istio_tcp_*`` for one snapshot. They grow during a connection, which may last for days."""
 
@@ -364,22 +368,41 @@ class TcpMetrics:
         self._counters = _LiveCounters(tcp_families, registry, telemetry, clusters, packed)
         self._callers = Callers(endpoints, packed)
         self._transport = transport_family(registry if telemetry.metrics else Registry())
+        self._has_default_labels = telemetry.measures is None
+        self._opened: dict[tuple[object, ...], _OpenedSeries] = {}
+        self._caches = SeriesCaches(registry, self._opened)
 
     def series(self, exchange: Exchange) -> TcpSeries:
         """The metrics for a TCP connection."""
+        self._identify_caller(exchange)
+        return TcpSeries(*self._counters.series(exchange, "tcp"))
+
+    def _identify_caller(self, exchange: Exchange) -> None:
         connection = exchange.connection
         if connection.direction is Direction.INBOUND and exchange.downstream_peer is None:
             exchange.downstream_peer = self._callers.find(connection.principal, connection.peer.host)
-        return TcpSeries(*self._counters.series(exchange, "tcp"))
 
     def count_opened(self, exchange: Exchange) -> TcpSeries:
         """Count a new connection, and return its metrics."""
-        series = self.series(exchange)
-        series.opened.inc()
-        for transport in transports_of(exchange):
+        self._identify_caller(exchange)
+        connection, transports = exchange.connection, tuple(transports_of(exchange))
+        key: tuple[object, ...] = (
+            exchange.cluster or intended_cluster(exchange), tuple(exchange.flags), exchange.upstream_mtls,
+            connection.direction, connection.principal, connection.mtls, exchange.downstream_peer,
+            exchange.upstream_peer, transports,
+        )  # fmt: skip
+        found = self._opened.get(key)
+        if found is None:
             labels = self._counters.labels(exchange, "tcp")
             # A connection has no status.
-            self._transport.labels(*labels[:-2], "", "", *labels[-2:], transport).inc()
+            counters = [self._transport.labels(*labels[:-2], "", "", *labels[-2:], each) for each in transports]
+            found = (self.series(exchange), counters)
+            if self._has_default_labels:
+                put_or_reset(self._opened, key, found, MAX_CACHED_SERIES)
+        series, counters = found
+        series.opened.inc()
+        for counter in counters:
+            counter.inc()
         return series
 
     def count_failed(self, exchange: Exchange) -> None:
