@@ -368,16 +368,18 @@ class SocketNetwork:
         self._resources = resources if resources is not None else TransferableResources()
 
     async def connect(self, address: Address, *, source: str = "") -> SocketConnection:
-        await trio.lowlevel.checkpoint()
+        # A whole checkpoint would cost each connection another round of Trio's loop.
+        await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            sock = await self._connect(address, source)
-        except ConnectionRefusedError as error:
-            raise ConnectionRefused(describe_os_error(error)) from error
+            sock, local = await self._connect(address, source)
         except OSError as error:
-            raise ConnectionLost(describe_os_error(error)) from error
-        return SocketConnection(sock, self._poller, to_address(sock.getsockname()), address)
+            # A caller that tries again at once must not stop the other tasks.
+            await trio.lowlevel.cancel_shielded_checkpoint()
+            kind = ConnectionRefused if isinstance(error, ConnectionRefusedError) else ConnectionLost
+            raise kind(describe_os_error(error)) from error
+        return SocketConnection(sock, self._poller, local, address)
 
-    async def _connect(self, address: Address, source: str) -> socket.socket:
+    async def _connect(self, address: Address, source: str) -> tuple[socket.socket, Address]:
         family, target = _sockaddr(address)
         sock = socket.socket(family, socket.SOCK_STREAM)
         try:
@@ -395,11 +397,12 @@ class SocketNetwork:
         except BaseException:
             sock.close()
             raise
-        if sock.getsockname() == target:
+        name = sock.getsockname()
+        if name == target:
             # Linux may connect a free ephemeral port of this machine to itself.
             sock.close()
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
-        return sock
+        return sock, to_address(name)
 
     def listen(self, address: Address, *, backlog: int = 1024) -> SocketListener[SocketConnection]:
         """See ``Network.listen``. "" means IPv4 and IPv6 on one socket. A host name blocks until it is resolved.

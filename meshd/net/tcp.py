@@ -13,6 +13,8 @@ Theory of operation. A connection is a non-blocking socket that is registered on
   reschedules it, so this never happens twice.
 - With ``receive_while``, the waiting task leaves a function (``_consumer``), and the poller passes the data to it. The
   task sleeps until the function needs it, which saves a step of the task and often a round of Trio's loop.
+- With ``relay_small_pieces``, one task waits like this at two connections. The one that wakes it also removes it from
+  the other (``_partner``).
 - *Closing* closes the descriptor and sets all flags. Tasks that wake up or arrive later try an operation, fail with
   the closed descriptor, and raise ``_error``. The common path needs no check.
 
@@ -121,6 +123,7 @@ class SocketConnection:
         "_is_incomplete",
         "_lost",
         "_outgoing",
+        "_partner",
         "_put_back",
         "_readable",
         "_reader",
@@ -157,6 +160,7 @@ class SocketConnection:
         self._full_reads = 0
         self._reader: Task | None = None
         self._consumer: _Consumer | None = None
+        self._partner: SocketConnection | None = None
         self._error: Exception | None = None
         self._lost: ConnectionLost | None = None
         poller.register(sock, self._wake)
@@ -196,6 +200,28 @@ class SocketConnection:
                     await trio.lowlevel.checkpoint()
         finally:
             self._consumer = None
+
+    async def feed_both(self, consumer: _Consumer, other: SocketConnection, other_consumer: _Consumer) -> None:
+        """The same as ``feed`` at two connections, until one of the consumers has finished."""
+        for each in (self, other):
+            if each._reader is not None or each._consumer is not None:
+                raise trio.BusyResourceError("another task is receiving from this connection")
+        self._consumer, self._partner, other._consumer, other._partner = consumer, other, other_consumer, self
+        try:
+            while True:
+                has_all = consumer.read()
+                if consumer.is_finished:
+                    return
+                other_has_all = other_consumer.read()
+                if other_consumer.is_finished:
+                    return
+                if has_all and other_has_all:
+                    self._reader = other._reader = current_task()
+                    await wait_task_rescheduled(self._abort_receive)
+                else:
+                    await trio.lowlevel.checkpoint()
+        finally:
+            self._consumer, self._partner, other._consumer, other._partner = None, None, None, None
 
     def stop_feeding(self) -> None:
         """End the running ``feed``."""
@@ -310,8 +336,10 @@ class SocketConnection:
 
     def _set_option(self, level: int, option: int, value: int | bytes) -> None:
         # macOS refuses all options after a reset. The next read or write reports the reset.
-        with contextlib.suppress(OSError):
+        try:  # noqa: SIM105 - ``suppress`` takes longer than the system call
             self._sock.setsockopt(level, option, value)
+        except OSError:
+            pass
 
     def copy_keepalive(self, client: SocketConnection, age: float) -> None:
         """Use the keep-alive time of the local program that opened ``client`` ``age`` seconds ago."""
@@ -434,13 +462,20 @@ class SocketConnection:
         self._outgoing.end(error)
 
     def _wake_reader(self) -> None:
-        reader, self._reader = self._reader, None
+        reader = self._reader
         if reader is not None:
+            self._remove_reader()
             reschedule(reader, NO_VALUE)
+
+    def _remove_reader(self) -> None:
+        self._reader = None
+        if self._partner is not None:
+            self._partner._reader = None
 
     def _wake(self, flags: int, error: OSError | None = None, /) -> bool:
         """See ``EventCallback``."""
-        is_handled = False
+        # Each new socket reports that it is writable, which needs no round of Trio's loop.
+        is_handled = True
         if flags & _CAN_READ:
             self._readable = True
             unusual = flags & _UNUSUAL
@@ -455,8 +490,10 @@ class SocketConnection:
                 if consumer is not None and not unusual and consumer.read():
                     is_handled = not consumer.wakes_tasks
                 else:
+                    is_handled = False
                     self._wake_reader()
             elif unusual & _ENDED and self.on_hangup is not None:
+                is_handled = False
                 callback, self.on_hangup = self.on_hangup, None
                 callback()
         # While the socket is writable, no task waits for it.
@@ -466,7 +503,7 @@ class SocketConnection:
         return is_handled
 
     def _abort_receive(self, _: object) -> Abort:
-        self._reader = None
+        self._remove_reader()
         return Abort.SUCCEEDED
 
     def lose(self, error: OSError) -> None:
@@ -697,6 +734,62 @@ class Sink(Protocol):
     async def splice_from(self, pipe: int, max_size: int) -> int: ...
 
 
+class Flow:
+    """One direction of a relay, whose small pieces need no task. See ``relay_until_end`` for the arguments."""
+
+    __slots__ = ("_starts_timer", "count_bytes", "error", "has_ended", "sink", "source")
+
+    def __init__(
+        self,
+        source: Connection,
+        sink: Connection,
+        count_bytes: Callable[[int], None],
+        starts_timer: Callable[[], bool] | None,
+    ) -> None:
+        self.source: Final = source
+        self.sink: Final = sink
+        self.count_bytes: Final = count_bytes
+        self._starts_timer: Final = starts_timer
+        self.has_ended = False
+        """Whether ``forward`` has seen the end of the source."""
+        self.error: Exception | None = None
+        """A failure that ``raise_error`` has not raised yet."""
+
+    def raise_error(self) -> None:
+        """Raise the failure, if there was one."""
+        if self.error is not None:
+            try:
+                raise self.error
+            finally:
+                # The traceback refers to this object.
+                self.error = None
+
+    def forward(self, piece: bytes) -> bool:
+        """Send a piece of the source. If that needs a task, put it back and return False."""
+        if not piece:
+            self.has_ended = True
+            return False
+        if not self.sink.holds(len(piece)) or (self._starts_timer is not None and self._starts_timer()):
+            self.source.unread(piece)
+            return False
+        self.count_bytes(len(piece))
+        self.sink.send_nowait(piece)
+        return True
+
+
+async def relay_small_pieces(first: Flow, second: Flow) -> None:
+    """Forward both directions between two sockets, until one of them ends, fails or needs ``relay_until_end``."""
+    first_socket, second_socket = socket_of(first.source), socket_of(second.source)
+    assert first_socket is not None
+    assert second_socket is not None
+    first_consumer = _Consumer(first.source, first.forward, wakes_tasks=False)
+    second_consumer = _Consumer(second.source, second.forward, wakes_tasks=False)
+    await first_socket.feed_both(first_consumer, second_socket, second_consumer)
+    # A traceback refers to its consumer. Without these references, both need no garbage collection.
+    first.error, first_consumer.error = first_consumer.error, None
+    second.error, second_consumer.error = second_consumer.error, None
+
+
 async def relay_until_end(
     source: Connection,
     sink: Connection,
@@ -717,18 +810,10 @@ async def relay_until_end(
     Raises:
         ConnectionLost: one of the connections failed. Data in transit is lost.
     """
-
-    def forward(piece: bytes) -> bool:
-        if not piece or not sink.holds(len(piece)) or (starts_timer is not None and starts_timer()):
-            source.unread(piece)
-            return False
-        count_bytes(len(piece))
-        sink.send_nowait(piece)
-        return True
-
+    flow = Flow(source, sink, count_bytes, starts_timer)
     if socket_of(source) is not None and socket_of(sink) is not None:
-        await receive_while(source, forward, wakes_tasks=False)
-    while data := await source.receive():
+        await receive_while(source, flow.forward, wakes_tasks=False)
+    while not flow.has_ended and (data := await source.receive()):
         count_bytes(len(data))
         await sink.send(data)
         # An idle connection must not hold its last piece.
@@ -737,7 +822,7 @@ async def relay_until_end(
             await transfer_available_data(source, sink, pipes, count_bytes)
         if sink.holds(size):
             # After a small piece, more small ones are likely.
-            await receive_while(source, forward, wakes_tasks=socket_of(sink) is None)
+            await receive_while(source, flow.forward, wakes_tasks=socket_of(sink) is None)
     if source.truncated:
         raise ConnectionLost(f"{source.peer} ended the connection without a TLS close_notify, so data may be missing")
 

@@ -1,6 +1,6 @@
 """Relays a TCP connection between a client and a cluster.
 
-A side gets a clean end only from ``_Relay._pump``, after the other side has ended its stream. Every other exit is a reset.
+A side gets a clean end only from ``_Relay._finish``, after the other side has ended its stream. Every other exit is a reset.
 """
 
 from __future__ import annotations
@@ -16,7 +16,16 @@ from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered, wait_delivered
 from meshd.net.sniffing import relay_first_line
-from meshd.net.tcp import CHUNK, mark_complete, mark_incomplete, relay_until_end, socket_of, wait_last_data
+from meshd.net.tcp import (
+    CHUNK,
+    Flow,
+    mark_complete,
+    mark_incomplete,
+    relay_small_pieces,
+    relay_until_end,
+    socket_of,
+    wait_last_data,
+)
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -40,6 +49,7 @@ PEER_CHECK_INTERVAL: Final = 2.0
 """Seconds between two checks whether data arrives (``net/keepalive.py``). An idle connection needs none."""
 MAX_KEEPALIVE_READS: Final = 3
 """The kernel does not show the keep-alive timer of a client at a moment when its data is on the way."""
+_CONNECTION_ERRORS: Final = (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError)
 
 
 class TcpExchange(Exchange):
@@ -289,7 +299,7 @@ class TcpConnection:
 
 
 class _Relay:
-    """Two tasks: each one reads from one side and writes to the other."""
+    """Forwards both directions: with one task while no send can wait, and then with a task for each direction."""
 
     def __init__(
         self,
@@ -323,10 +333,7 @@ class _Relay:
         if self._keepalive_reads:
             self._peer_check_timer = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers, self)
         try:
-            # A failure in either direction ends both, because it aborts the two connections.
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._pump, self._server, self._client, self._count_sent)
-                await self._pump(self._client, self._server, self._count_received, checks_first_line=checks_first_line)
+            await self._forward(checks_first_line=checks_first_line)
         finally:
             self._end(ConnectionLost("the proxy ends this connection"))
             for timer in (self._idle_timer, self._peer_check_timer, duration_timer):
@@ -334,6 +341,37 @@ class _Relay:
                     timer.cancel()
         if self._failure is not None and not isinstance(self._failure, DeadlineExceeded):
             raise self._failure
+
+    async def _forward(self, *, checks_first_line: bool) -> None:
+        """A failure in either direction ends both, because it aborts the two connections."""
+        up = Flow(self._client, self._server, self._count_received, self._needs_peer_check)
+        down = Flow(self._server, self._client, self._count_sent, self._needs_peer_check)
+        if not checks_first_line and socket_of(self._client) is not None and socket_of(self._server) is not None:
+            # Only a task may start the timer for the first data.
+            self._touch()
+            await relay_small_pieces(up, down)
+            for flow, other in ((up, down), (down, up)):
+                if flow.has_ended and await self._finish_at_once(flow):
+                    await self._pump(other)
+                    return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._pump, down)
+            await self._pump(up, checks_first_line=checks_first_line)
+
+    async def _finish_at_once(self, flow: Flow) -> bool:
+        """End a direction whose source has ended, unless that could wait: the other one is not forwarded meanwhile."""
+        sink = socket_of(flow.sink)
+        if flow.source.truncated or self._is_large() or sink is None or sink.undelivered() or not sink.holds(0):
+            return False
+        try:
+            await self._finish(flow.sink)
+        except _CONNECTION_ERRORS as error:
+            flow.error = error
+            return False
+        return True
+
+    def _is_large(self) -> bool:
+        return self._exchange.bytes_sent + self._exchange.bytes_received > CHUNK
 
     # The metrics grow during the connection, because it may last for days (Istio reports every 15 s).
     def _count_received(self, size: int) -> None:
@@ -398,26 +436,29 @@ class _Relay:
         self._client.abort(error)
         self._server.abort(error)
 
-    async def _pump(
-        self, source: Connection, sink: Connection, count: Callable[[int], None], *, checks_first_line: bool = False
-    ) -> None:
+    async def _finish(self, sink: Connection) -> None:
+        await sink.send_eof()
+        mark_complete(sink)
+        self._finished_sinks += (sink,)
+        if self._is_large():
+            # Neither the timeout below nor a proxy that stops may cut off a slow receiver.
+            await wait_delivered(sink)
+        if self._timeout and (len(self._finished_sinks) == 1 or self._is_large()):
+            # The other direction may continue, but not without data for ever.
+            self._timeout = min(self._timeout, self._config.limits.tcp_half_close_timeout)
+            if self._idle_timer is not None:
+                self._idle_timer.cancel()
+            self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
+
+    async def _pump(self, flow: Flow, *, checks_first_line: bool = False) -> None:
+        source, sink, count = flow.source, flow.sink, flow.count_bytes
         try:
+            flow.raise_error()
             if checks_first_line:
                 await relay_first_line(source, sink, count)
             await relay_until_end(source, sink, self._config.pipes, count, self._needs_peer_check)
-            await sink.send_eof()
-            mark_complete(sink)
-            self._finished_sinks += (sink,)
-            if self._exchange.bytes_sent + self._exchange.bytes_received > CHUNK:
-                # Neither the timeout below nor a proxy that stops may cut off a slow receiver.
-                await wait_delivered(sink)
-            if self._timeout:
-                # The other direction may continue, but not without data for ever.
-                self._timeout = min(self._timeout, self._config.limits.tcp_half_close_timeout)
-                if self._idle_timer is not None:
-                    self._idle_timer.cancel()
-                self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
-        except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
+            await self._finish(sink)
+        except _CONNECTION_ERRORS as error:
             await wait_last_data(source, sink, lambda: source in self._finished_sinks)
             if source in self._finished_sinks:
                 # The other side has sent everything and closed. The reset must not destroy the end of its data.

@@ -13,8 +13,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -147,13 +146,14 @@ class Connector:
             UpstreamError: no connection was possible; flag UF.
         """
         http2 = cluster.http2 or host.http2
-        with _fail_after(cluster.limits.connect_timeout):
+        with trio.move_on_after(cluster.limits.connect_timeout):
             connection = await self._dial(cluster, host, H2_OFFER if http2 else HTTP1_OFFER)
             try:
                 return await self._start_http(cluster, connection, http2=http2)
             except BaseException:
                 connection.close()
                 raise
+        raise _timeout_error(cluster)
 
     async def open_tcp(self, cluster: Cluster, host: Host, alpn: tuple[str, ...] = TCP_OFFER) -> Connection:
         """A TCP connection to a host, within the connect timeout of the cluster.
@@ -161,7 +161,7 @@ class Connector:
         Raises:
             UpstreamError: no connection was possible; flag UF.
         """
-        with _fail_after(cluster.limits.connect_timeout):
+        with trio.move_on_after(cluster.limits.connect_timeout):
             if cluster.tunnel is None:
                 return await self._dial(cluster, host, alpn)
             client = await self.open(cluster, host)
@@ -173,6 +173,7 @@ class Connector:
             except BaseException:
                 client.close()
                 raise
+        raise _timeout_error(cluster)
 
     async def _start_http(self, cluster: Cluster, connection: Connection, *, http2: bool) -> ClientConnection:
         if not http2:
@@ -211,7 +212,7 @@ class Connector:
             elif isinstance(error, (ConnectionRefused, ConnectionRefusedError)):
                 hint = "start the service at this address, or correct the address"
             raise with_cause(upstream_connection_error(cause, hint), error) from error
-        if isinstance(connection, SocketConnection):
+        if isinstance(connection, SocketConnection) and any(cluster.keepalive):
             connection.keep_alive(*cluster.keepalive)
         try:
             return await self._start_transport(cluster, host, connection, alpn)
@@ -267,15 +268,10 @@ class Connector:
         return connection
 
 
-@contextmanager
-def _fail_after(seconds: float) -> Iterator[None]:
-    """The same as ``trio.fail_after``, but raises an error of meshd."""
-    with trio.move_on_after(seconds) as scope:
-        yield
-    if scope.cancelled_caught:
-        hint = "check whether the machine is running, and its firewall"
-        cause = f"no connection within {seconds:g} s"
-        raise UpstreamError("connection timeout", ResponseFlag.UPSTREAM_CONNECTION_FAILURE, cause=cause, hint=hint)
+def _timeout_error(cluster: Cluster) -> UpstreamError:
+    hint = "check whether the machine is running, and its firewall"
+    cause = f"no connection within {cluster.limits.connect_timeout:g} s"
+    return UpstreamError("connection timeout", ResponseFlag.UPSTREAM_CONNECTION_FAILURE, cause=cause, hint=hint)
 
 
 # Opens connections of a cluster when requests wait for them, keeps them for later requests, and closes old ones.
