@@ -88,6 +88,48 @@ async def test_the_last_data_arrives_after_a_failed_send(nursery, kind, refuses)
                 await sender.receive()
 
 
+@pytest.mark.parametrize("size", [1, 300_000])
+@pytest.mark.parametrize("ends_first", ["client", "server"])
+async def test_the_other_direction_continues_after_an_end(nursery, ends_first, size):
+    async with open_stream(nursery, "tcp") as (_, client, server):
+        first, second = (client, server) if ends_first == "client" else (server, client)
+        await first.send_eof()
+        assert await second.receive() == b""
+        async with trio.open_nursery() as sending:
+            sending.start_soon(second.send, bytes(size))
+            assert await receive_exactly(first, size) == bytes(size)
+        await second.send_eof()
+        assert await first.receive() == b""
+
+
+@needs_linux
+async def test_an_end_that_waits_for_room_does_not_stop_the_other_direction(nursery):
+    async with open_stream(nursery, "tcp") as (proxy, client, server):
+        toward_client, size = client_side(proxy), 0
+        toward_client._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        # The relay does not count these bytes, so the connection still looks small to it.
+        while toward_client.holds(1000):
+            size += toward_client.send_nowait(bytes(1000))
+            toward_client.undelivered()
+        await server.send_eof()
+        await trio.testing.wait_all_tasks_blocked()
+        await client.send(b"more")
+        with trio.fail_after(20):
+            assert await server.receive() == b"more"
+        assert await receive_exactly(client, size) == bytes(size)
+        assert await client.receive() == b""
+
+
+@needs_linux
+@pytest.mark.parametrize("resets", ["client", "server"])
+async def test_a_reset_of_a_short_connection_is_passed_on(nursery, resets):
+    async with open_stream(nursery, "tcp") as (_, client, server):
+        lost, other = (client, server) if resets == "client" else (server, client)
+        lost.abort(ConnectionLost("reset"))
+        with pytest.raises(ConnectionLost):
+            await other.receive()
+
+
 @pytest.mark.parametrize("kind", STREAMS)
 async def test_an_idle_stream_holds_no_old_message(nursery, kind):
     async with open_stream(nursery, kind) as (_, client, server):
