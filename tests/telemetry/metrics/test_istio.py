@@ -159,6 +159,33 @@ def test_connections_have_their_own(registry) -> None:
     assert "response_code" not in labels
 
 
+def test_cached_series_of_connections_are_those_of_their_labels() -> None:
+    changes = (
+        {},
+        {"cluster": "other"},
+        {"flags": [ResponseFlag.NO_CLUSTER]},
+        {"upstream_peer": REVIEWS_PEER},
+        {"upstream_peer": REVIEWS_PEER, "upstream_mtls": True},
+        {"downstream_peer": PAGE_PEER},
+        {"upstream_host": "10.0.0.1:80", "upstream_local": "10.0.0.2:1"},
+    )
+    exchanges = [reviews_exchange(direction, **each) for direction in Direction for each in changes]
+    address = Address("127.0.0.1", 1)
+    for more in ({"tls": True}, {"mtls": True}, {"mtls": True, "principal": "cluster.local/ns/a/sa/b"}):
+        info = ConnectionInfo(Direction.INBOUND, address, address, 9080, **more)
+        exchanges.append(reviews_exchange(Direction.INBOUND, connection=info))
+    pages = []
+    for is_cached in (True, False):
+        registry = Registry()
+        metrics = TcpMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
+        for exchange in exchanges * 2:
+            metrics.count_opened(exchange)
+            if not is_cached:
+                registry.clear_caches()
+        pages.append(b"".join(registry.render()))
+    assert pages[0] == pages[1]
+
+
 BODY = frame(b"one") + frame(b"") + frame(b"x" * 300) + frame(b"last")
 
 
