@@ -206,6 +206,7 @@ async def test_a_failure_costs_one_exchange_of_one_reader(expected_bugs) -> None
     for number in range(4):
         made.request(finished(), number)
     made.connection(finished(), 4)
+    backlog.catch_up()
     assert noted == {"picky": [0, 2, 4], "careful": [0, 1, 2, 3, 4]}
     assert expected_bugs().count("observer picky") == 2
 
