@@ -43,6 +43,6 @@ async def test_an_unknown_length(nursery, autojump_clock, hold, pause, rest, sta
     ("method", "upgrade", "is_held"), [(b"POST", b"", True), (b"GET", b"websocket", False), (b"CONNECT", b"", False)]
 )
 async def test_the_data_of_a_tunnel_is_no_body(method, upgrade, is_held) -> None:
-    exchange = AsyncMock(request=Mock(length=None, method=method, upgrade=upgrade))
+    exchange = AsyncMock(request=Mock(length=None, method=method, upgrade=upgrade), set_state=Mock())
     await BodyLimiter(BodyLimit("web", 10, hold=True))(exchange, AsyncMock())
     assert exchange.hold_body.called == is_held

@@ -278,8 +278,8 @@ def _check_server(server: Server, path: Path) -> Iterator[Problem]:
         return
     if names_no_certificate(tls):
         message = (
-            f"{tls.mode} TLS requires a server certificate: set serverCertificate (a file) and privateKey, or "
-            f"credentialName; or {_ACME_HINT}"
+            f"{tls.mode} TLS requires a server certificate and a private key: set serverCertificate and privateKey "
+            f"(files), or credentialName; or {_ACME_HINT}"
         )
         yield error((*path, "tls"), message, at_value=False)
     yield from check_server_tls(_with_any_certificate(server).tls or tls, (*path, "tls"))

@@ -86,7 +86,7 @@ def test_good(server: str) -> None:
         ),
         (
             [f"{HTTPS}, hosts: ['*'], tls: {{mode: SIMPLE}}"],
-            "privateKey, or credentialName; or start the control plane or the standalone gateway with --acme",
+            "or credentialName; or start the control plane or the standalone gateway with --acme",
         ),
         (
             [f"{HTTPS}, hosts: ['*'], tls: {{mode: MUTUAL, serverCertificate: /c, privateKey: /k}}"],

@@ -21,7 +21,7 @@ async def call(gateway: Gateway, client: trustme.LeafCert | None, path: str = "/
     CA.configure_trust(context)
     if client is not None:
         client.configure_cert(context)
-    gateway._outsider._contexts = lambda _trust: context
+    gateway._outsider._contexts = lambda *_: context
     return await gateway.call(f"GET https://a.test{path}", headers={"ssl-client-subject-dn": "CN=forged"})
 
 

@@ -383,6 +383,7 @@ CASES = {
             _AT_WORKLOAD + ", wasm: {url: 'file:///h$n.wasm', failStrategy: FAIL_OPEN}",
         )
     ),
+    "rollouts": _sidecar(_WORKLOAD + _own("Rollout", "stable: v1")),
     "workload-settings": _sidecar(
         _WORKLOAD.replace("10.1.", "10.$v.")
         + _networking(
