@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import math
+import zlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from time import perf_counter
@@ -224,6 +225,7 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         make_source = partial(ThreadedSource, file, specification.threads, context.surroundings.tasks)
         threaded_source = context.kept.find((*key, "source"), make_source, ThreadedSource.close, drains=False)
         context.kept.find("threaded adapters", ThreadedSources).add(threaded_source)
+        _report_problems(threaded_source.file, specification, context)
         return ThreadedFilter(threaded_source, results, services)
     watchdog = context.kept.find("adapter watchdog", Watchdog)
     stalls = context.kept.find(
@@ -234,4 +236,17 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
     )
     source.current_code(-math.inf)
+    start_watching = partial(context.surroundings.tasks.start, source.watch)
+    context.kept.find((*key, "watch"), start_watching, lambda stop: stop(), drains=False)
+    _report_problems(source.file, specification, context)
     return InlineFilter(source, results, services, watchdog, memory, stalls)
+
+
+def _report_problems(file: AdapterFile, specification: Adapter, context: FilterContext) -> None:
+    """Send the problems of a file to `meshd check`, until no configuration has this adapter."""
+    assert context.surroundings is not None
+    # The previous version of a changed Adapter ends later, and must not clear the problem of the new one.
+    part = f"{specification.file} {zlib.crc32(repr(specification).encode())}"
+    report = partial(context.surroundings.on_problem, specification.resource, part)
+    key = (Adapter, specification, "problem")
+    context.kept.find(key, lambda: file.report_to(report), lambda _: file.report_to(None), drains=False)

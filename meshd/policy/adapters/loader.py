@@ -17,6 +17,7 @@ from typing import Any
 
 import attrs
 import outcome
+import trio
 
 from meshd.errors import ConfigError, describe_os_error, first_error
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog
@@ -70,9 +71,23 @@ class AdapterFile:
         self.name = name
         self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
         self.has_code = False
+        self._on_problem: Callable[[str], None] | None = None
         self._settings = settings
         self._stamp: tuple[int, int] | None = None
         self._has_failed = False
+
+    def report_to(self, on_problem: Callable[[str], None] | None) -> None:
+        """Pass the problem and its changes to a function, with "" for none. The previous function gets a last ""."""
+        if self._on_problem is not None:
+            self._on_problem("")
+        self._on_problem = on_problem
+        self.set_problem(self.problem)
+
+    def set_problem(self, problem: str) -> None:
+        self.problem = problem
+        if self._on_problem is not None:
+            suffix = "; the previous code remains active" if self.has_code else ""
+            self._on_problem(problem and f"cannot load the Python filter{suffix}: {problem}")
 
     def needs_load(self, *, may_retry: bool) -> bool:
         """Whether the file has changed, or has failed to load: its database may have been down."""
@@ -81,6 +96,7 @@ class AdapterFile:
         try:
             status = Path(self.origin).stat()
         except OSError as error:
+            self._stamp = None
             self.note_failure(f"{self.origin}: {describe_os_error(error)}")
             return False
         before, self._stamp = self._stamp, (status.st_mtime_ns, status.st_size)
@@ -88,13 +104,15 @@ class AdapterFile:
 
     def note_success(self) -> None:
         log.info("adapter loaded", extra={"file": self.origin, "function": self.name})
-        self.problem, self.has_code, self._has_failed = "", True, False
+        self.has_code, self._has_failed = True, False
+        self.set_problem("")
 
     def note_failure(self, problem: str) -> None:
         if problem != self.problem:
             suffix = "; the previous code remains active" if self.has_code else ""
             log.error("cannot load an adapter%s", suffix, extra={"error": problem})
-        self.problem, self._has_failed = problem, True
+            self.set_problem(problem)
+        self._has_failed = True
 
     def execute(self, module: ModuleType) -> None:
         """Run the file. ``describe_load_error`` explains whatever this and ``find_code`` raise."""
@@ -164,11 +182,19 @@ class Source:
                 self._reload()
         return self._code
 
+    async def watch(self) -> None:
+        """Follow the file also without requests, so that `meshd check` shows its present state."""
+        while True:
+            await trio.sleep(CHECK_INTERVAL)
+            if self.file.needs_load(may_retry=False):
+                self._reload()
+
     def disable(self, reason: str) -> None:
         """Stop using the code until its file changes."""
         fields = {"file": self.file.origin, "error": reason}
         log.error("the proxy does not call an adapter until its file changes", extra=fields)
-        self._code, self.file.has_code, self.file.problem = None, False, reason
+        self._code, self.file.has_code = None, False
+        self.file.set_problem(reason)
         # The data of the code is deleted with its module.
         sys.modules.pop(self._module, None)
 
