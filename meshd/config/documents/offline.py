@@ -73,7 +73,7 @@ def load(
 def offline_loader(namespace: str) -> Loader:
     """A loader for commands that do not run the configuration."""
     # Only the process that runs the configuration knows whether it orders certificates.
-    return Loader(namespace=namespace, without_certificate=Level.WARNING)
+    return Loader(namespace=namespace, without_certificate=Level.INFO)
 
 
 def read_paths(paths: Sequence[Path | str], loader: Loader, stdin: bytes | str | None) -> SourceSet:

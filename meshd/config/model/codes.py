@@ -259,7 +259,7 @@ CONFIG_CODES: Final = (
         "A list of an AccessList or of Mixer's listchecker cannot be loaded: by a proxy of a running control plane, "
         "or from a file beside the analysed resources. The last loaded list stays in effect. If none was ever loaded, "
         "the resource itself decides which requests are allowed. The same code reports a listener, route or cluster "
-        "that a proxy cannot apply, and that refuses its traffic.",
+        "that a proxy cannot apply, and that refuses its traffic, and a Python filter that a proxy cannot load.",
         "Correct what the message names: the resource, the file in the proxy's `--lists` directory, or the response "
         "of the URL.",
     ),
@@ -309,7 +309,7 @@ CONFIG_CODES: Final = (
     Code(
         "MD0147",
         "ServerWithoutCertificate",
-        Level.WARNING,
+        Level.INFO,
         "A server of a Gateway terminates TLS and names no certificate. A control plane or a standalone gateway with "
         "`--acme` orders a certificate for each of its hosts. Without this flag, they reject the resource.",
         "Start it with `--acme EMAIL`, or set credentialName, or serverCertificate and privateKey.",

@@ -81,7 +81,8 @@ def validate(document: Document, without_certificate: Level | None = Level.ERROR
     problems: list[Problem] = []
     if without_certificate is not Level.ERROR and isinstance(document.resource, Gateway):
         if without_certificate is not None:
-            problems += gateway.missing_certificate_warnings(document.resource)
+            found = gateway.missing_certificate_warnings(document.resource)
+            problems += (attrs.evolve(each, level=without_certificate) for each in found)
         document = attrs.evolve(document, resource=gateway.with_any_certificates(document.resource))
     return (*problems, *_all_problems(document))
 
