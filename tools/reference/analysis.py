@@ -45,7 +45,7 @@ Gateways and hosts:
 - The default Istio ingress gateway, `istio: ingressgateway` in `istio-system`, always exists, and so does its Service `istio-ingressgateway`, unless a resource defines them.
   Its Service has the ports of older and newer releases of Istio. Istio's own analysis knows only four of them, and reports port 8080 of its Bookinfo example (IST0162).
 - `./gateway` is a gateway in the namespace of the VirtualService (IST0101, IST0132, IST0149), as for proxies.
-- A gateway's route without a subset is not reported if all workloads of the host belong to the selected subset (IST0140).
+- A gateway's route without a subset is not reported if all workloads of the host belong to the selected subset, or if the same VirtualService selects it (IST0140).
 - A DestinationRule for a wildcard applies to every host that it matches. One such host is enough (IST0174), and all of them have its subsets (IST0101).
 - A DestinationRule defines the subsets of a host outside the mesh in every namespace that sees the rule (IST0101), as for proxies.
 

@@ -455,7 +455,7 @@ MAX_SUGGESTION_CANDIDATES = 2000
 def check_destination_hosts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts and ports that do not exist, missing port numbers, and subsets that do not apply at a gateway."""
     yield from _check_each_destination(context, document, _check_host)
-    if document.resource.gateways:
+    if any(name != MESH for name in document.resource.gateways):
         yield from _bypassed_subsets(context, document)
 
 
@@ -529,7 +529,7 @@ def _bypassed_subsets(context: AnalyzerContext, document: Document) -> Iterator[
             if each.destination.subset:
                 continue
             for other in context.by(_hosts_with_subset_routes, VirtualService).get(each.destination.host):
-                if _subsets_select_all(context, other, each.destination.host):
+                if other is document or _subsets_select_all(context, other, each.destination.host):
                     continue
                 yield SUBSET_BYPASSED.problem(
                     ("spec", "http", index, "route", position, "destination", "host"),

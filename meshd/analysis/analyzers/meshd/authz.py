@@ -15,6 +15,9 @@ from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
 from meshd.analysis.analyzers.groups import one_group
 from meshd.analysis.analyzers.index import DescribedWorkload, SortedLabels
+from meshd.config.compiler.gateway import auto_passthrough
+from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import (
     Action,
@@ -26,8 +29,10 @@ from meshd.config.kinds.security import (
     Source,
 )
 from meshd.config.model.codes import Code
+from meshd.config.model.discovery.kubernetes import GATEWAY_PROXY
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Protocol
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.yaml.document import Document, Path
 
@@ -165,9 +170,7 @@ def requests_on_tcp(context: AnalyzerContext, document: Document) -> Iterator[Pr
         return  # An unreadable policy may allow connections that the others do not.
     if not _is_enforced(document) or not any(map(_uses_request_attributes, document.resource.rules)):
         return
-    scope = ports_of_policy(context, document)
-    opaque = [(workload, served) for workload, served in (scope.ports if scope else ()) if _is_opaque(served)]
-    if opaque:
+    if opaque := _opaque_ports(context, document):
         yield from _tcp_problems(document.resource, opaque, context.derived(_allowed_tcp_ports))
 
 
@@ -176,23 +179,62 @@ def _is_enforced(document: Document) -> bool:
     return policy.action in {Action.ALLOW, Action.DENY} and document.annotations.get("istio.io/dry-run") != "true"
 
 
-def _is_opaque(served: Target) -> bool:
-    return bool(served.number) and (served.port.protocol is Protocol.TCP or served.port.protocol.tls)
+@attrs.frozen
+class _OpaquePort:
+    """A port of a workload on which its proxy sees no requests."""
+
+    namespace: str
+    labels: SortedLabels
+    number: int
+    text: str = attrs.field(eq=False)
 
 
-def _allowed_tcp_ports(context: AnalyzerContext) -> set[tuple[str, SortedLabels, int]]:
+def _opaque_ports(context: AnalyzerContext, document: Document) -> list[_OpaquePort]:
+    """The ports without requests to which a policy applies."""
+    scope = ports_of_policy(context, document)
+    if scope is None:
+        return []
+    targets = grouped(((workload.namespace, workload.labels), served) for workload, served in scope.ports)
+    ports = []
+    for namespace, labels in scope.labels:
+        own = tuple(targets.get((namespace, labels), ()))
+        # A policy of another namespace applies only if the gateway runs there.
+        is_certain = own or namespace == context.mesh.root_namespace
+        servers = _gateway_servers(context, namespace, labels, own) if is_certain else None
+        if servers is None:
+            ports += [
+                _OpaquePort(namespace, labels, each.number, f"{each.service.name} ({each.port.protocol.value})")
+                for each in own
+                if each.number and (each.port.protocol is Protocol.TCP or each.port.protocol.tls)
+            ]
+        else:
+            ports += [
+                _OpaquePort(namespace, labels, each.port, f"the gateway ({each.server.port.protocol})")
+                for each in servers
+                if each.kind not in {HTTP, HTTPS} and not auto_passthrough(each)
+            ]
+    return ports
+
+
+def _gateway_servers(
+    context: AnalyzerContext, namespace: str, labels: SortedLabels, targets: tuple[Target, ...]
+) -> tuple[GatewayServerOnPort, ...] | None:
+    """The servers of a gateway, which decide its protocols whatever its Service says; None for other workloads."""
+    selecting = [each for each in context.mesh.gateways if each.resource.selector]
+    servers = tuple(servers_of(selecting, ProxyAttributes("gateway", namespace, labels=labels), targets))
+    return servers if servers or not {GATEWAY_PROXY, ("istio", "ingressgateway")}.isdisjoint(labels) else None
+
+
+def _allowed_tcp_ports(context: AnalyzerContext) -> set[_OpaquePort]:
     """The ports without requests to which some ALLOW rule still applies."""
-    ports: set[tuple[str, SortedLabels, int]] = set()
+    ports: set[_OpaquePort] = set()
     for document in filter(_is_enforced, context.all(AuthorizationPolicy)):
         policy: AuthorizationPolicy = document.resource
         if policy.action is not Action.ALLOW or all(map(_uses_request_attributes, policy.rules)):
             continue
-        scope = ports_of_policy(context, document)
-        for workload, served in scope.ports if scope is not None else ():
-            if _is_opaque(served) and any(
-                not _uses_request_attributes(rule) and _applies_to_port(rule, served.number) for rule in policy.rules
-            ):
-                ports.add((workload.namespace, workload.labels, served.number))
+        for port in _opaque_ports(context, document):
+            if any(not _uses_request_attributes(rule) and _applies_to_port(rule, port.number) for rule in policy.rules):
+                ports.add(port)
     return ports
 
 
@@ -217,16 +259,16 @@ def _applies_to_port(rule: Rule, port: int) -> bool:
 
 def _tcp_problems(
     policy: AuthorizationPolicy,
-    opaque: Sequence[tuple[DescribedWorkload, Target]],
-    allowed: set[tuple[str, SortedLabels, int]],
+    opaque: Sequence[_OpaquePort],
+    allowed: set[_OpaquePort],
 ) -> Iterator[Problem]:
     for index, rule in enumerate(policy.rules):
         if not _uses_request_attributes(rule):
             continue
-        for workload, served in opaque:
-            if not _applies_to_port(rule, served.number):
+        for port in opaque:
+            if not _applies_to_port(rule, port.number):
                 continue
-            port_text = f"port {served.number} of {served.service.name} ({served.port.protocol.value})"
+            port_text = f"port {port.number} of {port.text}"
             if policy.action is Action.DENY:
                 yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
@@ -235,7 +277,7 @@ def _tcp_problems(
                     "HTTP",
                 )
                 break
-            if (workload.namespace, workload.labels, served.number) not in allowed:
+            if port not in allowed:
                 yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
                     f"on {port_text} the proxy sees no requests, so neither this rule nor another one allows connections "
@@ -269,15 +311,12 @@ def skipped_authorizers(context: AnalyzerContext, document: Document) -> Iterato
     }
     policy: AuthorizationPolicy = document.resource
     provider = policy.provider.name if policy.action is Action.CUSTOM and policy.provider is not None else ""
-    scope = ports_of_policy(context, document) if provider in http_providers else None
-    if scope is None:
-        return
     rules = [rule for rule in policy.rules if not _uses_request_attributes(rule)]
-    for _, served in scope.ports:
-        if _is_opaque(served) and any(_applies_to_port(rule, served.number) for rule in rules):
+    for port in _opaque_ports(context, document) if provider in http_providers else ():
+        if any(_applies_to_port(rule, port.number) for rule in rules):
             yield AUTHORIZER_NOT_CALLED.problem(
                 ("spec", "provider"),
-                f"connections to port {served.number} of {served.service.name} ({served.port.protocol.value}) "
+                f"connections to port {port.number} of {port.text} "
                 f"pass without a check: {provider} uses HTTP and only checks requests; use a provider with gRPC "
                 "(envoyExtAuthzGrpc), or restrict that port with another policy",
             )

@@ -12,7 +12,7 @@ Source for merged rules, and for the namespaces in which a rule is searched: Ist
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from math import ceil
 from typing import Final
 
@@ -20,12 +20,18 @@ from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_
 from meshd.analysis.analyzers.index import destinations, rule_host
 from meshd.analysis.analyzers.meshd.visibility import client_namespaces
 from meshd.config.compiler.clusters import outlier_detection
-from meshd.config.kinds.networking.destination_rule import DestinationRule, OutlierDetection, TrafficPolicy
+from meshd.config.kinds.networking.destination_rule import (
+    DestinationRule,
+    LoadBalancerSettings,
+    OutlierDetection,
+    TrafficPolicy,
+)
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
+from meshd.config.model.discovery.localities import Locality, matches_locality, split_locality
 from meshd.config.model.discovery.services import Source
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
@@ -61,6 +67,14 @@ NEVER_EJECTS: Final = Code(
     "is less than one.",
     "Set maxEjectionPercent, for example to 50, or to 100 if no response is better than a failing server.",
 )
+NO_FAILOVER: Final = Code(
+    "MD0237",
+    "DistributeWithoutFailover",
+    Level.INFO,
+    "A DestinationRule has outlier detection, but distributes all requests to one locality. The other localities get no "
+    "requests, even if this one fails.",
+    "Give another locality a share, or replace distribute with failover or failoverPriority.",
+)
 NOT_INHERITED: Final = Code(
     "MD0096",
     "PortWithoutSettings",
@@ -70,7 +84,13 @@ NOT_INHERITED: Final = Code(
 )
 
 
-@analyzer("meshd.Ejections", "outlier detection can eject at least one endpoint", NEVER_EJECTS, delayed=True)
+@analyzer(
+    "meshd.Ejections",
+    "outlier detection can eject at least one endpoint, and other localities can take over",
+    NEVER_EJECTS,
+    NO_FAILOVER,
+    delayed=True,
+)
 @for_each(DestinationRule)
 def ineffective_outlier_detection(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts with so few endpoints that the percentage is less than one of them."""
@@ -78,11 +98,22 @@ def ineffective_outlier_detection(context: AnalyzerContext, document: Document) 
     if rule.trafficPolicy is None:
         return
     host = rule_host(document)
-    count = _max_endpoint_count(context, host)
-    for path, settings in _outlier_detection_blocks(rule.trafficPolicy):
+    localities = _endpoint_localities(context, host)
+    for path, settings, balancer in _outlier_detection_blocks(rule.trafficPolicy):
+        shares = _shares(context, balancer or LoadBalancerSettings())
+        # With ``distribute``, a proxy has only the endpoints of the listed localities.
+        counts = [sum(any(matches_locality(each, name) for name in to) for each in localities) for to in shares]
+        for to, reached in zip(shares, counts, strict=True):
+            if len(to) == 1 and reached < len(localities):
+                yield NO_FAILOVER.problem(
+                    path,
+                    f"there is no failover: distribute sends all requests to {next(iter(to))}, even if all its endpoints "
+                    "fail; give another locality a share, or use failover",
+                )
         percent = outlier_detection(settings).max_ejection_percent
         # It is better not to eject the only endpoint.
-        if count > 1 and count * percent < 100:
+        count = min((each for each in counts or [len(localities)] if each > 1), default=0)
+        if count and count * percent < 100:
             setting = "maxEjectionPercent is" if settings.maxEjectionPercent else "without maxEjectionPercent, it is"
             yield NEVER_EJECTS.problem(
                 path,
@@ -91,24 +122,37 @@ def ineffective_outlier_detection(context: AnalyzerContext, document: Document) 
             )
 
 
-def _max_endpoint_count(context: AnalyzerContext, host: str) -> int:
-    """The largest number of endpoints on any port of the host; 0 if they are only known from DNS."""
+def _shares(context: AnalyzerContext, balancer: LoadBalancerSettings) -> list[Mapping[str, int]]:
+    """The percentages by locality, for each entry of ``distribute`` that applies."""
+    setting = balancer.localityLbSetting or context.mesh.config.localityLbSetting
+    applies = setting.enabled is not False and balancer.zoneAwareLbSetting is None
+    return [each.to for each in setting.distribute] if applies else []
+
+
+def _endpoint_localities(context: AnalyzerContext, host: str) -> list[Locality]:
+    """The locality of each endpoint at the host's port with the most; none if they are only known from DNS."""
     ports = [
         port
         for service in context.mesh.by_host.get(host, ())
         if service.source is Source.WORKLOADS
         for port in context.mesh.backends.get((host, service.namespace), ())
     ]
-    return max((len(backends) for _, backends in ports), default=0)
+    return [split_locality(each.locality) for each in max((backends for _, backends in ports), key=len, default=())]
 
 
-def _outlier_detection_blocks(policy: TrafficPolicy) -> Iterator[tuple[Path, OutlierDetection]]:
+def _outlier_detection_blocks(
+    policy: TrafficPolicy,
+) -> Iterator[tuple[Path, OutlierDetection, LoadBalancerSettings | None]]:
     path: Path = ("spec", "trafficPolicy")
     if policy.outlierDetection is not None:
-        yield (*path, "outlierDetection"), policy.outlierDetection
+        yield (*path, "outlierDetection"), policy.outlierDetection, policy.loadBalancer
     for index, setting in enumerate(policy.portLevelSettings):
         if setting.outlierDetection is not None:
-            yield (*path, "portLevelSettings", index, "outlierDetection"), setting.outlierDetection
+            yield (
+                (*path, "portLevelSettings", index, "outlierDetection"),
+                setting.outlierDetection,
+                setting.loadBalancer,
+            )
 
 
 @analyzer("meshd.PortSettings", "no port loses settings because it has its own", NOT_INHERITED)

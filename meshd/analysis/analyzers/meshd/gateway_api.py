@@ -7,9 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
+from meshd.analysis.analyzers.meshd.gateways import HOST_WITHOUT_ROUTES, SHADOWED_AT_GATEWAY
+from meshd.analysis.analyzers.meshd.visibility import gateway_names
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, ListenerSet
 from meshd.config.kinds.gateway_api.references import (
@@ -18,9 +22,17 @@ from meshd.config.kinds.gateway_api.references import (
     ParentReference,
     ReferenceGrant,
 )
-from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TCPRoute, TLSRoute
+from meshd.config.kinds.gateway_api.routes import (
+    GRPCRoute,
+    HTTPPathMatch,
+    HTTPRoute,
+    HTTPRouteMatch,
+    TCPRoute,
+    TLSRoute,
+)
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.kubernetes import Service as KubernetesService
+from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.registry import CORE, GATEWAY_API
 from meshd.config.model.ambient import SETTING
@@ -46,11 +58,12 @@ from meshd.config.model.gateway_api.listeners import (
     allows_listener_sets,
     gateway_of_listener_set,
     has_foreign_class,
+    merge_listener_sets,
     serves_gateway_class,
 )
 from meshd.config.model.gateway_api.routes import is_default_gateway, is_gateway_parent, is_service_parent
 from meshd.config.model.gateway_api.tls import secret_name
-from meshd.config.model.hosts import service_host
+from meshd.config.model.hosts import narrower_host, service_host
 from meshd.config.yaml.document import Document, Key, Path
 
 NOT_ATTACHED: Final = Code(
@@ -58,23 +71,25 @@ NOT_ATTACHED: Final = Code(
     "RouteNotAttached",
     Level.WARNING,
     "One of the parentRefs of a Gateway API route does not match any listener, so the route has no effect there.",
-    "Correct the name, the sectionName or the hostnames, or extend the listener's allowedRoutes.",
+    "Correct the name, the sectionName or the hostnames, extend the listener's allowedRoutes, or add a listener for "
+    "this kind of route.",
 )
 NOT_REACHABLE: Final = Code(
     "MD0063",
     "BackendNotReachable",
     Level.WARNING,
-    "Requests to a backend of a route get 500, because the backend does not exist or the route may not refer to it.",
+    "Requests to a backend of a route or an Ingress fail, because the backend does not exist or the route may not refer "
+    "to it.",
     "Correct its name and port, or add a ReferenceGrant to its namespace.",
 )
 NOT_SERVED: Final = Code(
     "MD0064",
     "ListenerNotServed",
     Level.WARNING,
-    "No gateway serves a listener of a Gateway: the listener has no certificate that it may use, or gateways of this "
-    "mesh do not support the class of the Gateway.",
-    "Refer to a Secret in the Gateway's namespace, add a ReferenceGrant to the Secret's namespace, or use a supported "
-    "class.",
+    "No gateway serves a listener of a Gateway: the listener has no certificate that it may use, another listener "
+    "has its port, or gateways of this mesh do not support the class of the Gateway.",
+    "Refer to a Secret in the Gateway's namespace, add a ReferenceGrant to the Secret's namespace, or use another port "
+    "or a supported class.",
 )
 FOREIGN_GATEWAY: Final = Code(
     "MD0065",
@@ -131,7 +146,7 @@ def _check_parents(context: AnalyzerContext, document: Document) -> Iterator[Pro
         reason = ""
         if is_gateway_parent(parent):
             reason = _unattached_reason(context, document, parent)
-        elif is_service_parent(parent) and parent.kind == "Service" and _knows_services(context, namespace):
+        elif is_service_parent(parent) and parent.kind == "Service" and knows_services(context, namespace):
             host = service_host(parent.name, namespace)
             if host not in context.mesh.by_host:
                 reason = f"there is no Service {namespace}/{parent.name}"
@@ -168,6 +183,71 @@ def _unattached_reason(context: AnalyzerContext, document: Document, parent: Par
     if all(listener.namespaces is not None and document.namespace not in listener.namespaces for listener in named):
         return f"no listener of {key} accepts routes of the namespace {document.namespace}"
     return f"no listener of {key} accepts a {document.kind}{f' at port {parent.port}' if parent.port else ''}"
+
+
+def _attachments(context: AnalyzerContext) -> list[tuple[Document, list[tuple[GatewayListener, str]]]]:
+    """Each usable route, the oldest first, with the listeners and hosts that it is attached to."""
+    listeners, attachments = context.derived(_served_listeners), []
+    routes = (each for kind in ROUTE_KINDS for each in context.all(kind) if each.key not in context.invalid)
+    for route in sorted(routes, key=lambda each: each.age_key):
+        hostnames = getattr(route.resource, "hostnames", ())
+        places = [
+            (listener, host)
+            for parent in filter(is_gateway_parent, route.resource.parentRefs)
+            for listener in listeners.get(
+                Key(GATEWAY_API, parent.kind, parent.namespace or route.namespace, parent.name), ()
+            )
+            if listener.takes(route, parent)
+            for host in listener.hosts_of(hostnames)
+        ]
+        attachments.append((route, places))
+    return attachments
+
+
+@analyzer(
+    "meshd.GatewayAttachments",
+    "each listener of the Gateway API has a route, and no route has the matches of an older one",
+    HOST_WITHOUT_ROUTES,
+    SHADOWED_AT_GATEWAY,
+)
+def check_attachments(context: AnalyzerContext) -> Iterable[Finding]:
+    """Finds listeners without routes, and rules whose requests all go to an older route."""
+    attachments = _attachments(context)
+    owners: dict[Hashable, Document] = {}
+    for route, places in attachments:
+        # Sidecars may use the rules, too.
+        is_for_gateways = all(map(is_gateway_parent, route.resource.parentRefs))
+        for path, rule in with_paths(route.resource.rules, "spec", "rules"):
+            keys = [
+                (listener.bound, route.kind, narrower_host(listener.host, host), _spelled_out(match))
+                for listener, host in places
+                for match in getattr(rule, "matches", ()) or (None,)
+            ]
+            older = {str(owners.setdefault(key, route).key) for key in keys}
+            if older and is_for_gateways and str(route.key) not in older:
+                message = (
+                    f"this rule is never used: {' and '.join(sorted(older))} has the same listener, hosts and matches, "
+                    "and is older (or first by name); use another match or listener, or merge the routes"
+                )
+                yield finding_of(route, SHADOWED_AT_GATEWAY.problem(path, message))
+    used = {listener.bound for _, places in attachments for listener, _ in places}
+    used.update("/".join(name) for each in context.all(VirtualService) for name in gateway_names(each))
+    if not context.has_unreadable(*(kind.__name__ for kind in (*ROUTE_KINDS, VirtualService))):
+        for listener in chain.from_iterable(context.derived(_served_listeners).values()):
+            if used.isdisjoint((listener.bound, listener.owner.qualified_name)) and not is_default_gateway(
+                listener.gateway
+            ):
+                message = f"no route is attached to this listener, so port {listener.listener.port} does not serve {listener.host}; attach one, or remove the listener"
+                yield finding_of(
+                    listener.owner, HOST_WITHOUT_ROUTES.problem(("spec", "listeners", listener.index), message)
+                )
+
+
+def _spelled_out(match: Any) -> Hashable:
+    """A match that has the default path, or None if it matches everything."""
+    if isinstance(match, HTTPRouteMatch):
+        match = attrs.evolve(match, path=match.path or HTTPPathMatch())
+    return None if match == HTTPRouteMatch(HTTPPathMatch()) else cast("Hashable", match)
 
 
 def _check_backends(context: AnalyzerContext, document: Document, backends: Backends) -> Iterator[Problem]:
@@ -220,7 +300,7 @@ def _unreachable_reason(context: AnalyzerContext, reference: Any, referrer: Key,
         return f"a {reference.kind} of {reference.group or 'v1'} cannot be a backend"
     services = context.mesh.by_host.get(destination.host, ())
     namespace = reference.namespace or referrer.namespace
-    if reference.kind == "Service" and _knows_services(context, namespace):
+    if reference.kind == "Service" and knows_services(context, namespace):
         if not services:
             target_gateway = _gateway_of_service(context, namespace, reference.name)
             reason = f"there is no Service {namespace}/{reference.name}"
@@ -247,7 +327,7 @@ def _services_by_namespace(service: Service) -> Iterable[Hashable]:
     return (service.namespace,)
 
 
-def _knows_services(context: AnalyzerContext, namespace: str) -> bool:
+def knows_services(context: AnalyzerContext, namespace: str) -> bool:
     """Whether the Services of a namespace are part of the analysed resources.
 
     If there are none, they are kept elsewhere.
@@ -266,6 +346,20 @@ def check_listeners(context: AnalyzerContext) -> Iterable[Finding]:
         yield from findings_of(document, _check_gateway(context, document, classes, served))
     for document in context.all(ListenerSet):
         yield from findings_of(document, _check_listener_set(context, document, classes, served))
+    for listeners in context.derived(_served_listeners).values():
+        yield from _tls_after_plaintext(listeners)
+
+
+def _tls_after_plaintext(listeners: Sequence[GatewayListener]) -> Iterator[Finding]:
+    """After a listener for plain HTTP, a port accepts only more of this kind (``config/compiler/servers.py``)."""
+    plaintext: dict[int, str] = {}
+    for each in listeners:
+        port = each.listener.port
+        if each.listener.protocol == "HTTP":
+            plaintext.setdefault(port, each.listener.name)
+        elif port in plaintext:
+            message = f'no gateway listens here: the listener "{plaintext[port]}" has port {port} for plain HTTP; use another port'
+            yield finding_of(each.owner, NOT_SERVED.problem(("spec", "listeners", each.index), message))
 
 
 def _check_listener_set(
@@ -333,8 +427,14 @@ def _check_gateway(
     else:
         if has_foreign_class(document, classes) and infrastructure.is_deployed(document):
             yield from _check_foreign_class(context, name, exists=name in classes)
+        conflicts = merge_listener_sets(document, (), {}).conflicts
         for index, listener in enumerate(document.resource.listeners):
-            if (
+            if (document.key, index) in conflicts:
+                reason = f"an earlier listener has port {listener.port}, for the same host or another protocol"
+                yield NOT_SERVED.problem(
+                    ("spec", "listeners", index), f"no gateway listens here: {reason}; use another port"
+                )
+            elif (
                 listener.protocol in ROUTE_KINDS_BY_PROTOCOL
                 and listener.tls is not None
                 and (document.key, index) not in served

@@ -6,13 +6,14 @@ last. Source: Istio's ``pilot/pkg/networking/core/gateway.go`` and ``pilot/pkg/m
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from enum import Enum
+from itertools import chain, product, starmap
 from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
 from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import GroupIndex
 from meshd.analysis.analyzers.index import covering_keys, destinations, host_key
@@ -25,7 +26,7 @@ from meshd.analysis.analyzers.meshd.routes.shadowing import (
     covered_matches_of_route,
 )
 from meshd.analysis.analyzers.meshd.visibility import gateway_names
-from meshd.config.compiler.servers import PLAIN_HTTP
+from meshd.config.compiler.servers import HTTP, HTTPS, PLAIN_HTTP, TCP, TLS, GatewayServerOnPort, merge_servers
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -35,14 +36,15 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import NameIndex
+from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
 
 HOST_WITHOUT_ROUTES: Final = Code(
     "MD0041",
     "GatewayHostWithoutRoutes",
     Level.INFO,
-    "A gateway accepts requests for a host, but no VirtualService has routes for it.",
-    "Create the VirtualService, or remove the host.",
+    "A gateway accepts requests for a host, but no VirtualService or route of the Gateway API has rules for it.",
+    "Create the VirtualService or the route, or remove the host.",
 )
 REDIRECT_ONLY: Final = Code(
     "MD0042",
@@ -63,9 +65,24 @@ SHADOWED_AT_GATEWAY: Final = Code(
     "MD0044",
     "RuleShadowedAtGateway",
     Level.WARNING,
-    "At a gateway, a rule of a VirtualService is never used, because an older VirtualService of the same host matches "
-    "all its requests.",
-    "Merge them into one VirtualService. Its rules then apply in the order of the file.",
+    "At a gateway, a rule of a VirtualService, a route or an Ingress is never used, because an older one of the same host "
+    "matches all its requests.",
+    "Make the matches different, or merge the two resources.",
+)
+UNUSED_AT_GATEWAY: Final = Code(
+    "MD0235",
+    "RulesUnusedAtGateway",
+    Level.WARNING,
+    "The gateways of a VirtualService serve one of its hosts, but do not use its rules for it.",
+    "Follow the message: correct the port of the matches, the server, or exportTo.",
+)
+SERVER_IGNORED: Final = Code(
+    "MD0236",
+    "GatewayServerIgnored",
+    Level.WARNING,
+    "A gateway ignores a server, because an earlier one has its port. Servers can share a port if they use TLS for "
+    "different hosts, or if all use plain HTTP.",
+    "Use another port, or merge the two servers.",
 )
 
 
@@ -93,7 +110,23 @@ def rule_type_of(server: Server) -> RuleType | None:
 
 
 def _redirects(server: Server) -> bool:
-    return server.tls is not None and server.tls.httpsRedirect
+    """Whether a server redirects all requests. On a server for HTTPS, ``httpsRedirect`` has no effect."""
+    return server.tls is not None and server.tls.httpsRedirect and server.port.protocol.upper() in PLAIN_HTTP
+
+
+def _uses_rule(gateway: Document, server: Server, document: Document, rule: Route) -> bool:
+    """Whether the ports and gateways in the matches of a rule include a server."""
+    return not rule.match or any(
+        match.port in {0, server.port.number}
+        and (not match.gateways or (gateway.namespace, gateway.name) in gateway_names(document, match.gateways))
+        for match in rule.match
+    )
+
+
+def _uses_any_rule(gateway: Document, server: Server, document: Document) -> bool:
+    rule_type = rule_type_of(server)
+    rules = () if rule_type is None else getattr(document.resource, rule_type.value)
+    return any(_uses_rule(gateway, server, document, rule) for rule in rules)
 
 
 @attrs.frozen
@@ -143,17 +176,21 @@ def hosts_without_routes(context: AnalyzerContext, document: Document) -> Iterat
     """Finds hosts of gateways for which no VirtualService has routes."""
     if context.has_unreadable("VirtualService"):
         return  # An unreadable VirtualService may be bound to any gateway.
-    name = (document.namespace, document.name)
     bound = context.by(_by_gateway_and_host, VirtualService)
     for index, server in enumerate(document.resource.servers):
         if rule_type_of(server) is None or _redirects(server):
             continue
         for position, host in enumerate(server.hosts):
-            if not _has_routes(bound, name, host):
+            sharing = chain([(document, server, host)], _merged_servers(context, document, server, host))
+            if not any(
+                _uses_any_rule(one, its, each) for one, its, name in sharing for each in _with_host(bound, one, name)
+            ):
                 result = "404" if rule_type_of(server) is RuleType.HTTP else "a closed connection"
-                reason = (
-                    "that is bound to this gateway has this host" if bound.has(name) else "is bound to this gateway"
-                )
+                reason = "is bound to this gateway"
+                if any(_with_host(bound, document, host)):
+                    reason = f"of this host has {(rule_type_of(server) or RuleType.HTTP).value} rules for this port"
+                elif bound.has((document.namespace, document.name)):
+                    reason = "that is bound to this gateway has this host"
                 yield HOST_WITHOUT_ROUTES.problem(
                     ("spec", "servers", index, "hosts", position),
                     f"clients that call {host} on port {server.port.number} get {result}: no VirtualService {reason}; "
@@ -171,15 +208,38 @@ def _by_gateway_and_host(document: Document) -> Iterable[Hashable]:
             yield from ((name, "covered", key) for key in covering_keys(host) if hosts.is_wildcard(key))
 
 
-def _has_routes(bound: GroupIndex[Document], gateway: tuple[str, str], written: str) -> bool:
-    """Whether a host of a gateway admits a VirtualService with an overlapping host."""
-    host = written.rpartition("/")[2]
+def _by_port_and_host(document: Document) -> Iterable[Hashable]:
+    gateway: Gateway = document.resource
+    names = ((server, host.rpartition("/")[2]) for server in gateway.servers for host in server.hosts)
+    return [(gateway.selector, server.port.number, host_key(host)) for server, host in names]
+
+
+def _merged_servers(
+    context: AnalyzerContext, document: Document, server: Server, written: str
+) -> Iterator[tuple[Document, Server, str]]:
+    """The servers for plain HTTP that share their routes with this one and cover a host, each with that host."""
+    host, port = written.rpartition("/")[2], server.port.number
+    index = context.by(_by_port_and_host, Gateway)
+    keys = covering_keys(host) if server.port.protocol.upper() in PLAIN_HTTP else ()
+    for gateway in {
+        each.key: each for key in keys for each in index.get((document.resource.selector, port, key))
+    }.values():
+        for other, name in context.derived(_servers_by_host, (gateway.namespace, gateway.name)).covering(host):
+            if (other.port.number, other.bind) == (port, server.bind) and other.port.protocol.upper() in PLAIN_HTTP:
+                namespace, slash, _ = name.rpartition("/")
+                yield gateway, other, f"{namespace}{slash}{host}"
+
+
+def _with_host(bound: GroupIndex[Document], document: Document, written: str) -> Iterator[Document]:
+    """The VirtualServices with an overlapping host that a host of a Gateway admits."""
+    gateway, host = (document.namespace, document.name), written.rpartition("/")[2]
     keys = [(gateway, "covered", host_key(host)), *((gateway, key) for key in covering_keys(host))]
-    return any(
-        _admits(written, gateway[0], each.namespace)
-        and any(hosts.overlaps(host, route_host) for route_host in each.resource.hosts)
+    return (
+        each
         for key in keys
         for each in bound.get(key)
+        if _admits(written, gateway[0], each.namespace)
+        and any(hosts.overlaps(host, route_host) for route_host in each.resource.hosts)
     )
 
 
@@ -188,10 +248,11 @@ def _has_routes(bound: GroupIndex[Document], gateway: tuple[str, str], written: 
     "gateways serve more than redirects, and their protocol matches the rules bound to them",
     REDIRECT_ONLY,
     WRONG_PROTOCOL,
+    UNUSED_AT_GATEWAY,
 )
 @for_each(VirtualService)
 def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    """Finds VirtualServices whose gateways only redirect, or use another protocol."""
+    """Finds VirtualServices whose gateways only redirect, or use another protocol or port."""
     if not document.resource.hosts:
         return
     service: VirtualService = document.resource
@@ -207,14 +268,106 @@ def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Pro
             "https, and none serves https; add a server with protocol HTTPS and a certificate",
         )
         return
-    rule_types = {rule_type_of(server) for server in admitted}
-    if in_mesh:
-        sidecar_types = _sidecar_rule_types(context, document)
-        if sidecar_types is None:
-            return
-        rule_types |= sidecar_types
-    if rule_types:
-        yield from _check_protocol(service, rule_types, in_mesh=in_mesh)
+    sidecar_types = _sidecar_rule_types(context, document) if in_mesh else set()
+    rule_types = set() if sidecar_types is None else sidecar_types | {rule_type_of(server) for server in admitted}
+    problems = list(_check_protocol(service, rule_types, in_mesh=in_mesh)) if rule_types else []
+    yield from problems
+    if admitted and not problems and (reason := _unused_reason(document, [each for each in serving if each.admitted])):
+        yield UNUSED_AT_GATEWAY.problem(("spec", "gateways"), f"its gateways use none of its rules: {reason}")
+
+
+def _unused_reason(document: Document, servers: list[_BoundServer]) -> str:
+    """Why none of the servers for its hosts uses a rule of a VirtualService; "" if one does."""
+    routing = [each for each in servers if not _is_redirected(document, each, servers)]
+    if any(_uses_any_rule(each.gateway, each.server, document) for each in routing):
+        return ""
+    written = [each for each in RuleType if getattr(document.resource, each.value)]
+    if ports := sorted({each.server.port.number for each in routing if rule_type_of(each.server) in written}):
+        listed = " or ".join(map(str, ports))
+        return f"the matches name other ports or gateways; use port {listed} of the Gateway, or match no port"
+    if not routing:
+        return "they only redirect its hosts to https; add a server with protocol HTTPS and a certificate"
+    if not written:
+        return ""
+    return f"no server for its hosts uses {written[0].value} rules; {_hint(written[0], in_mesh=False)}"
+
+
+def _is_redirected(document: Document, bound: _BoundServer, servers: list[_BoundServer]) -> bool:
+    """Whether a server redirects the hosts of a VirtualService, or another server of its port does."""
+
+    def names(each: _BoundServer) -> set[str]:
+        pairs = product((host.rpartition("/")[2] for host in each.server.hosts), document.resource.hosts)
+        return set(filter(None, starmap(hosts.narrower_host, pairs)))
+
+    place = (bound.gateway, bound.server.port.number, bound.server.bind)
+    redirecting = [
+        each
+        for each in servers
+        if _redirects(each.server) and (each.gateway, each.server.port.number, each.server.bind) == place
+    ]
+    if not redirecting or bound.server.port.protocol.upper() not in PLAIN_HTTP:
+        return False
+    return _redirects(bound.server) or names(bound) <= set().union(*map(names, redirecting))
+
+
+@analyzer("meshd.GatewayExports", "gateways see the VirtualServices that name them", UNUSED_AT_GATEWAY, delayed=True)
+@for_each(VirtualService)
+def hidden_from_gateways(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds VirtualServices that are not exported to the namespace of a gateway's proxies."""
+    export_to = _export_to(context, document)
+    for name in gateway_names(document) if export_to else ():
+        namespaces = _gateway_namespaces(context, name)
+        if namespaces and not any(hosts.is_visible(export_to, document.namespace, each) for each in namespaces):
+            message = (
+                f"the gateway {'/'.join(name)} uses none of its rules: its proxies run in {' and '.join(namespaces)}, "
+                "where this VirtualService is not visible; add that namespace to exportTo"
+            )
+            yield UNUSED_AT_GATEWAY.problem(("spec", "exportTo" if document.resource.exportTo else "gateways"), message)
+
+
+@analyzer("meshd.GatewayServers", "the servers of one port do not exclude each other", SERVER_IGNORED)
+def ignored_servers(context: AnalyzerContext) -> Iterable[Finding]:
+    """Finds servers that a gateway omits, because an earlier server has their port."""
+    usable = (each for each in context.all(Gateway) if each.key not in context.invalid)
+    ordered = sorted(usable, key=lambda each: each.age_key)
+    for documents in grouped((each.resource.selector, each) for each in ordered).values():
+        placed = [
+            (
+                document,
+                index,
+                GatewayServerOnPort(NamedResource.of(document, document.resource), server, server.port.number),
+            )
+            for document in documents
+            for index, server in enumerate(document.resource.servers)
+        ]
+        by_address = merge_servers(each for _, _, each in placed)
+        served = {id(each) for servers in by_address.values() for each in servers}
+        by_name: dict[Hashable, GatewayServerOnPort] = {}
+        for document, index, each in placed:
+            # The namespace before a host does not distinguish TLS connections.
+            names = (each.server_names or ("*",)) if id(each) in served and each.kind in {HTTPS, TLS} else ()
+            owners = [by_name.setdefault((each.address, name), each) for name in names]
+            rivals = [one for one in owners if one is not each] if id(each) in served else _rivals(each, by_address)
+            if rivals:
+                first = rivals[0]
+                message = (
+                    f'this server conflicts with the {first.server.port.protocol} server "{first.server.port.name}" of '
+                    f"Gateway {first.name} at port {each.port}, and does not get its connections; use another port, or "
+                    "merge the two"
+                )
+                yield finding_of(document, SERVER_IGNORED.problem(("spec", "servers", index), message))
+
+
+def _rivals(
+    ignored: GatewayServerOnPort, by_address: Mapping[tuple[str, int], list[GatewayServerOnPort]]
+) -> list[GatewayServerOnPort]:
+    """The servers that exclude another one; none if another Gateway has the same host, which Istio's analyzer reports."""
+    served = by_address.get(ignored.address, [])
+    if any(each.name != ignored.name and set(each.server.hosts) & set(ignored.server.hosts) for each in served):
+        return []
+    with_tls = [each for each in served if each.server.tls and ignored.server.tls]
+    same_host = [each for each in with_tls if set(each.hosts) & set(ignored.hosts)]
+    return same_host or [each for each in served if each.kind in {HTTP, TCP}]
 
 
 def _sidecar_rule_types(context: AnalyzerContext, document: Document) -> set[RuleType | None] | None:
@@ -280,19 +433,130 @@ def shadowed_gateway_rules(context: AnalyzerContext) -> Iterable[Finding]:
     reported: set[tuple[object, int]] = set()
     for (namespace, gateway, host), documents in groups.items():
         if len(documents) > 1:
-            yield from _check_host_rules(f"{namespace}/{gateway}", host, documents, reported)
+            ordered = _in_gateway_order(context, (namespace, gateway), documents)
+            yield from _check_host_rules(f"{namespace}/{gateway}", host, ordered, reported)
+    for wide in context.by(_with_wildcard_at_gateway, VirtualService).get():
+        for name in gateway_names(wide):
+            yield from _shadowed_by_wildcard(context, wide, name, reported)
+
+
+def _with_wildcard_at_gateway(document: Document) -> Iterable[Hashable]:
+    return (None,) if any(hosts.is_wildcard(host) for _, _, host in _http_hosts_at_gateways(document)) else ()
+
+
+def _virtual_hosts(context: AnalyzerContext, document: Document, name: tuple[str, str]) -> set[tuple[int, str]]:
+    """Where a gateway puts the http rules of a VirtualService: the id of each server, with the hosts that both have."""
+    index = context.derived(_servers_by_host, name)
+    return {
+        (id(server), hosts.narrower_host(written.rpartition("/")[2], host) or host)
+        for host in document.resource.hosts
+        for server, written in index.overlapping(host)
+        if rule_type_of(server) is RuleType.HTTP
+        and not _redirects(server)
+        and _admits(written, name[0], document.namespace)
+    }
+
+
+def _shadowed_by_wildcard(
+    context: AnalyzerContext, wide: Document, name: tuple[str, str], reported: set[tuple[object, int]]
+) -> Iterator[Finding]:
+    """A server narrows a wildcard to its own hosts, and merges its rules with those of other VirtualServices."""
+    places, bound = _virtual_hosts(context, wide, name), context.by(_by_gateway_and_host, VirtualService)
+    keys = ((name, key) for host in sorted({host for _, host in places}) for key in covering_keys(host))
+    for other in {each.key: each for key in keys for each in bound.get(key) if each is not wide}.values():
+        own = _virtual_hosts(context, other, name)
+        if own and own <= places and not {*other.resource.hosts} & {*wide.resource.hosts}:
+            ordered = _in_gateway_order(context, name, [wide, other])
+            if ordered and ordered[0] is wide:
+                yield from _check_host_rules("/".join(name), min(host for _, host in own), ordered, reported)
+
+
+@analyzer("meshd.GatewayServerNames", "no other server gets the TLS connections for a host", UNUSED_AT_GATEWAY)
+@for_each(VirtualService)
+def taken_server_names(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds hosts at a server with a wildcard, for which a more specific server without these rules exists."""
+    servers = _bound_servers(context, document) or ()
+    using = [each for each in servers if each.admitted and _uses_any_rule(each.gateway, each.server, document)]
+    own = {id(each.server) for each in using}
+    for bound in (each for each in using if each.server.port.protocol.upper() in {"HTTPS", "TLS"}):
+        for name in _contested_names(context, bound, document.resource):
+            # Other analyzers report servers with the same hosts.
+            found = _terminating_servers(context, bound, name)
+            rivals = [(gateway, server) for gateway, server in found if not {*server.hosts} & {*bound.server.hosts}]
+            if rivals and own.isdisjoint(id(server) for _, server in rivals):
+                gateway, server = rivals[0]
+                message = (
+                    f"its rules are not used for {name} at port {server.port.number} of gateway "
+                    f'{bound.gateway.qualified_name}: the server "{server.port.name}" of Gateway '
+                    f"{gateway.qualified_name} has exactly this host, and gets its connections; bind this VirtualService "
+                    "to that server, or use another port"
+                )
+                yield UNUSED_AT_GATEWAY.problem(("spec", "gateways"), message)
+
+
+def _contested_names(context: AnalyzerContext, bound: _BoundServer, service: VirtualService) -> Iterator[str]:
+    """The server names of a VirtualService that a server has only by a wildcard, or only passes through."""
+    is_passthrough = rule_type_of(bound.server) is RuleType.TLS
+    sni_hosts = (name for rule in service.tls for match in rule.match for name in match.sniHosts)
+    index = context.derived(_servers_by_host, (bound.gateway.namespace, bound.gateway.name))
+    for name in dict.fromkeys(sni_hosts if is_passthrough else service.hosts):
+        covering = {host.rpartition("/")[2] for server, host in index.covering(name) if server is bound.server}
+        if covering and (is_passthrough or name not in covering):
+            yield name
+
+
+def _terminating_servers(context: AnalyzerContext, bound: _BoundServer, name: str) -> Iterator[tuple[Document, Server]]:
+    """The servers at the same port of the same proxies that terminate TLS for exactly this name."""
+    place = (bound.server.port.number, bound.server.bind)
+    for gateway in context.by(_by_port_and_host, Gateway).get(
+        (bound.gateway.resource.selector, place[0], host_key(name))
+    ):
+        for server, host in context.derived(_servers_by_host, (gateway.namespace, gateway.name)).covering(name):
+            terminates = server.port.protocol.upper() in {"HTTPS", "TLS"} and rule_type_of(server) not in {
+                None,
+                RuleType.TLS,
+            }
+            if terminates and (server.port.number, server.bind) == place and host.rpartition("/")[2] == name:
+                yield gateway, server
+
+
+def _gateway_namespaces(context: AnalyzerContext, name: tuple[str, str]) -> list[str]:
+    """The namespaces of the known proxies of a Gateway."""
+    gateway = context.gateway(*name)
+    selector = gateway.resource.selector if gateway is not None else None
+    return sorted({each.namespace for each in context.pods.select(selector)}) if selector else []
+
+
+def _export_to(context: AnalyzerContext, document: Document) -> tuple[str, ...]:
+    export_to: tuple[str, ...] = document.resource.exportTo or context.mesh.config.defaultVirtualServiceExportTo
+    return () if "*" in export_to else export_to
+
+
+def _in_gateway_order(context: AnalyzerContext, name: tuple[str, str], documents: list[Document]) -> list[Document]:
+    """The VirtualServices that a gateway sees. Those for only some namespaces come first, as in the compiler."""
+    ordered = sorted(documents, key=lambda each: each.age_key)
+    viewers = _gateway_namespaces(context, name) if any(_export_to(context, each) for each in documents) else []
+    if len(viewers) != 1:
+        return ordered
+    visible = (each for each in ordered if hosts.is_visible(_export_to(context, each), each.namespace, viewers[0]))
+    return sorted(visible, key=lambda each: int(each.namespace != viewers[0]) if _export_to(context, each) else 2)
 
 
 def _check_host_rules(
     gateway: str, host: str, documents: list[Document], reported: set[tuple[object, int]]
 ) -> Iterator[Finding]:
     earlier, catch_all = EarlierMatchIndex(), EarlierMatchIndex()
-    for document in sorted(documents, key=lambda each: each.age_key):
+
+    def index_of(match: CoveredMatch) -> EarlierMatchIndex:
+        # The port selects a route table, and is no condition within it.
+        return catch_all if attrs.evolve(match, port=0).is_catch_all else earlier
+
+    for document in documents:
         pending: list[tuple[CoveredMatch, MatchPosition]] = []
         problems: list[Problem] = []
         for index, route in enumerate(document.resource.http):
             matches = _matches_at_gateway(gateway, route, document)
-            covers = [(catch_all if match.is_catch_all else earlier).covering(match) for match in matches]
+            covers = [index_of(match).covering(match) for match in matches]
             if matches and all(covers) and (document.key, index) not in reported:
                 reported.add((document.key, index))
                 problems.append(
@@ -302,7 +566,7 @@ def _check_host_rules(
                 owner = document.qualified_name
                 pending += [(match, MatchPosition(index, -1, owner)) for match in matches]
         for match, position in pending:
-            (catch_all if match.is_catch_all else earlier).add(match, position)
+            index_of(match).add(match, position)
         yield from findings_of(document, problems)
 
 
@@ -339,12 +603,14 @@ def shadowed_connection_rules(context: AnalyzerContext) -> Iterable[Finding]:
                     others.append(document)
     for (gateway, port, rule_type), documents in groups.items():
         if len(documents) > 1:
-            yield from _check_port_rules(gateway, port, rule_type, documents)
+            namespace, _, name = gateway.partition("/")
+            ordered = _in_gateway_order(context, (namespace, name), documents)
+            yield from _check_port_rules(gateway, port, rule_type, ordered)
 
 
 def _check_port_rules(gateway: str, port: int, rule_type: RuleType, documents: list[Document]) -> Iterator[Finding]:
     earlier = EarlierMatchIndex()
-    for document in sorted(documents, key=lambda each: each.age_key):
+    for document in documents:
         pending: list[tuple[CoveredMatch, MatchPosition]] = []
         problems: list[Problem] = []
         for index, route in enumerate(getattr(document.resource, rule_type.value)):
@@ -376,16 +642,18 @@ def ambiguous_destination_ports(context: AnalyzerContext, document: Document) ->
 
     Istio's analysis reports the same for Services that a user has written.
     """
-    if is_for_sidecars(document.resource):
-        return
-    for path, target in destinations(document.resource):
+    for path, target in destinations(document.resource) if gateway_names(document) else ():
         listed_host = context.istio_hosts.find(target.host, document) if target.port is None else None
         if listed_host is None or listed_host.written or listed_host.ports is None or len(listed_host.ports) < 2:
             continue
+        rule = getattr(document.resource, str(path[1]))[path[2]]
+        servers = [each for each in _bound_servers(context, document) or () if each.admitted]
         gateway_ports = {
-            bound.server.port.number
-            for bound in _bound_servers(context, document) or ()
-            if not _redirects(bound.server)
+            each.server.port.number
+            for each in servers
+            if rule_type_of(each.server) is RuleType(path[1])
+            and not _is_redirected(document, each, servers)
+            and _uses_rule(each.gateway, each.server, document, rule)
         }
         if missing := sorted(gateway_ports.difference(listed_host.ports)):
             listed = ", ".join(map(str, sorted(listed_host.ports)))

@@ -1,16 +1,21 @@
-"""Ingresses whose IngressClass does not exist. Pure."""
+"""Ingresses that serve nothing: their class or backend does not exist, or an older Ingress has their path. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Any, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
+from meshd.analysis.analyzers.meshd.gateway_api import NOT_REACHABLE, knows_services
+from meshd.analysis.analyzers.meshd.gateways import SHADOWED_AT_GATEWAY
+from meshd.config.kinds.fields import UntypedResource, look_up, look_up_list
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.codes import Code
-from meshd.config.model.routing.ingress import CLASS, CONTROLLER, controllers, serves_ingress
-from meshd.config.yaml.document import Document
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import service_host
+from meshd.config.model.routing.ingress import CLASS, CONTROLLER, controllers, nginx_controller, serves_ingress
+from meshd.config.yaml.document import Document, Path
 
 NO_CLASS: Final = Code(
     "MD0071",
@@ -43,3 +48,63 @@ def missing_classes(context: AnalyzerContext, document: Document) -> Iterator[Pr
     # Without any class in the files, the classes of other controllers are probably in the cluster.
     level = None if classes.controllers else Level.INFO
     yield NO_CLASS.problem(("spec", "ingressClassName"), message, at_value=True, level=level)
+
+
+def _follows_istio(context: AnalyzerContext, document: Document) -> bool:
+    """Whether the gateways serve an Ingress as Istio does. ingress-nginx has canaries, default backends and other rules."""
+    if document.key.group != INGRESS or document.key in context.invalid:
+        return False
+    classes, config = controllers(context.kind("IngressClass", INGRESS)), context.mesh.config
+    return serves_ingress(document, classes, config) and nginx_controller(document, classes, config) is None
+
+
+def _paths(document: Document) -> Iterator[tuple[Path, str, Any]]:
+    """Each entry of ``paths``, after its position and its host."""
+    for index, rule in enumerate(look_up_list(document.resource.get("spec", "rules"))):
+        for position, entry in enumerate(look_up_list(rule, "http", "paths")):
+            yield ("spec", "rules", index, "http", "paths", position), str(look_up(rule, "host") or "*"), entry
+
+
+@analyzer("meshd.IngressBackends", "the backends of Ingresses exist", NOT_REACHABLE)
+@for_each("Ingress")
+def missing_backends(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds paths whose Service or port does not exist."""
+    if not (_follows_istio(context, document) and knows_services(context, document.namespace)):
+        return
+    for path, _, entry in _paths(document):
+        name, port = (look_up(entry, "backend", "service", each) for each in ("name", "port"))
+        if name is None:
+            continue
+        services = context.mesh.by_host.get(service_host(str(name), document.namespace), ())
+        ports = [each for service in services for each in service.ports]
+        wanted = look_up(port, "number") or look_up(port, "name")
+        if not services:
+            yield NOT_REACHABLE.problem((*path, "backend"), f"there is no Service {document.namespace}/{name}")
+        elif ports and not any(wanted in (each.number, each.name) for each in ports):
+            listed = ", ".join(str(each.number) for each in ports)
+            yield NOT_REACHABLE.problem((*path, "backend"), f"the Service {name} has no port {wanted}, only {listed}")
+
+
+def _path_key(host: str, entry: Any) -> Hashable:
+    return host, str(look_up(entry, "path")), str(look_up(entry, "pathType"))
+
+
+def _by_path(document: Document) -> Iterable[Hashable]:
+    is_ingress = (document.key.group, document.kind) == (INGRESS, "Ingress")
+    return [_path_key(host, entry) for _, host, entry in _paths(document)] if is_ingress else ()
+
+
+@analyzer("meshd.IngressPaths", "Ingresses do not have the same host and path", SHADOWED_AT_GATEWAY)
+def shadowed_paths(context: AnalyzerContext) -> Iterable[Finding]:
+    """Finds paths that an older Ingress also has for the same host."""
+    owners: dict[Hashable, Document] = {}
+    sharing = (each for each in context.by(_by_path, UntypedResource).shared() if _follows_istio(context, each))
+    for document in sorted(sharing, key=lambda each: each.age_key):
+        for path, host, entry in _paths(document):
+            owner = owners.setdefault(_path_key(host, entry), document)
+            if owner is not document:
+                message = (
+                    f"this path is never used: {owner.key} has the same host and path, and is older (or first by name); "
+                    "use another path, or remove one of them"
+                )
+                yield finding_of(document, SHADOWED_AT_GATEWAY.problem(path, message))

@@ -1,7 +1,7 @@
 """Services and ServiceEntries: hosts and addresses that are defined twice, services with two kinds of routes or without endpoints, and ports that do not work. Pure.
 
-A Kubernetes Service has priority over a ServiceEntry with the same host, then the older resource. Each address and
-port has one listener. Source: Istio's ``pilot/pkg/serviceregistry/aggregate`` and ``core/listener.go``.
+For one host, callers prefer the resource of their own namespace, then a Kubernetes Service, then the older resource.
+Each address and port has one listener. Source: Istio's ``pilot/pkg/serviceregistry/aggregate`` and ``core/listener.go``.
 
 Istio has its own code for port names without a protocol. This module reports only the ports that cause failures.
 Source: Istio's page on server-first protocols.
@@ -45,7 +45,8 @@ OVERLAP: Final = Code(
     "ServiceEntriesOverlap",
     Level.WARNING,
     "Two resources declare the same host differently. Where both are visible, only one of them applies.",
-    "Keep one. A Service has priority over a ServiceEntry, and an older resource over a newer one.",
+    "Keep one. Callers prefer the resource of their own namespace, then a Service, then the older resource. The level is "
+    "Info if the two are in different namespaces.",
 )
 SHORT_HOST: Final = Code(
     "MD0039",
@@ -114,9 +115,14 @@ def overlapping_hosts(context: AnalyzerContext, document: Document) -> Iterator[
 
 
 def _overlap_with_service(context: AnalyzerContext, document: Document, host: str, index: int) -> Iterator[Problem]:
-    """A Kubernetes Service with the same host, which has priority."""
-    for service in context.mesh.by_host.get(host, ()):
-        if service.registry and _are_both_visible(document, service.export_to, service.namespace):
+    """A Kubernetes Service with the same host, which has priority unless only the entry is in the caller's namespace."""
+    services = [each for each in context.mesh.by_host.get(host, ()) if each.registry]
+    for service in sorted(services, key=lambda each: each.namespace != document.namespace):
+        if not _are_both_visible(document, service.export_to, service.namespace):
+            continue
+        if _is_preferred_at_home(document, service.namespace):
+            yield from _overlap_elsewhere(document, index, f"Service {service.namespace}/{service.name}")
+        else:
             yield OVERLAP.problem(
                 ("spec", "hosts", index),
                 f"Service {service.namespace}/{service.name} has the same host {host} and has priority: where "
@@ -124,7 +130,22 @@ def _overlap_with_service(context: AnalyzerContext, document: Document, host: st
                 "WorkloadEntry that the Service selects",
                 at_value=True,
             )
-            return
+        return
+
+
+def _is_preferred_at_home(document: Document, other_namespace: str) -> bool:
+    """Whether callers in the namespace of a ServiceEntry prefer it to a resource of the same host."""
+    own = document.namespace
+    return own != other_namespace and is_visible(document.resource.exportTo, own, own)
+
+
+def _overlap_elsewhere(document: Document, index: int, other: str) -> Iterator[Problem]:
+    if not document.resource.exportTo or {*document.resource.exportTo} - {".", document.namespace}:
+        message = (
+            f"only callers in namespace {document.namespace} use this entry: elsewhere, {other} has priority where it is "
+            'visible; if this is intended, set exportTo: ["."]'
+        )
+        yield OVERLAP.problem(("spec", "hosts", index), message, at_value=True, level=Level.INFO)
 
 
 def _are_both_visible(document: Document, export_to: tuple[str, ...], owner: str) -> bool:
@@ -142,11 +163,15 @@ def _overlap_with_entry(document: Document, host: str, index: int, declared: Seq
     """An older ServiceEntry of the same host with different settings."""
     if len(declared) < 2:
         return
-    first = min(declared, key=lambda each: each.age_key)
+    first = min(declared, key=lambda each: (each.namespace != document.namespace, each.age_key))
+    if first is document:
+        first = min(declared, key=lambda each: each.age_key)
     if first is document or not _are_both_visible(document, first.resource.exportTo, first.namespace):
         return
     differing = _differing_settings(document.resource, first.resource)
-    if differing:
+    if differing and _is_preferred_at_home(document, first.namespace):
+        yield from _overlap_elsewhere(document, index, f"the older ServiceEntry {first.qualified_name}")
+    elif differing:
         verb = "applies" if len(differing) == 1 else "apply"
         yield OVERLAP.problem(
             ("spec", "hosts", index),

@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.authz import (
     skipped_authorizers,
 )
 from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, policy, service, workload
-from tests.support.builders.resources import mesh_config
+from tests.support.builders.resources import mesh_config, resource
 
 A = workload("a", "app: a")
 
@@ -199,3 +199,21 @@ def test_connections_that_pass_unasked(rules: str, provider: str, expected: list
 
 def test_requests_on_tcp_with_an_unreadable_document() -> None:
     assert_needs_all("AuthorizationPolicy", requests_on_tcp, authorization(HTTP_RULE), A, BOTH)
+
+
+@pytest.mark.parametrize(
+    ("name", "server", "is_opaque"),
+    [
+        ("https", "protocol: HTTPS}, tls: {mode: SIMPLE, credentialName: site}", False),
+        ("https", "protocol: HTTPS}, tls: {mode: PASSTHROUGH}", True),
+        ("http", "protocol: TCP}", True),
+        ("", "protocol: TCP}", True),
+    ],
+)
+def test_the_servers_of_a_gateway_decide_its_protocols(name: str, server: str, is_opaque: bool) -> None:
+    servers = f"[{{hosts: ['*'], port: {{number: 443, name: a, {server}}}]"
+    sources = [resource("Gateway", "site", f"{{selector: {{app: a}}, servers: {servers}}}")]
+    sources += [A, service("a", f"{{name: {name}, port: 443, targetPort: 8443}}", selector="app: a")] if name else []
+    spec = "{selector: {matchLabels: {app: a}}, rules: [{to: [{operation: {paths: [/public]}}]}]}"
+    allowing = policy("AuthorizationPolicy", spec, namespace="istio-system")
+    assert codes(requests_on_tcp, allowing, *sources) == ["MD0053"] * is_opaque

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.meshd.gateways import check_bindings, hosts_without_routes, shadowed_gateway_rules
+from meshd.analysis.analyzers.meshd.gateways import (
+    check_bindings,
+    hosts_without_routes,
+    ignored_servers,
+    shadowed_gateway_rules,
+    taken_server_names,
+)
 from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, service, virtual_service
 from tests.support.builders.resources import document
 
@@ -104,7 +110,7 @@ def test_rules_that_the_ports_do_not_heed(port: str, kind: str) -> None:
     [
         (gateway(f"{HTTP}, hosts: ['*']"), bound()),
         (gateway(f"{HTTP}, {REDIRECT}, hosts: ['*']", f"{HTTPS}, {SIMPLE}, hosts: ['*']"), bound()),
-        (gateway(f"{HTTP}, {REDIRECT}, hosts: ['*']"), bound(more="gateways: [gw, mesh]")),
+        (gateway(f"{HTTPS}, tls: {{mode: SIMPLE, credentialName: a, httpsRedirect: true}}, hosts: ['*']"), bound()),
         (gateway(f"{HTTP}, hosts: ['other/*', './*']"), bound()),
         (gateway(f"{HTTP}, hosts: ['*']", f"{TCP}, hosts: ['*']"), bound(kind="tcp")),
         # The gateway is not known, or serves other hosts: said by codes of Istio's.
@@ -170,3 +176,40 @@ def test_rules_that_leave_each_other_alone(others: tuple[str, ...]) -> None:
 
 def test_hosts_without_routes_with_an_unreadable_document() -> None:
     assert_needs_all("VirtualService", hosts_without_routes, gateway(f"{HTTP}, hosts: [b.example]"))
+
+
+@pytest.mark.parametrize(
+    ("server", "route", "hint"),
+    [
+        (f"{HTTP}, {REDIRECT}", bound(more="gateways: [gw, mesh]"), "add a server with protocol HTTPS"),
+        (TCP, bound(more="gateways: [gw, mesh]"), "set the server's protocol to HTTP"),
+        (HTTP, bound(f"match: [{{port: 8080}}], {TO}"), "use port 80 of the Gateway"),
+    ],
+)
+def test_a_gateway_uses_no_rule(server: str, route: str, hint: str) -> None:
+    [line] = lines(check_bindings, gateway(f"{server}, hosts: ['*']"), route)
+    assert line.startswith("MD0235")
+    assert hint in line
+
+
+def test_servers_that_exclude_each_other() -> None:
+    second = "port: {number: 9000, name: second, protocol: TCP}"
+    assert codes(ignored_servers, gateway(f"{TCP}, hosts: [a.example]", f"{second}, hosts: [b.example]")) == ["MD0236"]
+    second = f"{HTTPS.replace('name: https', 'name: second')}, {SIMPLE}"
+    first = f"{HTTPS}, {SIMPLE}, hosts: [one/a.example]"
+    assert codes(ignored_servers, gateway(first, f"{second}, hosts: [two/a.example]")) == ["MD0236"]
+    assert codes(ignored_servers, gateway(first, f"{second}, hosts: [b.example]")) == []
+
+
+def test_a_more_specific_server_takes_a_host() -> None:
+    wide, specific = (gateway(f"{HTTPS}, {SIMPLE}, hosts: ['{each}']") for each in ("*.example", "a.example"))
+    gateways = (wide, specific.replace("name: gw", "name: own"))
+    assert codes(taken_server_names, *gateways, bound()) == ["MD0235"]
+    assert codes(taken_server_names, *gateways, bound(more="gateways: [gw, own]")) == []
+    assert codes(taken_server_names, *gateways, bound(hosts="b.example")) == []
+
+
+def test_a_server_merges_a_wildcard_with_its_host() -> None:
+    routes = (bound(hosts="'*'").replace("name: x", "name: all"), bound())
+    assert codes(shadowed_gateway_rules, gateway(f"{HTTP}, hosts: [a.example]"), *routes) == ["MD0044"]
+    assert codes(shadowed_gateway_rules, gateway(f"{HTTP}, hosts: ['*']"), *routes) == []

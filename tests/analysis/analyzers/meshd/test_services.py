@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.services import (
     shared_addresses,
     workload_port_mismatches,
 )
-from tests.analysis.analyzers.cases import codes, lines, service, virtual_service
+from tests.analysis.analyzers.cases import codes, findings, lines, service, virtual_service
 from tests.support.builders.resources import document
 
 
@@ -162,3 +162,15 @@ def test_a_virtual_service_beside_a_route() -> None:
 )
 def test_rules_that_do_not_meet(documents: tuple[str, ...]) -> None:
     assert lines(conflicting_route_kinds, A, *documents) == []
+
+
+@pytest.mark.parametrize(
+    ("namespace", "export_to", "levels"),
+    [("outside", "*", ["Warning"]), ("default", "*", ["Info"]), ("default", ".", [])],
+)
+def test_callers_prefer_the_entry_of_their_namespace(namespace: str, export_to: str, levels: list[str]) -> None:
+    fields = "hosts: [bank.outside.svc.cluster.local], ports: [{number: 80, name: http, protocol: HTTP}]"
+    own = entry(f"{fields}, exportTo: ['{export_to}']", name="own", namespace=namespace)
+    older = entry(f"{fields}, resolution: DNS", name="first", namespace="outside")
+    for other in (service("bank", "{name: https, port: 443}", namespace="outside"), older):
+        assert [each.level.value for each in findings(overlapping_hosts, own, other)] == levels

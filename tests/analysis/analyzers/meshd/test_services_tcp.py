@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.gateways import (
@@ -74,3 +75,14 @@ def test_the_port_of_a_registered_service() -> None:
     )
     # Istio's analysis reports it.
     assert list(ambiguous_destination_ports(known)) == []
+
+
+@pytest.mark.parametrize(("match", "expected"), [("", ["IST0112"]), ("match: [{gateways: [mesh]}], ", [])])
+def test_the_port_of_a_registered_service_for_sidecars_and_a_gateway(match: str, expected: list[str]) -> None:
+    route = virtual_service(
+        f"{match}route: [{{destination: {{host: a}}}}]", hosts="a, a.example.com", more="gateways: [mesh, door]"
+    )
+    door = GATEWAY.replace("number: 5001, name: more, protocol: TCP", "number: 443, name: more, protocol: HTTP")
+    known = context_of(service("a", "{name: http, port: 80}, {name: more, port: 8080}"), route, door)
+    registered = [attrs.evolve(each, marks=None) if each.kind == "Service" else each for each in known.documents]
+    assert [each.code for each in ambiguous_destination_ports(AnalyzerContext.of(registered))] == expected
