@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import tomllib
+from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -11,11 +14,14 @@ import pytest
 from tests.support.disturbances.memory import disturbing
 from tests.support.disturbances.plan import NAMES, LastPart
 from tests.support.disturbances.processes import disturb_page
+from tests.support.findings import Meshes
 from tests.support.servers.kubernetes import kubernetes
 from tests.support.system.machines import machines
 from tests.support.system.pages import environ
 
 __all__ = ["environ", "machines"]
+
+FINDINGS = tomllib.loads(Path(__file__).with_name("findings.toml").read_text(encoding="utf-8"))
 
 
 @pytest.fixture
@@ -62,6 +68,23 @@ def pytest_runtest_call(item: pytest.Function):
     part = item.funcargs["last_part"]
     hint = "call `disturb` at the end of this journey, or give the reason with the mark `undisturbed`"
     assert part.is_reached or not part.names, hint
+    item.funcargs["check_findings"]()
+
+
+@pytest.fixture(autouse=True)
+def check_findings(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
+    """Each journey in ``findings.toml`` must leave a configuration without other warnings and errors than listed there."""
+    node = request.node
+    explained = FINDINGS.get(node.path.stem, {}).get(node.originalname)
+    if explained is None or node.get_closest_marker("long"):
+        return lambda: None
+    meshes = Meshes(monkeypatch)
+
+    def check() -> None:
+        unexplained = [str(each) for each in meshes.problems() if each.code not in explained]
+        assert not unexplained, "`meshd check` is not green: correct the finding, or explain it in findings.toml"
+
+    return check
 
 
 @pytest.fixture(autouse=True)

@@ -8,6 +8,8 @@ from __future__ import annotations
 import textwrap
 from pathlib import Path
 
+import yaml
+
 from tests.support.system.pages import play, read_page, steps
 from tests.support.system.paths import EXAMPLES
 
@@ -43,8 +45,9 @@ def reloaded() -> str:
 
 
 def rules(text: str = "") -> str:
-    """Save these rules of a page above a rule that sends all other requests to v1."""
-    last = "- route: [{destination: {host: shop, subset: v1}}]\n"
+    """Save these rules of a page above a rule that sends all other requests to v1, if there are any."""
+    has_default = any("match" not in rule for rule in yaml.safe_load(text) or ())
+    last = "" if has_default else "- route: [{destination: {host: shop, subset: v1}}]\n"
     return save("mesh/route.yaml", ROUTE + textwrap.indent(text + last, "  "))
 
 

@@ -1,0 +1,1 @@
+"""Compares findings with what a real proxy does."""
