@@ -501,7 +501,7 @@ def _contested_names(context: AnalyzerContext, bound: _BoundServer, service: Vir
     index = context.derived(_servers_by_host, (bound.gateway.namespace, bound.gateway.name))
     for name in dict.fromkeys(sni_hosts if is_passthrough else service.hosts):
         covering = {host.rpartition("/")[2] for server, host in index.covering(name) if server is bound.server}
-        if covering and (is_passthrough or name not in covering):
+        if is_passthrough or (covering and name not in covering):
             yield name
 
 
