@@ -268,7 +268,8 @@ def _gateway(plan: ProxyPlan) -> Proxy:
         limits=LIMITS,
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
     )
-    return Proxy(settings, GatewayRole(settings))
+    # It registers no address, and connects through the agent. Prometheus would get the machine's unpublished port.
+    return Proxy(settings, GatewayRole(settings), is_scrapable=False)
 
 
 def main() -> None:
