@@ -157,8 +157,7 @@ class SidecarSettings(ProxySettings):
     app_probes: AppProbes = AppProbes()
     """The application's probes, which the sidecar sends for clients of the health port."""
     app_metrics: str = ""
-    """``PORT/PATH`` of each page with metrics of the application, separated by commas."""
-    """The application's metrics. The health port serves them together with the sidecar's."""
+    """``PORT/PATH`` of the application's metrics, or several with commas. The health port serves them, too."""
     istio_agent: ListenAddress = ListenAddress(None)
     """The address for the pages that scripts request from Istio's agent."""
     inbound: ListenAddress = ListenAddress.default("", 15006)

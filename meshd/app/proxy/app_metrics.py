@@ -46,6 +46,8 @@ TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
 OPEN_METRICS: Final = "application/openmetrics-text"
 TIMEOUT_HEADER: Final = "x-prometheus-scrape-timeout-seconds"
 _END: Final = b"# EOF"
+_DOCUMENT: Final = re.compile(rb'(?:\xef\xbb\xbf)?\s*(?:[<\[]|\{\s*(?:\}|"[^"]*"\s*:))')
+"""The start of HTML or JSON. A metric with a quoted name also starts with a brace, but has no colon after the name."""
 _LOCAL_HOSTS: Final = frozenset({"127.0.0.1", "::1", "localhost"})
 
 
@@ -226,6 +228,9 @@ def _read_page(head: ResponseHead, body: bytes) -> _Scraped:
         raise ConfigError(f"the page is larger than {MAX_METRICS_SIZE // MIB} MiB")
     if "protobuf" in content_type or _text(head.headers, "content-encoding").lower() not in {"", "identity"}:
         raise ConfigError("the page is protobuf or compressed, although the sidecar has asked for text")
+    # The content type does not decide: Flask and Express label every text as HTML.
+    if _DOCUMENT.match(body):
+        raise ConfigError("the page is HTML or JSON: give the path of the metrics in Prometheus' format")
     if not content_type.startswith(OPEN_METRICS):
         return _Scraped(body if body.endswith(b"\n") or not body else body + b"\n")
     lines = body.rstrip().removesuffix(_END).rstrip()

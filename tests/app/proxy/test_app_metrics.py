@@ -68,6 +68,22 @@ async def pod(nursery, timers):
     return Pod(nursery, timers)
 
 
+@pytest.mark.parametrize("body", [b"\n<!doctype html>", b'{\n "detail": "log in"}', b"[]", b"{}"])
+async def test_a_login_page_does_not_spoil_the_metrics_of_the_proxy(pod, body):
+    await pod.application(redirect("/login"), answer(200, body))
+    await pod.start()
+    _, page = await pod.scrape()
+    assert [line for line in page.splitlines(keepends=True) if not line.startswith(b"#")] == [OWN]
+    assert pod.failures == {"application": 1}
+
+
+@pytest.mark.parametrize("body", [ORDERS, b'{"orders.total",a="b"} 7\n'])
+async def test_metrics_may_have_the_content_type_of_html(pod, body):
+    await pod.application(answer(200, body, [(b"content-type", b"text/html")]))
+    await pod.start()
+    assert await pod.scrape() == (TEXT, OWN + body)
+
+
 @pytest.mark.parametrize("path", ["/stats/prometheus", "/metrics"])
 async def test_the_page_has_both_and_only_the_proxy_gets_the_query(pod, path):
     application = await pod.application(answer(200, ORDERS.rstrip()))
