@@ -7,6 +7,7 @@ Source: Prometheus' "Writing HTTP Service Discovery".
 
 from __future__ import annotations
 
+import ipaddress
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -17,7 +18,7 @@ from meshd.config.model.proxy import peer_of
 from meshd.control.peers.table import Peer
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
-from meshd.net.address import Address, is_loopback, is_wildcard_host
+from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
 
 CONTROL_JOB = "meshd-control"
@@ -44,15 +45,26 @@ def locate_metrics(registration: Registration, bound: str, caller: str) -> Regis
         bound: The address at which the proxy listens; "" if it has none.
         caller: The address from which the proxy connects; "" if it runs on this machine.
     """
-    with suppress(ConfigError):
+    # Python refuses to convert a port with thousands of digits.
+    with suppress(ConfigError, ValueError):
         address = Address.parse(bound)
         if is_wildcard_host(address.host):
-            host = registration.address if registration.address and not is_loopback(registration.address) else caller
+            host = registration.address if _is_routable(registration.address) else caller
             return attrs.evolve(registration, metrics=str(Address(host, address.port)))
         # Here, the loopback address of another machine belongs to another process.
-        if not (caller and is_loopback(address.host)):
+        if _is_routable(address.host) or (not caller and is_ip_literal(address.host)):
             return attrs.evolve(registration, metrics=str(address))
     return attrs.evolve(registration, metrics="")
+
+
+def _is_routable(host: str) -> bool:
+    """Whether a host is an IP address that means the same on all machines. A name could resolve to any other one."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    address = getattr(address, "ipv4_mapped", None) or address
+    return "%" not in host and not (address.is_loopback or address.is_unspecified or address.is_link_local)
 
 
 def proxy_targets(nodes: Iterable[Node]) -> Iterator[Target]:

@@ -23,10 +23,19 @@ from meshd.protocol.messages.proxy import Registration
         ("10.1.0.5:9000", "10.0.0.5", "10.0.0.5", "10.1.0.5:9000"),
         ("127.0.0.1:9000", "10.0.0.1", "", "127.0.0.1:9000"),
         ("127.0.0.1:9000", "10.0.0.5", "10.0.0.5", ""),
+        pytest.param(":" + "1" * 5000, "10.0.0.5", "10.0.0.5", "", id="long port"),
     ],
 )
 def test_the_address_of_a_proxy(bound, registered, caller, located):
     assert locate_metrics(Registration(address=registered), bound, caller).metrics == located
+
+
+@pytest.mark.parametrize(
+    "host", ["LOCALHOST", "db.example", "127.1", "0", "::ffff:127.0.0.1", "0:0::1", "0::0", "169.254.0.1", "fe80::1"]
+)
+def test_a_remote_proxy_cannot_name_an_address_that_is_local_to_prometheus(host):
+    assert locate_metrics(Registration(), f"[{host}]:9000", "10.0.0.5").metrics == ""
+    assert locate_metrics(Registration(address=host), ":9000", "10.0.0.5").metrics == "10.0.0.5:9000"
 
 
 def test_the_addresses_of_control_planes():
