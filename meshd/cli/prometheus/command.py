@@ -55,7 +55,7 @@ def prometheus(
     file = directory / setup.CONFIG_FILE
     print_message(f"{file} has the job meshd and the alert rules; the control plane lists {access.targets} targets")
     if backup is not None:
-        print_message(f"the previous file with its comments is {backup}")
+        print_message(f"the previous file is {backup}")
     if directory == SYSTEM_DIRECTORY and setup.reload_unit():
         print_message("reloaded Prometheus")
     else:

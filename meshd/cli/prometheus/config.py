@@ -5,6 +5,7 @@ It edits YAML nodes and not values, so that other settings keep their spelling, 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 import yaml
@@ -16,6 +17,7 @@ from meshd.net.address import Address
 JOB: Final = "meshd"
 RULES_FILE: Final = "meshd-alerts.yaml"
 CREDENTIAL_FILE: Final = "meshd-credential"
+DISCOVERY: Final = "http_sd_configs"
 NEW_CONFIG: Final = """\
 global: {scrape_interval: 15s, evaluation_interval: 15s}
 alerting:
@@ -27,25 +29,62 @@ alerting:
 def add_mesh(text: str, console: Address, *, has_credential: bool) -> str:
     """Return the configuration with the job and the rules; ``text`` itself if it already has them.
 
+    Comments stay if it is enough to insert lines.
+
     Raises:
         ConfigError: the text is not a configuration of Prometheus.
     """
+    root = _parse(text)
+    before, job = _serialize(root), _job(console, has_credential=has_credential)
+    rules, jobs = _list_at(root, "rule_files"), _list_at(root, "scrape_configs")
+    additions: dict[str, object] = {}
+    if all(each.value != RULES_FILE for each in rules):
+        additions["rule_files"] = RULES_FILE
+        rules.insert(0, _node(RULES_FILE))
+    # An earlier job with static targets would count each request twice.
+    replaced = [at for at, each in enumerate(jobs) if _job_name(each) in {JOB, CONTROL_JOB}]
+    if not replaced:
+        additions["scrape_configs"] = job
+    new_job = next(filter(None, (_update_discovery(jobs[at], job) for at in replaced)), _node(job))
+    jobs[:] = (each for at, each in enumerate(jobs) if at not in replaced)
+    jobs.insert(replaced[0] if replaced else 0, new_job)
+    after = _serialize(root)
+    if after == before:
+        return text
+    with suppress(ConfigError):
+        for key, item in additions.items():
+            text = _insert_lines(text, key, item)
+        if _serialize(_parse(text)) == after:
+            return text
+    return after
+
+
+def _parse(text: str) -> yaml.MappingNode:
     try:
         root = yaml.compose(text, yaml.SafeLoader) or yaml.compose(NEW_CONFIG, yaml.SafeLoader)
     except yaml.YAMLError as error:
         raise ConfigError(f"invalid YAML: {' '.join(str(error).split())}") from error
     if not isinstance(root, yaml.MappingNode):
         raise ConfigError("expected a mapping with keys such as scrape_configs")
-    before = yaml.serialize(root)
-    rules, jobs = _list_at(root, "rule_files"), _list_at(root, "scrape_configs")
-    if all(each.value != RULES_FILE for each in rules):
-        rules.append(_node(RULES_FILE))
-    # An earlier job with static targets would count each request twice.
-    replaced = [at for at, each in enumerate(jobs) if _job_name(each) in {JOB, CONTROL_JOB}]
-    jobs[:] = (each for at, each in enumerate(jobs) if at not in replaced)
-    jobs.insert(replaced[0] if replaced else len(jobs), _node(_job(console, has_credential=has_credential)))
-    after: str = yaml.serialize(root)
-    return text if after == before else after
+    return root
+
+
+def _serialize(root: yaml.Node) -> str:
+    text: str = yaml.serialize(root, allow_unicode=True)
+    return text
+
+
+def _insert_lines(text: str, key: str, item: object) -> str:
+    """Put an item first in a list. The result is only right for the block style, so the caller must check it."""
+    lines, added = text.removesuffix("\n").split("\n"), yaml.safe_dump([item], sort_keys=False).splitlines()
+    for name, value in _parse(text).value:
+        if name.value == key:
+            indent = value.start_mark.column if isinstance(value, yaml.SequenceNode) else 2
+            lines[name.start_mark.line + 1 : name.start_mark.line + 1] = (" " * indent + each for each in added)
+            break
+    else:
+        lines += (f"{key}:", *added)
+    return "\n".join((*lines, ""))
 
 
 def _job(console: Address, *, has_credential: bool) -> dict[str, object]:
@@ -53,8 +92,22 @@ def _job(console: Address, *, has_credential: bool) -> dict[str, object]:
     if has_credential:
         # Prometheus 2.42 has no default type in this place.
         discovery["authorization"] = {"type": "Bearer", "credentials_file": CREDENTIAL_FILE}
-    # Without honor_labels, Prometheus would rename the label "version" of meshd_build_info, and those of applications.
-    return {"job_name": JOB, "honor_labels": True, "http_sd_configs": [discovery]}
+    # Prometheus renames the labels of a page that its target has, too. Two of them are restored here. With
+    # honor_labels, any application could write the series of another job, instance or namespace.
+    restored = [
+        {"source_labels": ["exported_version"], "regex": "(.+)", "target_label": "version"},
+        {"action": "labeldrop", "regex": "exported_version"},
+        {"source_labels": ["job", "exported_service"], "regex": f"{CONTROL_JOB};(.+)", "target_label": "service"},
+    ]
+    return {"job_name": JOB, "follow_redirects": False, DISCOVERY: [discovery], "metric_relabel_configs": restored}
+
+
+def _update_discovery(present: yaml.Node, job: dict[str, object]) -> yaml.Node | None:
+    """The job of an earlier run, with the settings that its user has added since; None for another job."""
+    if _job_name(present) != JOB or all(name.value != DISCOVERY for name, _ in present.value):
+        return None
+    fields = [(name, _node(job[DISCOVERY]) if name.value == DISCOVERY else value) for name, value in present.value]
+    return yaml.MappingNode(present.tag, fields, flow_style=False)
 
 
 def _node(value: object) -> yaml.Node:
@@ -70,7 +123,9 @@ def _list_at(root: yaml.MappingNode, key: str) -> list[yaml.Node]:
         root.value[at : at + 1] = [(_node(key), yaml.SequenceNode("tag:yaml.org,2002:seq", [], flow_style=False))]
     if not isinstance(found := root.value[at][1], yaml.SequenceNode):
         raise ConfigError(f"{key} must be a list")
-    items: list[yaml.Node] = found.value
+    # Another key may have an alias of this list.
+    items: list[yaml.Node] = list(found.value)
+    root.value[at] = (root.value[at][0], yaml.SequenceNode(found.tag, items, flow_style=found.flow_style))
     return items
 
 

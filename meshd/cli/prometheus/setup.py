@@ -167,6 +167,9 @@ def _write_public(path: Path, text: str) -> None:
 
 
 def _write_credential(path: Path, credential: str) -> None:
+    if path.exists() and _read(path).strip() == credential:
+        # The user may have given the file to the account of Prometheus.
+        return
     files.write(path, credential.encode())
     if os.geteuid() == 0:
         with suppress(KeyError):

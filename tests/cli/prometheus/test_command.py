@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 ALERTMANAGER = shutil.which("prometheus-alertmanager") or shutil.which("alertmanager")
 SERVERS = ("--admin", "off", "--health", "127.0.0.1:0", "--stats", "127.0.0.1:0", "--drain-timeout", "0")
-ORDERS = b'# TYPE orders counter\norders_total 7 # {trace_id="4bf92f3577b34da6"} 1\n# EOF\n'
+ORDERS = b'# TYPE orders counter\norders_total{service="cart",job="other"} 7 # {trace_id="4bf92f3577b34da6"} 1\n# EOF\n'
 
 
 class Application(Handler):
@@ -103,7 +103,7 @@ def test_prometheus_follows_the_proxies_and_alerts_name_their_services(tmp_path)
             "meshd/default/cart/": "up",
         }
         until(lambda: targets(prometheus) == expected)
-        until(lambda: prometheus.by("orders_total", "service") == {("shop",): 7})
+        until(lambda: prometheus.by("orders_total", "job", "service") == {("meshd", "shop"): 7})
         until(lambda: prometheus.ask('meshd_build_info{service="shop", version!="v1", exported_version=""}'))
 
         start("sidecar", "--namespace", "jobs", "--service", "report", "--outbound", "127.0.0.1:0")
@@ -153,3 +153,29 @@ def test_root_reloads_the_unit_of_the_package(tmp_path, monkeypatch, capsys):
     command.prometheus(directory)
     assert (tmp_path / "called").read_text() == "reload-or-restart prometheus.service\n"
     assert "reloaded Prometheus" in capsys.readouterr().err
+
+
+class Targets(Handler):
+    """The service discovery, and the pages of a control plane and of two proxies."""
+
+    def do_GET(self) -> None:
+        if self.path == "/debug/prometheus":
+            labels = [{"job": "meshd-control", "service": "meshd-control"}, {"service": "shop", "version": "v1"}]
+            labels.append({"service": "moved", "__metrics_path__": "/moved"})
+            groups = [{"targets": [self.headers["host"]], "labels": each} for each in labels]
+            self.reply(200, json.dumps(groups).encode(), [("content-type", "application/json")])
+        elif self.path == "/moved":
+            self.reply(307, headers=[("location", "/metrics")])
+        else:
+            self.reply(200, b'info{service="cart",version="1.0"} 1\n', [("content-type", "text/plain")])
+
+
+@needs_prometheus
+def test_only_a_control_plane_names_other_services_and_no_target_redirects(tmp_path):
+    (tmp_path / "prometheus.yml").write_text("global: {scrape_interval: 2s}\n")
+    with ThreadedServer(Targets) as server:
+        setup.write_files(tmp_path, setup.Access(Address("127.0.0.1", server.server_port), "", 3))
+        with start_prometheus(tmp_path) as prometheus:
+            until(lambda: prometheus.by("up == bool 0", "service") == {("moved",): 1})
+            expected = {("meshd-control", "cart", "1.0"): 1, ("meshd", "shop", "1.0"): 1}
+            until(lambda: prometheus.by("info", "job", "service", "version") == expected)
