@@ -18,6 +18,7 @@ import trio.testing
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.server import H2ServerStream
 from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.request import ProxyExchange
@@ -70,6 +71,13 @@ async def h1_connections(proxy: RunningProxy) -> None:
         await cut(proxy, GET)
 
 
+async def patient_client(proxy: RunningProxy) -> None:
+    connection = await proxy.connect(GET)
+    await trio.sleep(1)
+    connection.close()
+    await trio.testing.wait_all_tasks_blocked()
+
+
 def served(
     behaviour: Behaviour | None, *, clients: Clients, **limits: int
 ) -> tuple[Clients, Behaviour | None, Cluster]:
@@ -91,6 +99,9 @@ CASES = {
     "backend resets HTTP/1.1": served(reset(), clients=h1_connections),
     "backend refuses": served(None, clients=h2_connection),
     "backend refuses HTTP/1.1": served(None, clients=h1_connections),
+    "cut between retries": served(reset(), clients=h1_connections),
+    "retries after resets": served(reset(), clients=patient_client),
+    "retries after refusals": served(None, clients=patient_client),
 }
 
 
@@ -98,7 +109,8 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
-    proxy = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
+    action = forward("c", retry=RetryPolicy(on=("5xx",))) if "retries" in case else forward("c")
+    proxy = await RunningProxy.start(nursery, gateway(route(action), clusters=[upstream], endpoints={"c": [A]}))
     if behaviour is not None:
         await proxy.upstream(A, behaviour=behaviour)
     await clients(proxy)

@@ -198,6 +198,8 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
         outcome = facts.outcome
         if (response := _conclude(attempts, facts, decision)) is not None:
             return response
+        if isinstance(outcome, Exception):
+            strip_traceback(outcome)
         await attempts.prepare_next(outcome, decision)
 
 
