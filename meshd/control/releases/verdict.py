@@ -24,9 +24,10 @@ SUSPECT_THRESHOLD: Final = 4.0
 GOOD_THRESHOLD: Final = 3.5
 """The standard deviations by which a good sample must be better than one that exceeds the limit by its margin."""
 ERROR_MARGIN: Final = 0.08
-OTHER_MARGIN: Final = 0.2
-"""How far above the limit the true share of a good sample can be. A smaller margin needs more calls. Many rejected or
-slow calls are normal, so their shares vary more than that of errors."""
+LATENCY_MARGIN: Final = 0.1
+REJECTION_MARGIN: Final = 0.2
+"""How far above the limit the true share of a good sample can be. A smaller margin needs more calls. Many rejected
+calls are normal, so their share varies most."""
 MIN_OTHER_INCREASE: Final = 0.02
 """The increase of rejected or slow calls that is always allowed."""
 OTHER_INCREASE: Final = 0.2
@@ -34,6 +35,8 @@ OTHER_INCREASE: Final = 0.2
 QUANTILES: Final = (0.5, 0.9, 0.99)
 MIN_LATENCY_INCREASE: Final = 5.0
 """Milliseconds that are always allowed. Another machine can be that much farther away."""
+BOUND_TOLERANCE: Final = 0.98
+"""The bounds of durations are rounded: twice 6.3 ms is the bound 12.5 ms."""
 
 
 class Verdict(enum.IntEnum):
@@ -106,7 +109,8 @@ class Sample:
     def slower_share(self, milliseconds: float) -> float:
         """Return the share of the calls that certainly took longer."""
         lower_bounds = (0.0, *BOUNDS[:-1])
-        slower = sum(count for bound, count in zip(lower_bounds, self.durations, strict=True) if bound >= milliseconds)
+        limit = milliseconds * BOUND_TOLERANCE
+        slower = sum(count for bound, count in zip(lower_bounds, self.durations, strict=True) if bound >= limit)
         return slower / sum(self.durations) if slower else 0.0
 
 
@@ -127,7 +131,7 @@ def compare_failures(old: Sample, new: Sample, limits: Limits = Limits()) -> Com
     old_rejected, new_rejected = old.rejected / old.requests, new.rejected / new.requests
     failed = _compare_shares(old.error_rate, new.error_rate, requests, limits.error_increase, ERROR_MARGIN)
     allowed = max(limits.error_increase, _allowed_increase(old_rejected))
-    rejected = _compare_shares(old_rejected, new_rejected, requests, allowed, OTHER_MARGIN)
+    rejected = _compare_shares(old_rejected, new_rejected, requests, allowed, REJECTION_MARGIN)
     if failed >= rejected:
         return _comparison(
             failed, f"{percent(new.error_rate)} of the requests failed, against {percent(old.error_rate)}"
@@ -148,7 +152,7 @@ def _latency_comparisons(old: Sample, new: Sample, requests: float, limits: Limi
         usual = old.quantile(share)
         old_share = old.slower_share(usual)
         new_share = new.slower_share(max(usual * limits.latency_factor, usual + MIN_LATENCY_INCREASE))
-        verdict = _compare_shares(old_share, new_share, requests, _allowed_increase(old_share), OTHER_MARGIN)
+        verdict = _compare_shares(old_share, new_share, requests, _allowed_increase(old_share), LATENCY_MARGIN)
         yield _comparison(verdict, f"p{share * 100:g} latency was {new.quantile(share):g} ms, against {usual:g} ms")
 
 
