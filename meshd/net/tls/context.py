@@ -19,7 +19,7 @@ NO_CHECK_TIME = 0x200000
 MAX_CACHED_PEERS = 64
 """For each context. A peer needs about 5 KiB."""
 MAX_CLIENT_CHAINS = 20_480
-"""For each context; as many as OpenSSL keeps sessions of TLS 1.2. A chain needs about 1 KiB."""
+"""For each context; as many as OpenSSL keeps sessions of TLS 1.2. A chain needs about 1 KiB without its issuers."""
 
 
 class ResumableSslObject(ssl.SSLObject):
@@ -55,6 +55,11 @@ class VerifyingSslContext(ssl.SSLContext):
         """The last verified chain of each client certificate."""
         return {}
 
+    @cached_property
+    def _issuers(self) -> dict[tuple[bytes, ...], tuple[bytes, ...]]:
+        """One copy of the certificates above the leaf, which are the same for most clients."""
+        return {}
+
     def follow_client(self, tls: ssl.SSLObject) -> None:
         """Keep a client's chain after a full handshake, or restore it after a resumed one.
 
@@ -67,7 +72,9 @@ class VerifyingSslContext(ssl.SSLContext):
         if leaf is None:
             return
         if not tls.session_reused:
-            put_newest(self._client_chains, leaf, (leaf, *(verified_certificates(tls) or ())[1:]), MAX_CLIENT_CHAINS)
+            issuers = tuple(verified_certificates(tls) or ())[1:]
+            issuers = self._issuers.get(issuers) or put_newest(self._issuers, issuers, issuers, MAX_CACHED_PEERS)
+            put_newest(self._client_chains, leaf, (leaf, *issuers), MAX_CLIENT_CHAINS)
         elif isinstance(tls, ResumableSslObject):
             tls.resumed_chain = self._client_chains.get(leaf, ())
 

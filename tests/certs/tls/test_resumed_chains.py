@@ -31,8 +31,8 @@ REVOKED = make_crl(CA, attrs.evolve(PEER, serial=f"{ISSUER.certificate.serial_nu
 
 
 class Client:
-    def __init__(self) -> None:
-        self._context = tls_client(PEER, ciphers="ECDHE+AESGCM")
+    def __init__(self, identity=PEER) -> None:
+        self._context = tls_client(identity, ciphers="ECDHE+AESGCM")
         self._session: ssl.SSLSession | None = None
 
     async def meet(self, server: ssl.SSLContext):
@@ -83,3 +83,12 @@ async def test_a_session_whose_chain_is_unknown_is_refused(monkeypatch):
     client, server = Client(), server_of("gateway", ManualClock(EPOCH))
     assert isinstance(await client.meet(server), TlsConnection)
     assert "not verified" in str(await client.meet(server))
+
+
+async def test_clients_share_the_stored_certificates_of_their_issuers():
+    server, chains = server_of("gateway", ManualClock(EPOCH)), []
+    for client in (Client(), Client(issue(REVIEWS, ISSUER))):
+        await client.meet(server)
+        chains.append(context_module.resumed_chain((await client.meet(server)).ssl_object))
+    first, second = chains
+    assert [one is other for one, other in zip(first, second, strict=True)] == [False, True, True]
