@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import time
 from collections.abc import Callable
@@ -166,6 +167,8 @@ def wait_for_verdict(
     Raises:
         MeshdError: there is no such Rollout, or the control plane does not respond.
     """
+    # Each request leaves about 50 KiB of garbage, and a release can take hours.
+    gc.enable()
     started = answered = printed_at = clock()
     printed: object = None
     while True:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import sys
 from collections.abc import Iterator, Sequence
@@ -158,6 +159,9 @@ def _run_suites(
     suite_results: list[SuiteResult] = []
     with _suppress_logs():
         for suite, cases in selected:
+            if suite_results:
+                # The previous mesh uses some MiB. Without automatic collections, all of it is in the first generation.
+                gc.collect(0)
             suite_results.append(runner.run_suite(suite, cases, options))
             if output == "table":
                 print("\n".join(results.result_lines(suite_results[-1:])), flush=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
@@ -112,6 +113,9 @@ def tap(
     if control.startswith("http://"):
         raise typer.BadParameter("the console has no requests: give the API address, https://HOST:15012")
     options = filter_flags.options(proxies)
+    if options.follow:
+        # Failed requests leave garbage, and the command can run for days.
+        gc.enable()
     if mesh or control:
         run_async(tap_mesh, options, control, show, print_message)
     else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import signal
@@ -203,6 +204,8 @@ class Top:
 
 async def watch(service: Service, top: Top) -> None:
     """Show the page until the user presses ``q``."""
+    # Failed requests leave garbage, and the page can stay open for days.
+    gc.enable()
     # The end of one task ends the command.
     async with open_client(service) as client, trio.open_nursery() as top_nursery:
         await top_nursery.start(cancel_on_signal, top_nursery.cancel_scope)
