@@ -8,25 +8,31 @@ make as many as he likes.
 from __future__ import annotations
 
 import gc
+import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 import trio
 import trio.testing
 
+from meshd.errors import ConnectionLost
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.server import H2ServerStream
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.downstream.http import HttpConnection
+from meshd.proxy.downstream.tcp import TcpConnection, _Relay
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.endpoint import PooledConnection, Waiter
-from tests.support.builders.snapshots import A, cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, cluster, forward, gateway, route, tcp
 from tests.support.fakes.backends import Behaviour, answer, hang, reset
+from tests.support.fakes.connections import LOOPBACK, open_sockets, until
 from tests.support.fakes.raw_http import PREFACE, RST_STREAM, SETTINGS, frame, head, number
 from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import LoopbackMesh
 
 Clients = Callable[[RunningProxy], Awaitable[None]]
 
@@ -130,3 +136,36 @@ async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
         gc.enable()
     del before
     assert left == Counter()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["clean", "client resets", "server resets", "timeout", "refused"])
+async def test_a_tcp_connection_leaves_nothing(nursery, end: str) -> None:
+    mesh = LoopbackMesh(nursery, await open_sockets(nursery))
+    # A socket that is bound but does not listen refuses connections.
+    with closing(mesh.network.listen(LOOPBACK)) as listener, socket.socket() as unused:
+        unused.bind((LOOPBACK.host, 0))
+        port = unused.getsockname()[1] if end == "refused" else listener.address.port
+        limits = {"max_connection_duration": 0.01} if end == "timeout" else {}
+        endpoints = {"c": [f"{LOOPBACK.host}:{port}"]}
+        proxy = await mesh.proxy(tcp(("c", 1), endpoints=endpoints, more=[cluster("c", **limits)]))
+        gc.disable()
+        try:
+            with ExitStack() as stack, suppress(ConnectionLost):
+                client = stack.enter_context(closing(await proxy.connect()))
+                if end not in ("timeout", "refused"):
+                    server = stack.enter_context(closing(await listener.accept()))
+                if end == "clean":
+                    await server.send_eof()
+                elif end.endswith("resets"):
+                    (client if end == "client resets" else server).abort(ConnectionLost("reset"))
+                await client.receive()
+            await until(lambda: not proxy.engine.open_connections())
+            gc.set_debug(gc.DEBUG_SAVEALL)
+            gc.collect()
+            left = [each for each in gc.garbage if type(each) in (TcpConnection, _Relay)]
+        finally:
+            gc.set_debug(0)
+            gc.garbage.clear()
+            gc.enable()
+    assert [each for each in left if each._config is proxy.engine.config] == []

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError
+from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError, strip_traceback
 from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered, wait_delivered
@@ -150,6 +150,7 @@ class TcpConnection:
             if not exchange.upstream_local:
                 self._config.tcp_metrics.count_failed(exchange)
             connection.abort(error)
+            strip_traceback(error)
         except (MeshdError, OSError) as error:
             exchange.reason = str(error)
             if exchange.upstream_host and not exchange.bytes_sent:
@@ -157,6 +158,7 @@ class TcpConnection:
                 exchange.reason += f"; the server at {exchange.upstream_host} sent no data: check its log"
             exchange.request_id = self._config.request_ids.take()
             connection.abort(error)
+            strip_traceback(error)
         except BaseException:
             # A drain's deadline or a bug cancelled this connection. A reset shows both sides that the data is
             # incomplete.
@@ -341,6 +343,7 @@ class _Relay:
                     timer.cancel()
         if self._failure is not None and not isinstance(self._failure, DeadlineExceeded):
             raise self._failure
+        strip_traceback(self._failure)
 
     async def _forward(self, *, checks_first_line: bool) -> None:
         """A failure in either direction ends both, because it aborts the two connections."""
