@@ -15,6 +15,8 @@ from meshd.app.demo.plan import PORTS_NEEDED, Plan, Workload, environment, make_
 from meshd.app.demo.tour import Page, Tour, run_feature_checks
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
+from meshd.protocol.messages.proxy import write
+from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
 
 CALLER = "spiffe://cluster.local/ns/default/sa/somebody"
 
@@ -23,7 +25,7 @@ def plan(directory: Path) -> Plan:
     made = make_plan(directory, Address("127.0.0.1", 8080), range(20_000, 20_000 + PORTS_NEEDED), certificate_ttl="24h")
     made.store.mkdir()
     made.examples.mkdir()
-    for name in ("reviews-v3", "reviews-80-20", "ratings-abort", "ratings-delay", "ratings-deny"):
+    for name in ("reviews-v3", "reviews-80-20", "ratings-abort", "ratings-delay", "ratings-deny", "details-rollout"):
         (made.examples / f"{name}.yaml").write_text(name)
     return made
 
@@ -43,6 +45,7 @@ class Play:
     """Whether the store also has policies that allow only the requests of the visitors."""
     fails_while_dead: bool = False
     renews: bool = True
+    verdict: str = "promoted"
     pids: dict[str, int] = attrs.Factory(dict)
     _turn: int = 0
     _looks: int = 0
@@ -90,6 +93,10 @@ class Play:
 
     async def plain_text(self, workload: Workload) -> str:
         return self.plain_text_answer
+
+    async def get(self, address: Address, path: str) -> tuple[int, str]:
+        row = RolloutRow("details", "default", "details", self.verdict, f"v2: {self.verdict}")
+        return 200, write(RolloutsResponse((row,) if "details-rollout" in self._active() else ())).decode()
 
     async def get_as(self, caller: Workload, authority: str, path: str) -> tuple[int, str]:
         if caller.service == "productpage":
@@ -140,6 +147,7 @@ async def test_all_is_seen(tmp_path: Path, autojump_clock: trio.testing.MockCloc
     [
         ({"hops": lambda hop: attrs.evolve(hop, caller="")}, "mutual TLS on every hop", "without a certificate"),
         ({"plain_text_answer": "HTTP/1.1 200 OK"}, "plain text is rejected", "responded: HTTP/1.1 200 OK"),
+        ({"verdict": "failed"}, "a new version is released", "v2: failed"),
         ({"denied": 200}, "a policy refuses", "reviews 200 (expected 403)"),
         ({"denies_all": True}, "a policy refuses", "productpage got 403 (expected 200)"),
         (

@@ -203,7 +203,7 @@ async def test_requests_that_the_server_refuses_prove_nothing(mesh):
     shop = await Shop.open(mesh, QUICK, app_policy("AuthorizationPolicy", "shop"), v2=500)
     await shop.start("v2")
     for _ in range(3):
-        assert await shop.served(70) == {403: 70}
+        assert await shop.served(120) == {403: 120}
         await mesh.sleep(11)
     assert (shop.row.phase, "waiting for successful requests" in shop.row.message) == ("progressing", True)
 
