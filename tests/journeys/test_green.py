@@ -27,26 +27,14 @@ from tests.support.system.programs import run_command
 SITE = "https://shop.example.com"
 EMAIL = "x-auth-request-email"
 API = [{"operation": {"paths": ["/api/*"]}}]
-CANARY = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: shop}
-spec:
-  host: shop
-  subsets:
-  - {name: v1, labels: {version: v1}}
-  - {name: v2, labels: {version: v2}}
----
+ROUTE = """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: {name: shop}
 spec:
   hosts: [shop, shop.example.com]
   gateways: [mesh, public]
-  http:
-  - route:
-    - {destination: {host: shop, subset: v1, port: {number: 80}}, weight: 80}
-    - {destination: {host: shop, subset: v2, port: {number: 80}}, weight: 20}
+  http: [{route: [{destination: {host: shop, port: {number: 80}}}]}]
 """
 
 
@@ -72,7 +60,7 @@ def recipes(login_address: str) -> Iterator[dict]:
     keys = yaml.safe_load(example("security/allow-and-block-lists.md", "file: partners.txt"))
     limit = yaml.safe_load(example("traffic/rate-limits.md", "name: customers", "requests: 100\n"))
     keys["spec"]["to"] = limit["spec"]["limits"][0]["to"] = API
-    yield from (keys, limit, *yaml.safe_load_all(CANARY))
+    yield from (keys, limit, *map(yaml.safe_load, (ROUTE, example("traffic/canary.md", "kind: Rollout"))))
 
 
 def assert_alerts(directory: Path, now: float, cases: list[tuple[dict[str, str], set[str]]]) -> None:
@@ -113,7 +101,20 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     shop = mesh.service("shop", v1=200, v2=200)
     login = mesh.service("oauth2-proxy", oauth2_proxy, port=4180, sidecar=False)
     door = await mesh.gateway()
+    await shop["v2"].proxy.stop()
     await mesh.apply(*map(json.dumps, (secret, *recipes(login.workload.address.host))))
+    components = mesh.control.components
+
+    async def wait_for_rollout(phase: str) -> None:
+        with trio.fail_after(60):
+            while [each.phase for each in components.api_context.rollouts.rows()] != [phase]:
+                await mesh.sleep(0.5)
+        await mesh.sleep(2)
+        await mesh.settled()
+
+    await wait_for_rollout("stable")
+    shop["v2"].proxy.start()
+    await wait_for_rollout("progressing")
 
     async def call(path: str, **headers: str):
         lines = {name.replace("_", "-"): value for name, value in headers.items()}
@@ -134,7 +135,7 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     await mesh.sleep(GRACE_PERIOD + 30)
     findings = await mesh.control.program.pipeline.current_findings()
     assert [each for each in findings if each.level is not Level.INFO] == []
-    components = mesh.control.components
+    assert [(each.phase, each.canary) for each in components.api_context.rollouts.rows()] == [("progressing", "v2")]
     await components.api_context.health.update_metrics()
     pages = {each.name: b"".join(each.engine.deps.registry.render()).decode() for each in mesh.proxies}
     pages["control"] = b"".join(components.registry.render()).decode()

@@ -21,6 +21,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.offline import load
+from meshd.config.documents.publish import Destination, Site, resources_text, route_resources
 from meshd.config.documents.version import compare_documents
 from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
@@ -142,7 +143,43 @@ def wildcards(size: int) -> list[str]:
     return found
 
 
-SHAPES: tuple[Callable[[int], list[str]], ...] = (mesh, rules, matches, gateway, workloads, policies, wildcards)
+def sites(size: int) -> list[str]:
+    """A Gateway for each host, and a service with a policy behind it."""
+    routes = {Site(f"h{number}.example.com", https=True): Destination(f"s{number}", 80) for number in range(size)}
+    found = [resources_text([each]) for each in route_resources(routes, redirect=True, shares_gateway=False)]
+    for name in (each.host for each in routes.values()):
+        spec = f"{{selector: {{matchLabels: {{app: {name}}}}}, rules: [{{to: [{{operation: {{paths: [/a]}}}}]}}]}}"
+        found += [
+            service(name, "{name: http, port: 80}", selector=f"app: {name}"),
+            workload(name, f"app: {name}"),
+            policy("AuthorizationPolicy", spec, name=name),
+        ]
+    return [each.replace("SIMPLE", "ISTIO_MUTUAL") for each in found]
+
+
+def paths(size: int) -> list[str]:
+    """One gateway, and a VirtualService for each path of all hosts."""
+    spec = "{selector: {a: b}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}"
+    bound = [
+        virtual_service(
+            f"match: [{{uri: {{prefix: /p{number}/}}}}], {TO}",
+            hosts="'*'",
+            more="gateways: [gw]",
+            metadata=f"name: v{number}",
+        )
+        for number in range(size)
+    ]
+    return [document("Gateway", spec, name="gw"), *bound]
+
+
+def redirects(size: int) -> list[str]:
+    """One gateway that redirects many hosts to HTTPS, and serves all others without it."""
+    first, *bound = gateway(size)
+    plain = "{port: {number: 80, name: plain, protocol: HTTP}, hosts: ['*']}"
+    return [first.replace("servers: [{", f"servers: [{plain}, {{tls: {{httpsRedirect: true}}, "), *bound]
+
+
+SHAPES = (mesh, rules, matches, gateway, workloads, policies, wildcards, sites, paths, redirects)
 
 
 def work(run: Callable[[AnalyzerContext], Any], known: AnalyzerContext) -> int:

@@ -18,6 +18,7 @@ from meshd.analysis.analyzers.index import DescribedWorkload, SortedLabels
 from meshd.config.compiler.gateway import auto_passthrough
 from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
 from meshd.config.kinds.fields import grouped
+from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import (
     Action,
@@ -32,8 +33,10 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import GATEWAY_PROXY
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Protocol
+from meshd.config.model.gateway_api.annotations import GATEWAY_SERVICE
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.model.resource import selector_labels, target_refs
+from meshd.config.model.replacement import selects_labels
+from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.yaml.document import Document, Path
 
 IDENTITY_WITHOUT_MTLS: Final = Code(
@@ -220,9 +223,21 @@ def _gateway_servers(
     context: AnalyzerContext, namespace: str, labels: SortedLabels, targets: tuple[Target, ...]
 ) -> tuple[GatewayServerOnPort, ...] | None:
     """The servers of a gateway, which decide its protocols whatever its Service says; None for other workloads."""
-    selecting = [each for each in context.mesh.gateways if each.resource.selector]
+    groups = context.derived(_gateways_by_selector)
+    own_labels = dict(labels)
+    selecting = [each for wanted, group in groups if selects_labels(wanted, own_labels) for each in group]
     servers = tuple(servers_of(selecting, ProxyAttributes("gateway", namespace, labels=labels), targets))
     return servers if servers or not {GATEWAY_PROXY, ("istio", "ingressgateway")}.isdisjoint(labels) else None
+
+
+def _gateways_by_selector(context: AnalyzerContext) -> list[tuple[SortedLabels, list[NamedResource[Gateway]]]]:
+    """The Gateways with the labels that their proxies need. Those that can also name their proxies need none."""
+    groups: dict[SortedLabels, list[NamedResource[Gateway]]] = {}
+    for each in context.mesh.gateways:
+        if each.resource.selector:
+            names_proxies = each.gateway_api or GATEWAY_SERVICE in each.annotations
+            groups.setdefault(() if names_proxies else tuple(sorted(each.resource.selector.items())), []).append(each)
+    return list(groups.items())
 
 
 def _allowed_tcp_ports(context: AnalyzerContext) -> set[_OpaquePort]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from enum import Enum
-from itertools import chain, product, starmap
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -129,13 +129,14 @@ def _uses_any_rule(gateway: Document, server: Server, document: Document) -> boo
     return any(_uses_rule(gateway, server, document, rule) for rule in rules)
 
 
-@attrs.frozen
+@attrs.define
 class _BoundServer:
     """A server of a gateway that serves some host of a VirtualService."""
 
     gateway: Document
     server: Server
-    admitted: bool
+    admitted: bool = False
+    common_hosts: set[str] = attrs.field(factory=set)
 
 
 def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundServer] | None:
@@ -149,11 +150,9 @@ def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundS
         by_server: dict[int, _BoundServer] = {}
         for host in document.resource.hosts:
             for server, written in index.overlapping(host):
-                before = by_server.get(id(server))
-                admitted = _admits(written, gateway.namespace, document.namespace)
-                by_server[id(server)] = _BoundServer(
-                    gateway, server, admitted or (before is not None and before.admitted)
-                )
+                bound = by_server.setdefault(id(server), _BoundServer(gateway, server))
+                bound.admitted |= _admits(written, gateway.namespace, document.namespace)
+                bound.common_hosts.add(hosts.narrower_host(written.rpartition("/")[2], host) or host)
         servers += by_server.values()
     return servers
 
@@ -272,13 +271,13 @@ def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Pro
     rule_types = set() if sidecar_types is None else sidecar_types | {rule_type_of(server) for server in admitted}
     problems = list(_check_protocol(service, rule_types, in_mesh=in_mesh)) if rule_types else []
     yield from problems
-    if admitted and not problems and (reason := _unused_reason(document, [each for each in serving if each.admitted])):
+    if admitted and not problems and (reason := _unused_reason(document, serving)):
         yield UNUSED_AT_GATEWAY.problem(("spec", "gateways"), f"its gateways use none of its rules: {reason}")
 
 
 def _unused_reason(document: Document, servers: list[_BoundServer]) -> str:
     """Why none of the servers for its hosts uses a rule of a VirtualService; "" if one does."""
-    routing = [each for each in servers if not _is_redirected(document, each, servers)]
+    routing = [each for each in servers if each.admitted and not _is_redirected(each, servers)]
     if any(_uses_any_rule(each.gateway, each.server, document) for each in routing):
         return ""
     written = [each for each in RuleType if getattr(document.resource, each.value)]
@@ -292,22 +291,20 @@ def _unused_reason(document: Document, servers: list[_BoundServer]) -> str:
     return f"no server for its hosts uses {written[0].value} rules; {_hint(written[0], in_mesh=False)}"
 
 
-def _is_redirected(document: Document, bound: _BoundServer, servers: list[_BoundServer]) -> bool:
-    """Whether a server redirects the hosts of a VirtualService, or another server of its port does."""
+def _is_redirected(bound: _BoundServer, servers: list[_BoundServer]) -> bool:
+    """Whether a server redirects the hosts of a VirtualService, or another server of its port does.
 
-    def names(each: _BoundServer) -> set[str]:
-        pairs = product((host.rpartition("/")[2] for host in each.server.hosts), document.resource.hosts)
-        return set(filter(None, starmap(hosts.narrower_host, pairs)))
-
+    A server redirects its hosts even if it does not admit the namespace of the VirtualService.
+    """
+    if bound.server.port.protocol.upper() not in PLAIN_HTTP:
+        return False
     place = (bound.gateway, bound.server.port.number, bound.server.bind)
-    redirecting = [
-        each
+    redirected = (
+        each.common_hosts
         for each in servers
         if _redirects(each.server) and (each.gateway, each.server.port.number, each.server.bind) == place
-    ]
-    if not redirecting or bound.server.port.protocol.upper() not in PLAIN_HTTP:
-        return False
-    return _redirects(bound.server) or names(bound) <= set().union(*map(names, redirecting))
+    )
+    return _redirects(bound.server) or bound.common_hosts.issubset(chain.from_iterable(redirected))
 
 
 @analyzer("meshd.GatewayExports", "gateways see the VirtualServices that name them", UNUSED_AT_GATEWAY, delayed=True)
@@ -462,10 +459,12 @@ def _shadowed_by_wildcard(
 ) -> Iterator[Finding]:
     """A server narrows a wildcard to its own hosts, and merges its rules with those of other VirtualServices."""
     places, bound = _virtual_hosts(context, wide, name), context.by(_by_gateway_and_host, VirtualService)
-    keys = ((name, key) for host in sorted({host for _, host in places}) for key in covering_keys(host))
+    # VirtualServices with the same host are already compared with each other.
+    names, written = sorted({host for _, host in places}), set(wide.resource.hosts)
+    keys = ((name, key) for host in names for key in covering_keys(host) if key not in written)
     for other in {each.key: each for key in keys for each in bound.get(key) if each is not wide}.values():
         own = _virtual_hosts(context, other, name)
-        if own and own <= places and not {*other.resource.hosts} & {*wide.resource.hosts}:
+        if own and own <= places and written.isdisjoint(other.resource.hosts):
             ordered = _in_gateway_order(context, name, [wide, other])
             if ordered and ordered[0] is wide:
                 yield from _check_host_rules("/".join(name), min(host for _, host in own), ordered, reported)
@@ -640,19 +639,22 @@ def _shadowed_connection_problem(gateway: str, port: int, rule: tuple[str, int],
 def ambiguous_destination_ports(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds destinations of gateways that name no port, if registered workloads serve several other ports.
 
-    Istio's analysis reports the same for Services that a user has written.
+    Istio's analysis reports the same for Services that a user has written. A route that sidecars share works for
+    them, so it gets only a warning, with which `meshd apply` accepts it.
     """
+    level = Level.WARNING if is_for_sidecars(document.resource) else None
     for path, target in destinations(document.resource) if gateway_names(document) else ():
         listed_host = context.istio_hosts.find(target.host, document) if target.port is None else None
         if listed_host is None or listed_host.written or listed_host.ports is None or len(listed_host.ports) < 2:
             continue
         rule = getattr(document.resource, str(path[1]))[path[2]]
-        servers = [each for each in _bound_servers(context, document) or () if each.admitted]
+        servers = _bound_servers(context, document) or []
         gateway_ports = {
             each.server.port.number
             for each in servers
-            if rule_type_of(each.server) is RuleType(path[1])
-            and not _is_redirected(document, each, servers)
+            if each.admitted
+            and rule_type_of(each.server) is RuleType(path[1])
+            and not _is_redirected(each, servers)
             and _uses_rule(each.gateway, each.server, document, rule)
         }
         if missing := sorted(gateway_ports.difference(listed_host.ports)):
@@ -661,4 +663,4 @@ def ambiguous_destination_ports(context: AnalyzerContext, document: Document) ->
                 f"{target.host} has several ports ({listed}), but not port {missing[0]} of the gateway: set "
                 "destination.port.number"
             )
-            yield PORT_REQUIRED.problem((*path, "host"), message, at_value=True)
+            yield PORT_REQUIRED.problem((*path, "host"), message, at_value=True, level=level)

@@ -192,6 +192,11 @@ def test_a_gateway_uses_no_rule(server: str, route: str, hint: str) -> None:
     assert hint in line
 
 
+def test_a_server_for_another_namespace_redirects_the_host() -> None:
+    second = f"{HTTP.replace('name: http', 'name: second')}, {REDIRECT}, hosts: [other/a.example]"
+    assert codes(check_bindings, gateway(f"{HTTP}, hosts: [a.example]", second), bound()) == ["MD0235"]
+
+
 def test_servers_that_exclude_each_other() -> None:
     second = "port: {number: 9000, name: second, protocol: TCP}"
     assert codes(ignored_servers, gateway(f"{TCP}, hosts: [a.example]", f"{second}, hosts: [b.example]")) == ["MD0236"]

@@ -11,6 +11,7 @@ from meshd.analysis.analyzers.meshd.gateways import (
     shadowed_connection_rules,
 )
 from meshd.analysis.analyzers.meshd.services import shared_tcp_ports
+from meshd.config.kinds.problems import Level
 from tests.analysis.analyzers.cases import context_of, findings, service, virtual_service, workload
 
 TCP = "{name: tcp, port: 5432}"
@@ -69,7 +70,7 @@ def test_the_port_of_a_registered_service() -> None:
     known = context_of(service("a", ports), route, door.replace("number: 5000, name: tcp", "number: 80, name: tcp"))
     registered = [attrs.evolve(each, marks=None) if each.kind == "Service" else each for each in known.documents]
     [finding] = ambiguous_destination_ports(AnalyzerContext.of(registered))
-    assert finding.code == "IST0112"
+    assert (finding.code, finding.level) == ("IST0112", Level.ERROR)
     assert finding.message == (
         "a has several ports (80, 8080), but not port 443 of the gateway: set destination.port.number"
     )
@@ -85,4 +86,7 @@ def test_the_port_of_a_registered_service_for_sidecars_and_a_gateway(match: str,
     door = GATEWAY.replace("number: 5001, name: more, protocol: TCP", "number: 443, name: more, protocol: HTTP")
     known = context_of(service("a", "{name: http, port: 80}, {name: more, port: 8080}"), route, door)
     registered = [attrs.evolve(each, marks=None) if each.kind == "Service" else each for each in known.documents]
-    assert [each.code for each in ambiguous_destination_ports(AnalyzerContext.of(registered))] == expected
+    found = list(ambiguous_destination_ports(AnalyzerContext.of(registered)))
+    assert [each.code for each in found] == expected
+    # The route works for sidecars, and `meshd apply` would refuse an error.
+    assert all(each.level is Level.WARNING for each in found)
