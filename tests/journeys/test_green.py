@@ -39,10 +39,10 @@ spec:
 
 
 @pytest.fixture
-def mesh_options(tmp_path: Path) -> dict[str, Path]:
+def mesh_options(mesh_options: dict[str, object], tmp_path: Path) -> dict[str, object]:
     """The proxies read their lists from this directory."""
     (tmp_path / "partners.txt").write_text("key-1\nkey-2\n")
-    return {"beside": tmp_path}
+    return mesh_options | {"beside": tmp_path}
 
 
 def oauth2_proxy(request: Received) -> Action:
@@ -60,7 +60,7 @@ def recipes(login_address: str) -> Iterator[dict]:
     keys = yaml.safe_load(example("security/allow-and-block-lists.md", "file: partners.txt"))
     limit = yaml.safe_load(example("traffic/rate-limits.md", "name: customers", "requests: 100\n"))
     keys["spec"]["to"] = limit["spec"]["limits"][0]["to"] = API
-    yield from (keys, limit, *map(yaml.safe_load, (ROUTE, example("traffic/canary.md", "kind: Rollout"))))
+    yield from (keys, limit, yaml.safe_load(ROUTE))
 
 
 def assert_alerts(directory: Path, now: float, cases: list[tuple[dict[str, str], set[str]]]) -> None:
@@ -103,6 +103,7 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     door = await mesh.gateway()
     await shop["v2"].proxy.stop()
     await mesh.apply(*map(json.dumps, (secret, *recipes(login.workload.address.host))))
+    mesh.put(example("traffic/canary.md", "kind: Rollout"), "rollout.yaml")
     components = mesh.control.components
 
     async def wait_for_rollout(phase: str) -> None:
@@ -143,6 +144,10 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     assert {float(line.rpartition(" ")[2]) for line in states} == {0}, states
     failing = {name: page.replace('response_code="200"', 'response_code="503"') for name, page in pages.items()}
     assert_alerts(tmp_path, mesh.wall_clock(), [(pages, set()), (failing, {"ManyErrors"})])
+
+    # The last part needs a mesh at rest, but a release advances with time and reacts to a restart of its instances.
+    await mesh.delete("rollout.yaml")
+    await mesh.sleep(15)
 
 
 @pytest.mark.slow
