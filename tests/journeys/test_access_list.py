@@ -28,9 +28,9 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def mesh_options(folder: Path) -> dict[str, Any]:
+def mesh_options(mesh_options: dict[str, Any], folder: Path) -> dict[str, Any]:
     """Their ``--lists``."""
-    return {"beside": folder}
+    return mesh_options | {"beside": folder}
 
 
 def access_list(name: str, spec: str) -> str:
