@@ -79,7 +79,7 @@ def release_versions(engine):
     engine.until(status, "broken was rolled back")
     # A busy machine delays one container more than another.
     spec = "{steps: [50], stepDuration: 2s, maxLatencyFactor: 1000}"
-    engine.run("docker compose exec -T mesh meshd apply -f -", resource("Rollout", "web", spec, namespace="store"))
+    (engine.directory / "mesh/rollout.yaml").write_text(resource("Rollout", "web", spec, namespace="store"))
     engine.run("docker compose up --detach next")
     engine.until(status, "v100 was promoted")
     engine.run("docker compose stop web")

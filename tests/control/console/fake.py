@@ -23,6 +23,7 @@ from meshd.control.api.operator.console import static_response
 from meshd.control.api.requests import Response
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import write
+from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, REQUESTS
 from tests.support.builders.analysis import HOST as REVIEWS
 from tests.support.builders.analysis import described_configuration
@@ -74,12 +75,16 @@ class ConsoleHandler(Handler):
             self.reply(answer.status, answer.body, ((name.decode(), value.decode()) for name, value in answer.headers))
 
 
+ROLLOUT = RolloutRow("reviews", "default", REVIEWS, "failed", "v4 was rolled back to v3: it has no ready instance")
+
+
 def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
     """What a mesh says of itself; explanations and the like are meshd's own."""
     return {
         "/debug/graph": (200, MESHES[mesh]),
         "/debug/nodes": (200, NODES),
         "/debug/findings": (200, [each.to_json() for each in FINDINGS]),
+        "/debug/rollouts": (200, RolloutsResponse((ROLLOUT,))),
         "/debug/advice": (
             200,
             {code: {"name": each.name, "meaning": each.meaning, "remedy": each.hint} for code, each in CODES.items()},

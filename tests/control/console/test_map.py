@@ -167,6 +167,7 @@ def test_a_service_has_its_last_hour_and_its_neighbours(look: Open) -> None:
     page = look(f"service/{REVIEWS}")
     page.get_by_role("heading", name="reviews").wait_for()
     page.get_by_role("img", name="Each minute of the last hour").wait_for()
+    page.get_by_text("it has no ready instance").wait_for()
     page.get_by_role("link", name="reviews → ratings").click()
     page.get_by_role("heading", name="reviews → ratings").wait_for()
     page.get_by_role("cell", name="38%").first.wait_for()
