@@ -37,7 +37,7 @@ services:
     <<: *python
     profiles: [later]
     environment: {VERSION: v100}
-    labels: {sidecar.istio.io/inject: "true", meshd.dev/service: web, version: v100}
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/service: web, meshd.dev/host: web.localhost, version: v100}
   caller:
     <<: *python
     command: [web, "8080", "web:8080"]
