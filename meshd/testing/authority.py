@@ -52,6 +52,7 @@ class WebAuthority:
             start_certificate(x509.Name([]), root.subject, key.public_key(), begin, end)
             .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=True)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(root)), critical=False)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .sign(signer, hash_for(signer))
         )
         return to_pem(certificate), key_to_pem(key)

@@ -22,8 +22,12 @@ from meshd.certs.acme.csr import ACME_IDENTIFIER, create_challenge_certificate, 
 from meshd.certs.authority import CertificateAuthority, Subject
 from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import extension, load_certificates, make_key_and_request, start_certificate
+from meshd.config.documents.source import read_entries
+from meshd.config.yaml.loader import Loader
 from meshd.control.ca.serials import machine_prefix
+from meshd.testing.authority import WebAuthority
 from tests.support.builders.pki import DAY, KEY_MAKERS, REVIEWS, key_to_pem, make_ca, to_pem
+from tests.support.builders.resources import gateway
 from tests.support.system.programs import run_command
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")]
@@ -148,6 +152,13 @@ def test_the_request_for_an_acme_authority():
     assert request.extensions.get_extension_for_class(x509.SubjectAlternativeName).critical, "4.2.1.6"
 
 
+def test_the_automatic_certificate_in_the_mesh_of_a_test():
+    server = "{port: {number: 443, name: https, protocol: HTTPS}, hosts: [shop.example.com], tls: {mode: SIMPLE}}"
+    entries = read_entries(Loader(without_certificate=None), gateway(server), "gateway.yaml")
+    (secret,) = WebAuthority().certificates_for(each.document for each in entries).secrets.values()
+    check_profile(secret.certificate_pem)
+
+
 def test_no_other_code_writes_one():
     package = Path(__file__).parents[2] / "meshd"
     builders = re.compile(r"(?<!def )start_certificate\(|Certificate\w*Builder\(")
@@ -158,4 +169,5 @@ def test_no_other_code_writes_one():
         # One of them never leaves the process: OpenSSL verifies the chain of a CA with it.
         "certs/x509/ca_keys.py": 4,
         "certs/x509/crypto.py": 2,
+        "testing/authority.py": 1,
     }, "add a test for the new kind to this module"
