@@ -58,6 +58,7 @@ COVERAGE = {
         "test_serving.py and test_gateways.py. Nothing is lost without an ACME authority until a certificate is near its end"
     ),
     Check.REQUESTS: "DNS and applications fail together with their requests: tests/control/api/operator/test_health.py",
+    Check.ROLLOUTS: "the stable version and the disk: tests/control/releases/test_rollouts.py",
     Check.WEBHOOKS: "they need only the API server, which is the store",
     **dict.fromkeys(
         (Check.CA, Check.STATE_DIRECTORY, Check.CONSOLE, Check.CONFIGURATION), "files and settings: no process"
