@@ -96,7 +96,7 @@ def test_the_agent_of_the_package_serves_all_containers(tmp_path):
 
 
 def test_containers_continue_while_an_upgraded_agent_waits_for_its_image(tmp_path):
-    (package,), (image,) = built("156a8cc04", "deb").glob("*.deb"), built("156a8cc04", "image").glob("*.tar")
+    (package,), (image,) = built("a4ffd6485", "deb").glob("*.deb"), built("a4ffd6485", "image").glob("*.tar")
     steps = start(image) + UPGRADE.replace("IMAGE", str((RELEASE / ARCHIVE).resolve()))
     (new,) = RELEASE.glob(f"meshd_*_{package.name.rpartition('_')[2]}")
     output, logs = boot(tmp_path, steps, first=package, second=new)

@@ -41,7 +41,9 @@ def assert_runs(engine, **versions):
 
 
 # Earlier releases have no Compose file.
-@pytest.mark.parametrize(("commit", "old"), [("93d002fe", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0")])
+@pytest.mark.parametrize(
+    ("commit", "old"), [("93d002fe", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0"), ("a4ffd6485", "0.3.0")]
+)
 def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path, commit, old):
     earlier, new = built(commit, "image"), __version__
     with started(tmp_path, RELEASE) as engine:

@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from meshd import __version__
+from tests.support.servers.node import RELEASE
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
 from tests.support.system.releases import built
+from tools.artefacts.architectures import NATIVE
 
 pytestmark = [
     pytest.mark.slow,
@@ -170,12 +172,14 @@ def test_the_life_of_an_installation(tmp_path: Path) -> None:
 
 
 # The first release with a package, and the last one of each version.
-@pytest.mark.parametrize(("commit", "old"), [("3e94db045", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0")])
+@pytest.mark.parametrize(
+    ("commit", "old"), [("3e94db045", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0"), ("a4ffd6485", "0.3.0")]
+)
 def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str, old: str) -> None:
     (package,) = built(commit, "deb").glob("*.deb")
-    output, logs = boot(
-        tmp_path, f"OLD={old} NEW={__version__}" + UPGRADE + ROLLBACK, first=package, second=__version__
-    )
+    # Only the package of a release has compiled modules.
+    (new,) = RELEASE.glob(f"meshd_*_{NATIVE}.deb") if RELEASE else (__version__,)
+    output, logs = boot(tmp_path, f"OLD={old} NEW={__version__}" + UPGRADE + ROLLBACK, first=package, second=new)
     assert output[1:] == [HELLO, "upgraded: active active active 0 0 0", HELLO, "the same root", HELLO, HELLO], logs
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
 from meshd import __version__
 from tests.kubernetes.shop import (
-    import_old_image,
+    OLD_IMAGE,
     install_old_release,
     load,
     upgrade,
@@ -16,12 +18,12 @@ from tests.kubernetes.workloads import (
     CONTROL,
     root_hash,
 )
-from tests.support.servers.node import REASON, blocks, started
-from tests.support.system.releases import unpack
+from tests.support.servers.node import IMAGE, REASON, blocks, started
+from tests.support.system.releases import built, unpack
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.skipif(bool(REASON), reason=REASON)]
 
-OLD_COMMIT, OLD_VERSION = "156a8cc04", "0.2.0"
+OLD_COMMIT, OLD_VERSION = "a4ffd6485", "0.3.0"
 
 
 def wait_versions(node, control, *proxies):
@@ -31,9 +33,13 @@ def wait_versions(node, control, *proxies):
 
 
 def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(tmp_path):
-    unpack(OLD_COMMIT, tmp_path, "meshd", "deploy/chart")
+    unpack(OLD_COMMIT, tmp_path, "deploy/chart")
+    (image,) = built(OLD_COMMIT, "image").glob("*.tar")
+    shutil.copy(image, tmp_path / "old.tar")
+    (tmp_path / "meshd-values.yaml").write_text(f"image: {IMAGE}")
     with started(tmp_path) as node:
-        import_old_image(node)
+        node.run("ctr -n k8s.io images import old.tar")
+        node.run(f"ctr -n k8s.io images tag docker.io/library/meshd:{OLD_VERSION} {OLD_IMAGE}")
         install_old_release(node)
         root = root_hash(node)
         node.run(f"{CONTROL} meshd operator add before --role viewer")

@@ -24,7 +24,9 @@ BUILD = {
     "image": ("-m", "tools.release", "--quick"),
 }
 """Arguments of Python for each artefact. Compiled modules take minutes, and only the image needs them."""
-COMPILED_DEB = {"156a8cc04": (*BUILD["image"], "--pythons", "{}.{}".format(*sys.version_info))}
+COMPILED_DEB = dict.fromkeys(
+    ("156a8cc04", "a4ffd6485"), (*BUILD["image"], "--pythons", "{}.{}".format(*sys.version_info))
+)
 """The arguments for releases that build no package without compiled modules."""
 
 
