@@ -18,6 +18,7 @@ from meshd.analysis.explain.request import Call, Tls
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.messages.reports import EjectedHost
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import parse_cluster_name
 
 STEPS_BEFORE_HANDSHAKE: Final = frozenset({"listener", "gateway", "chain"})
 """The steps before a proxy checks the client's certificate."""
@@ -43,11 +44,10 @@ def reject_banned_client(config: MeshConfiguration, proxy: DecidingProxy, call: 
 
 def with_rollout(config: MeshConfiguration, mode: Direction, scope: ProxyAttributes, decision: Decision) -> Decision:
     """A decision with the state of the Rollout that applies to its cluster."""
-    if mode is Direction.INBOUND or decision.cluster.count("|") != 3:
+    if mode is Direction.INBOUND or (name := parse_cluster_name(decision.cluster)) is None:
         return decision
-    _, _, subset, host = decision.cluster.split("|")
-    service = config.mesh.service(host, scope.namespace)
-    if service is None or service.split is None or subset not in ("", *service.split.subsets):
+    service = config.mesh.service(name.host, scope.namespace)
+    if service is None or service.split is None or name.subset not in ("", *service.split.subsets):
         return decision
     return attrs.evolve(decision, rollout=service.split.summary)
 

@@ -11,8 +11,9 @@ import attrs
 from meshd.analysis.traffic.changes import ChangedResources
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.yaml.document import Document
 from meshd.control.api.context import ApiContext
 from meshd.control.graph.builder import report_interval
@@ -65,7 +66,4 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
 
 def _destinations(document: Document) -> set[str]:
     rule = document.resource
-    if not isinstance(rule, VirtualService):
-        return set()
-    routes = (each for some in (rule.http, rule.tls, rule.tcp) for route in some for each in route.route)
-    return {resolve(each.destination.host, document.namespace) for each in routes}
+    return routed_hosts(NamedResource.of(document, rule)) if isinstance(rule, VirtualService) else set()

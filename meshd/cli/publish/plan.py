@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.passwords import SitePassword, password_resource, paths_overlap
+from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, paths_overlap
 from meshd.config.documents.publish import (
     HTTP_PORT,
     Destination,
@@ -154,10 +154,10 @@ class Planner:
         deletions, notes = [] if routes else _names(site), []
         for row, owner in self._passwords(site.host):
             # A password also covers the longer paths of other services.
-            if not any(_includes(owner.path, each) for each in paths):
+            if not any(includes_path(owner.path, each) for each in paths):
                 self._check_unedited(row, _is_generated(row, owner))
                 deletions.append(ObjectName(row.full_kind, row.name, row.namespace))
-                if any(_includes(each, owner.path) for each in paths):
+                if any(includes_path(each, owner.path) for each in paths):
                     notes.append(f"a shorter path now serves {location(owner)}, without this password")
             elif owner.path == site.path:
                 notes.append(f"the password stays for the longer paths; {_delete_hint(row)}")
@@ -264,7 +264,7 @@ class Planner:
         for row, owner in self._passwords(site.host):
             if owner.path == site.path and new:
                 yield f"this replaces the users and paths of the earlier password for {location(site)}"
-            elif _includes(owner.path, site.path):
+            elif includes_path(owner.path, site.path):
                 yield f"the password for {location(owner)} stays in force; {_delete_hint(row)}"
 
     def _other_host_notes(self, site: Site, destination: Destination, new: Sequence[Resource]) -> Iterator[str]:
@@ -275,17 +275,13 @@ class Planner:
         protected = {
             each.host
             for each, owner in product(sites, owners)
-            if each.host == owner.host and _includes(owner.path, each.path)
+            if each.host == owner.host and includes_path(owner.path, each.path)
         }
         if protected and (others := {each.host for each in sites} - protected):
             yield (
                 f"this service has a password at {', '.join(sorted(protected))}, but none at {', '.join(sorted(others))}: "
                 "publish each host with --password"
             )
-
-
-def _includes(path: str, other: str) -> bool:
-    return f"{other}/".startswith(f"{path}/")
 
 
 def _protected_paths(row: ObjectRow) -> tuple[str, ...]:

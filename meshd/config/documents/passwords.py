@@ -25,9 +25,14 @@ class SitePassword:
         return [max(each, site.path, key=len) for each in self.paths if paths_overlap(each, site.path)]
 
 
+def includes_path(path: str, other: str) -> bool:
+    """Whether ``other`` is this path, or below it."""
+    return f"{other}/".startswith(f"{path}/")
+
+
 def paths_overlap(first: str, second: str) -> bool:
     """Whether one path is the other, or below it."""
-    return f"{first}/".startswith(f"{second}/") or f"{second}/".startswith(f"{first}/")
+    return includes_path(first, second) or includes_path(second, first)
 
 
 def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
