@@ -19,7 +19,7 @@ class ChallengeResponder:
                 text.encode(),
                 ((b"content-type", b"application/octet-stream"),),
                 detail="certificate_challenge",
-                reason="the gateway answers the certificate authority that verifies this host",
+                reason="the gateway responds to the CA's ACME challenge for this host",
             )
             for path, text in specification.responses
         }

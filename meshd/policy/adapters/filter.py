@@ -199,7 +199,7 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
     """Create the filter of an adapter."""
     if context.surroundings is None:
         function = f"{specification.name} of {specification.file}"
-        detail = f"{function} decides on the proxy's machine; explanations do not run it"
+        detail = f"{function} runs in the proxy; `meshd explain` does not run it"
         return NotRunInExplanations("adapter", specification.resource, detail)
     name = specification.resource.partition(" ")[2]
     registry = context.registry

@@ -43,6 +43,7 @@ from meshd.protocol.snapshot.spellings import (
     path_pattern,
     path_readings,
 )
+from meshd.text import format_count
 
 Test = Callable[[Subject], object]
 Reader = Callable[[Subject], bytes]
@@ -503,7 +504,8 @@ class Rule:
         for part in self.alternatives:
             failures = [_first_failure(fields, subject) for fields in part]
             if all(failures):
-                return failures[0] if len(failures) == 1 else f"{failures[0]} (and {len(failures) - 1} alternatives)"
+                more = f" (and {format_count(len(failures) - 1, 'alternative')})" if failures[1:] else ""
+                return f"{failures[0]}{more}"
         return ""
 
     def explain_match(self) -> str:

@@ -54,9 +54,9 @@ class _Hints:
     failure: str
 
 
-_PROVIDER_HINTS: Final = _Hints("maxRequestBytes", "start the authorizer, or set failOpen")
-_PATCH_HINTS: Final = _Hints("max_request_bytes", "start the authorizer, or set failure_mode_allow")
-_ROUTE_HINTS: Final = _Hints("forwardBody.maxSize", "start the authorizer")
+_PROVIDER_HINTS: Final = _Hints("maxRequestBytes", "check the authorizer, or set failOpen")
+_PATCH_HINTS: Final = _Hints("max_request_bytes", "check the authorizer, or set failure_mode_allow")
+_ROUTE_HINTS: Final = _Hints("forwardBody.maxSize", "check the authorizer")
 
 
 class AuthorizerProtocol(Protocol):
@@ -348,7 +348,7 @@ class ConnectionAuthorizer:
                 "ext_authz_invalid", f"{authorizer} sent an invalid response: {error}: correct the authorizer"
             )
         if verdict.failure:
-            reason = f"{authorizer} failed: {verdict.failure}: start the authorizer, or set failOpen"
+            reason = f"{authorizer} failed: {verdict.failure}: check the authorizer, or set failOpen"
             return None if specification.fail_open else Denial("ext_authz_error", reason)
         return None if verdict.reply is None else Denial("ext_authz_denied", f"{authorizer} denied the connection")
 

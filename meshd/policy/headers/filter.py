@@ -54,6 +54,7 @@ from meshd.protocol.snapshot.regex import substitute
 from meshd.protocol.snapshot.route import RouteMatch
 from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
+from meshd.text import format_count
 
 _FRAMING_REASON: Final = "controls the message format or the connection, which each proxy decides for itself"
 _REQUEST_HEADER_REASONS: Final[Mapping[str, str]] = {
@@ -517,7 +518,11 @@ class HeaderRules:
             matched = rule.first_match(head)
             if matched is None:
                 mismatches = [mismatch_reason(each.match, head) for each in rule.matches]
-                more = f" (and {len(mismatches) - 1} other matches)" if mismatches[1:] else ""
+                more = (
+                    f" (and {format_count(len(mismatches) - 1, 'other match', 'other matches')})"
+                    if mismatches[1:]
+                    else ""
+                )
                 _record_step(record, rule, f"{mismatches[0]}{more}", matched=False)
                 continue
             number = rule.matches.index(matched) if rule.specification.matches else -1

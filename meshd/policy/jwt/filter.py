@@ -89,7 +89,7 @@ class _Rule:
         if not keys:
             raise BadToken(
                 "Jwks doesn't have any valid public key" if self.source is None else "Jwks remote fetch is failed",
-                "the log of the proxy has the reason"
+                "the proxy's log has the reason"
                 if self.source is not None
                 else "check jwks in the RequestAuthentication",
             )
@@ -99,7 +99,9 @@ class _Rule:
                 "Jwks doesn't have key to match kid or alg from Jwt", f"kid {token.key!r:.80}, alg {token.algorithm}"
             )
         if len(matching) > MAX_TRIED_KEYS:
-            raise BadToken("Jwt verification fails", f"more than {MAX_TRIED_KEYS} keys fit it: the issuer must set kid")
+            raise BadToken(
+                "Jwt verification fails", f"more than {MAX_TRIED_KEYS} keys match it: the issuer must set kid"
+            )
         if any(key.verifies(token.algorithm, token.signature, token.signed) for key in matching):
             return self.accept(token)
         raise BadToken("Jwt verification fails", "the issuer's keys do not match its signature")

@@ -25,6 +25,7 @@ from meshd.policy.limits.rules import LimitCounter, counter_for, seconds_to_wait
 from meshd.protocol.snapshot.filters import LocalRateLimit, RateLimit, TokenBucket
 from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Reply
+from meshd.text import format_count
 
 
 @attrs.frozen(eq=False)
@@ -41,7 +42,8 @@ class _Bucket:
     def __str__(self) -> str:
         settings = self.settings
         suffix = f" for {describe_entries(list(settings.entries))}" if settings.entries else ""
-        return f"{settings.tokens_per_fill} requests per {settings.seconds:g} s, {settings.max_tokens} at once{suffix}"
+        requests = format_count(settings.tokens_per_fill, "request")
+        return f"{requests} per {settings.seconds:g} s, {settings.max_tokens} at once{suffix}"
 
 
 class _RateLimitHeaders(dict["LocalLimiter", tuple[int, int, int]]):

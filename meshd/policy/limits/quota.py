@@ -69,12 +69,14 @@ class CompiledQuota:
         # If clients send more new values than the pool can answer in time, some shares have no response yet.
         failure = self._lease_client.failure or ("" if share.answered_report else "no response for this consumer yet")
         if failure and quota.failure_deny:
+            remedy = "check Redis" if quota.redis else "run `meshd check`"
+            hint = remedy if self._lease_client.failure else "try again"
             return Reply(
                 503,
                 b"quota_unknown",
                 headers=((b"retry-after", b"%d" % RETRY_AFTER),),
                 detail="quota_unknown",
-                reason=f"{self.name} cannot be counted: {failure}: start the control plane, or remove failureModeDeny",
+                reason=f"{self.name} cannot be counted: {failure}; {hint}, or remove failureModeDeny",
                 grpc_status=UNAVAILABLE,
             )
         return None
@@ -90,8 +92,8 @@ class CompiledQuota:
             headers=((b"retry-after", b"%d" % retry_after), NO_RETRY_HEADER, *self.headers(share, now)),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="quota_exceeded",
-            reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{consumer_text}, and all are used; "
-            f"the next are available in {retry_after} s",
+            reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{consumer_text}, and the quota is used up; "
+            f"retry in {retry_after} s",
             grpc_status=RESOURCE_EXHAUSTED,
         )
 

@@ -18,6 +18,7 @@ from meshd.policy.limits.metrics import eviction_counter
 from meshd.protocol.snapshot.filters import AuthorizationRule, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.request.exchange import Exchange
+from meshd.text import format_count
 
 RESULT: Final = "dry_run_result"
 POLICY: Final = "dry_run_policy"
@@ -115,7 +116,8 @@ class CompiledLimit:
         each = f" for each {' and '.join(limit.by)}" if limit.by else ""
         burst = f", {limit.burst} at once" if limit.burst != limit.requests else ""
         where = " for all proxies together" if limit.shared else ""
-        return f"{limit.requests} requests per {UNITS.get(limit.seconds, f'{limit.seconds:g} s')}{each}{burst}{where}"
+        period = UNITS.get(limit.seconds, f"{limit.seconds:g} s")
+        return f"{format_count(limit.requests, 'request')} per {period}{each}{burst}{where}"
 
 
 def _bounded_key_reader(readers: tuple[Reader, ...]) -> Reader:

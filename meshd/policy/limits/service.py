@@ -248,12 +248,14 @@ class ServiceLimiter:
         if verdict.failure:
             self._count("error", exchange)
             if specification.failure_deny and not specification.dry_run:
+                hint = "correct the resource" if specification.problem else "check the service"
+                field = "failure_mode_deny" if specification.resource.startswith("EnvoyFilter ") else "failureModeDeny"
                 return Reply(
                     500,
                     flags=(ResponseFlag.RATE_LIMIT_SERVICE_ERROR,),
                     detail="rate_limiter_error",
-                    reason=f"{specification.resource}: the rate limit service failed: {verdict.failure}: start it, or remove"
-                    " failureModeDeny",
+                    reason=f"{specification.resource}: the rate limit service failed: {verdict.failure}; "
+                    f"{hint}, or remove {field}",
                 )
             self._count("failure_mode_allowed", exchange)
             return None
@@ -274,7 +276,7 @@ class ServiceLimiter:
             tuple(headers.items()),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="request_rate_limited",
-            reason=f"{self._specification.resource}: the rate limit service at {self._specification.host} reported a reached limit",
+            reason=f"{self._specification.resource}: the rate limit service at {self._specification.host} reported that a limit is exceeded",
             grpc_status=RESOURCE_EXHAUSTED,
         )
 
@@ -308,6 +310,6 @@ class ServiceLimiter:
         described = ", ".join(f"{key} {value!r}" for key, value in entries)
         otherwise = "the request is refused" if specification.failure_deny else "the request is allowed"
         return (
-            f"{prefix}{specification.host} decides about {described}; "
+            f"{prefix}{specification.host} checks {described}; "
             f"if it does not respond within {specification.timeout:g} s, {otherwise}"
         )

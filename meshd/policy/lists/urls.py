@@ -30,5 +30,5 @@ def check_url(url: str) -> None:
         raise ConfigError(f"{quoted} is not a URL of a list; expected https://HOST[:PORT]/PATH")
     if parts.username is not None:
         raise ConfigError(
-            f"the URL of {quoted} contains a user, which everybody with access to the configuration can read"
+            f"the URL of {quoted} contains credentials, which anyone with access to the configuration can read"
         )

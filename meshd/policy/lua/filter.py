@@ -190,7 +190,7 @@ def make_script(specification: LuaScript, context: FilterContext, side: int) -> 
     The second comes first in a chain, so that it also gets the responses of the script itself, as in Envoy.
     """
     if context.surroundings is None:
-        reason = "its Lua script may change or refuse the request; explanations do not run it"
+        reason = "its Lua script may change or refuse the request; `meshd explain` does not run it"
         return None if side else NotRunInExplanations("lua", specification.resource, reason)
     if problem := library_problem(LUA_LIBRARY):
         context.report_problem(specification.resource, "lua", f"requests are refused, because Lua {problem}")

@@ -101,4 +101,4 @@ def describe_quota_usage(action: MixerAction, instance: Instance) -> str:
     limit = limit_for(action, values)
     period = f" in {limit.seconds:g} s" if limit.seconds else ""
     where = f", counted in Redis at {action.redis}" if action.redis else ""
-    return f"{usage}: there are {limit.amount}{period}{where}"
+    return f"{usage}: the limit is {limit.amount}{period}{where}"

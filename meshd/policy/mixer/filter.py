@@ -129,7 +129,9 @@ class MixerFilter:
             checks = tuple(matched.instances(counts=False))
             for each, _ in checks:
                 if each.action.remote is not None:
-                    reason = f"{each.action.handler} at {each.action.remote.host} decides; explanations do not call it"
+                    reason = (
+                        f"{each.action.handler} at {each.action.remote.host} decides; `meshd explain` does not call it"
+                    )
                     record(filter_step("mixer", reason))
             decided = ((each, each.handle(instance)) for each, instance in checks if not each.adapter.waits)
             refusals = [(each, refusal) for each, refusal in decided if refusal is not None]

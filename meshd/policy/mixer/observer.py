@@ -153,7 +153,7 @@ def _metric(metric: MixerMetric, context: ObserverContext) -> Report:
             child.set(amount)
         elif child is not None:
             if amount < 0:
-                raise EvaluationError(f"{metric.name} only grows")
+                raise EvaluationError(f"{metric.name} is a counter and cannot decrease")
             child.inc(amount)
 
     return report

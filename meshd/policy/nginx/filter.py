@@ -329,7 +329,7 @@ class LocationFilter:
             f"the request body may have at most {location.max_body} bytes": location.max_body,
             "each client has a limit": location.rates or location.max_running,
             "the client needs a password": location.passwords,
-            f"the gateway asks {location.auth.cluster if location.auth else ''} (auth-url)": location.auth,
+            f"the gateway calls {location.auth.cluster if location.auth else ''} (auth-url)": location.auth,
             f"the path becomes {request.target.decode(errors='replace')}": request.target != request.request_uri,
             "the gateway selects the route again: explain the new path to see its result": outcome.reroutes,
         }

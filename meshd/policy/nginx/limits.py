@@ -13,6 +13,7 @@ from meshd.policy.nginx.request import NginxRequest
 from meshd.protocol.snapshot.filters import RateLimit, RateLimits
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.request.exchange import Exchange, Reply
+from meshd.text import format_count
 
 _MIN_REQUESTS_PER_SWEEP: Final = 64
 
@@ -63,9 +64,8 @@ class ClientLimits:
         if reply is not None:
             reply.status, reply.headers = self._location.limit_statuses[0], ()
         elif max_requests and not self._running.admit(client_address_key(address), exchange, max_requests):
-            reason = (
-                f"{self._location.resource} allows {max_requests} running requests for each client (limit-connections)"
-            )
+            allowed = format_count(max_requests, "concurrent request")
+            reason = f"{self._location.resource} allows {allowed} for each client (limit-connections)"
             status = self._location.limit_statuses[1]
             return Reply(status, flags=(ResponseFlag.RATE_LIMITED,), detail="local_rate_limited", reason=reason)
         return reply

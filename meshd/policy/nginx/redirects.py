@@ -96,5 +96,7 @@ async def fetch_error_page(request: NginxRequest, cluster: str, resource: str, e
     if result.head is None:
         return attrs.evolve(error, flags=())
     request.record_response(result.head.status, result.head.headers)
-    exchange.reason = f"{resource} replaces the status {status} by a page of its default backend (custom-http-errors)"
+    exchange.reason = (
+        f"{resource} replaces the status {status} with a page from its default backend (custom-http-errors)"
+    )
     return Response(result.head, whole_body(result.body))

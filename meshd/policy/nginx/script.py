@@ -138,7 +138,7 @@ class Script:
         return respond
 
     def _preflight(self, _request: NginxRequest, outcome: Outcome) -> None:
-        reason = f"{self._resource} answers OPTIONS (enable-cors)"
+        reason = f"{self._resource} responds to OPTIONS (enable-cors)"
         outcome.reply, outcome.has_content = Reply(204, detail="cors_response", reason=reason), True
 
     def _rewrite(self, statement: Statement) -> Action:

@@ -147,6 +147,8 @@ class PasswordFilter:
         if (redirect := _https_redirect(exchange)) is not None:
             return redirect
         is_missing = self._take_credentials(exchange) is None
-        reason = "the request has no password" if is_missing else "a proxy checks the password; explanations do not"
+        reason = (
+            "the request has no password" if is_missing else "a proxy checks the password; `meshd explain` does not"
+        )
         record(filter_step("password", reason, self._specification.resource))
         return self._verifier.challenge() if is_missing else None

@@ -128,7 +128,7 @@ class Verifier:
         if BCRYPT.fullmatch(hashed) and (problem := library_problem(BCRYPT_LIBRARY)):
             return self.unavailable(f"this user's hash {problem}")
         if not process.waiting.take(self._secret or self._resource):
-            return self.unavailable("too many requests wait for this: try again later")
+            return self.unavailable("too many password checks are pending: try again later")
         try:
             async with self._turn, process.thread:
                 correct = digest in process.correct or await self._context.in_thread(partial(verify, password, hashed))

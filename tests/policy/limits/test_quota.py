@@ -17,8 +17,9 @@ from meshd.app.workers.relay import RateLimitRelay, SupervisorPool
 from meshd.control.quotas import counters, leases
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases import ledger
+from meshd.policy.limits.leases.client import open_lease_client
 from meshd.policy.limits.leases.ledger import LeaseStoreError
-from meshd.policy.limits.quota import QuotaFilter
+from meshd.policy.limits.quota import CompiledQuota, QuotaFilter
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
 from meshd.request.filter_state import FilterStateStore
@@ -262,3 +263,16 @@ def redis(tmp_path_factory):
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_redis_counts_what_was_used(autojump_clock, check, redis, seed):
     await check(Redis(redis.port), seed)
+
+
+@pytest.mark.parametrize(
+    ("redis", "failure", "hint"),
+    [("", "", "try again"), ("", "refused", "run `meshd check`"), ("redis:6379", "refused", "check Redis")],
+)
+def test_the_hint_for_a_quota_that_cannot_be_counted_fits_the_cause(redis, failure, hint):
+    allowance = Allowance("Quota default/plans", 10, period="day")
+    context = FilterContext(Random(1))
+    quota = CompiledQuota(Quota(allowance, failure_deny=True, redis=redis), context)
+    open_lease_client(allowance, redis, context).failure = failure
+    reply = quota.check(quota.demand(exchange_at(0.0)).share, 0.0)
+    assert reply.reason.endswith(f"; {hint}, or remove failureModeDeny")

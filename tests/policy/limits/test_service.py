@@ -96,7 +96,7 @@ async def test_too_many(nursery, autojump_clock) -> None:
     assert told == {"x-why": [b"plan"], "content-type": [b"a/b"], "x-envoy-ratelimited": [b"true"]}
     assert (got.header("retry-after"), got.header("x-ratelimit-limit")) == ("33", None)
     assert got.header("x-meshd-reason") == (
-        "RL; RateLimit default/shop: the rate limit service at counter.test reported a reached limit"
+        "RL; RateLimit default/shop: the rate limit service at counter.test reported that a limit is exceeded"
     )
     assert (await at.proxy.logs())[0]["detail"] == "request_rate_limited"
     metrics = at.proxy.metrics()
@@ -151,6 +151,19 @@ async def test_without_an_answer_requests_go_on_or_not(
     assert ('envoy_cluster_ratelimit_failure_mode_allowed{cluster_name="app"} 1' in metrics) is not deny
 
 
+@pytest.mark.parametrize(
+    ("changes", "hint"),
+    [
+        ({}, "check the service, or remove failureModeDeny"),
+        ({"problem": "there is no service"}, "correct the resource, or remove failureModeDeny"),
+        ({"resource": "EnvoyFilter default/shop"}, "check the service, or remove failure_mode_deny"),
+    ],
+)
+async def test_the_hint_for_a_failure_fits_its_cause(nursery, autojump_clock, changes, hint) -> None:
+    at = await start(nursery, attrs.evolve(SETTINGS, failure_deny=True, **changes), answer(503))
+    assert str((await at.call()).header("x-meshd-reason")).endswith(hint)
+
+
 async def test_a_dry_run_asks_and_refuses_nobody(nursery, autojump_clock) -> None:
     added = [M.HeaderValue(key="x-new", value="1")]
     at = await start(
@@ -170,9 +183,11 @@ def test_an_explanation_says_what_would_be_asked() -> None:
         return [(step.matched, step.because) for step in steps]
 
     first, second, third = told(SETTINGS, path="/a", x_plan="gold")
-    asked = "counter.test decides about generic_key 'all', path '/a'; if it does not respond within 0.02 s, the request is allowed"
+    asked = (
+        "counter.test checks generic_key 'all', path '/a'; if it does not respond within 0.02 s, the request is allowed"
+    )
     assert first == (True, asked)
-    assert second[1].startswith("counter.test decides about plan 'gold'")
+    assert second[1].startswith("counter.test checks plan 'gold'")
     assert third == (False, "method: exact 'POST' != 'GET'")
     assert told(SETTINGS)[1] == (False, "the request lacks one of its values")
     without_service = attrs.evolve(SETTINGS, problem="there is no service x", dry_run=True)

@@ -317,7 +317,7 @@ def test_an_explanation_tells_of_it_and_asks_nobody() -> None:
     )
     steps: list[Step] = []
     assert make_mixer_filter(rules, FilterContext(random.Random())).explain(exchange(), steps.append) is None
-    assert steps[-1].because == "keyval.handler.istio-system at keyval:9070 decides; explanations do not call it"
+    assert steps[-1].because == "keyval.handler.istio-system at keyval:9070 decides; `meshd explain` does not call it"
 
 
 @pytest.mark.corpus

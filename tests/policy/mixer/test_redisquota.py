@@ -190,7 +190,7 @@ def test_an_explanation_tells_of_it_and_asks_nobody() -> None:
     )
     steps: list[Step] = []
     assert rules.explain(exchange(target="/a"), steps.append) is None
-    assert steps[-1].because == "uses 2 of requests for path=/a: there are 5 in 30 s, counted in Redis at redis:6379"
+    assert steps[-1].because == "uses 2 of requests for path=/a: the limit is 5 in 30 s, counted in Redis at redis:6379"
 
 
 @pytest.mark.parametrize(

@@ -188,7 +188,7 @@ class LeaseClient:
 
     def _mark_available(self) -> None:
         if self.failure:
-            log.info("the proxies count a shared limit together again", extra={"limit": self.shares.allowance.name})
+            log.info("a shared limit is synchronized again", extra={"limit": self.shares.allowance.name})
         self.failure = ""
         self.responses += 1
         self._wake_requests()
@@ -197,7 +197,7 @@ class LeaseClient:
         """Let no request wait until the pool responds again."""
         if not self.failure:
             log.warning(
-                "the proxies cannot count a shared limit together; this proxy continues with its last share",
+                "cannot synchronize a shared limit; this proxy continues with its last share",
                 extra={"limit": self.shares.allowance.name, "reason": reason},
             )
         self.failure = reason

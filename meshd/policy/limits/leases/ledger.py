@@ -63,7 +63,7 @@ class NoLeaseStore:
     """The ``LeaseStore`` of a proxy without one."""
 
     async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:  # noqa: ARG002 - required by LeaseStore
-        raise LeaseStoreError("this proxy has no control plane that counts for all proxies")
+        raise LeaseStoreError("this proxy has no control plane to keep the shared count")
 
 
 # The leases of one process for a shared allowance, and the time to ask for more.

@@ -200,7 +200,7 @@ def _read_output(output: MixerOutput, values: list[int | bytes]) -> Any:
     try:
         return reader(output.kind, value)
     except (TypeError, AttributeError, struct.error, ValueError, OverflowError) as error:
-        raise InvalidMessage(f"{output.name} is no {output.kind}") from error
+        raise InvalidMessage(f"{output.name} is not of type {output.kind}") from error
 
 
 def _read_message(kind: str, value: Any) -> Any:

@@ -130,7 +130,7 @@ def from_plain(kind: ValueType, value: object) -> Any:
     try:
         return _READERS[kind](value)
     except (TypeError, ValueError):
-        raise EvaluationError(f"{value!r:.80} is no {kind}") from None
+        raise EvaluationError(f"{value!r:.80} is not of type {kind}") from None
 
 
 def to_plain(kind: ValueType, value: Any) -> Any:

@@ -209,7 +209,7 @@ async def test_without_the_pool_each_goes_on_with_its_share_and_comes_back(
     await run_load(proxies, loads, 10)
     assert passed_since(proxies, began) / 10 == pytest.approx(50, rel=0.1)
     assert max(proxy.slowest for proxy in proxies) <= MAX_LEASE_WAIT + 0.01
-    assert caplog.text.count("cannot count a shared limit together") == 4
+    assert caplog.text.count("cannot synchronize a shared limit") == 4
     setattr(pool, how, False)
     await run_load(proxies, loads, RESPONSE_TIMEOUT + MAX_RETRY_DELAY + 3)
     assert not any(proxy.lease_client.is_unavailable() for proxy in proxies)
