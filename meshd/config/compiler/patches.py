@@ -464,7 +464,7 @@ class _Patcher:
         if translator is None:
             # The refusals of an unsupported resource do not know that another one enables or configures its filter.
             if levels and _could_refuse(entry.patch, self._view):
-                raise ConfigError(f"meshd cannot carry out its filter {insertion.name}")
+                raise ConfigError(f"meshd does not support its filter {insertion.name}")
             return ()
         level_settings = tuple(
             each.settings for each in levels if each.translator == translator and each.settings != DISABLED
@@ -622,5 +622,5 @@ def _could_refuse(patch: Patch, view: ProxyView) -> bool:
 
 def _deny_filter(patch: Patch, detail: str) -> Authorization:
     name = f"unenforced[{patch.resource.replace(' ', '/')}]"
-    reason = f"{patch.resource} cannot work, so meshd refuses the traffic that it selects: {detail}"
+    reason = f"{patch.resource} cannot be applied, so meshd refuses the traffic that it selects: {detail}"
     return Authorization(deny=(AuthorizationPolicy(name, (AuthorizationRule(),), reason=reason),))

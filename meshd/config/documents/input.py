@@ -24,7 +24,7 @@ def standard_input() -> bytes:
         StartError: it is closed, or cannot be read (exit code 65).
     """
     if sys.stdin is None:
-        raise StartError("standard input is closed: pipe a text in, or give a file", exit_code=UNUSABLE)
+        raise StartError("standard input is closed: pipe the configuration in, or pass a file", exit_code=UNUSABLE)
     try:
         return _read_once(sys.stdin.buffer)
     except OSError as error:

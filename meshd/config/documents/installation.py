@@ -52,7 +52,9 @@ def choose_settings(
         first, *others = different
         origins = ", ".join(str(each.origin) for each in others[:MAX_LISTED_OPERATORS])
         origins += " ..." if len(others) > MAX_LISTED_OPERATORS else ""
-        reason = f"other IstioOperators have different ones ({origins}): keep only one, or create the ConfigMap {NAME}"
+        reason = (
+            f"other IstioOperators have different settings ({origins}): keep only one, or create the ConfigMap {NAME}"
+        )
         return None, (*findings, _unused_finding(first, reason))
     chosen = next((each for each in for_mesh if not each.stands_in), None)
     if chosen is None:
@@ -89,9 +91,9 @@ def _overridden_finding(operator: Document, config_map: Document | None) -> Find
     written = written_settings(operator)
     present = {name: tree.value for name in written for tree in parse(texts.get(name, "")).trees}
     if overlay(present, written) == present:
-        message = f"the ConfigMap {NAME} counts, and has these settings too"
+        message = f"the ConfigMap {NAME} takes precedence, and has the same settings"
         return problem_finding(info(_settings_path(operator), message), operator)
-    return _unused_finding(operator, f"the ConfigMap {NAME} or --mesh-config counts instead: put them there")
+    return _unused_finding(operator, f"the ConfigMap {NAME} or --mesh-config takes precedence: put them there")
 
 
 def _config_map(operator: Document, networks_file: Document | None) -> Document:

@@ -177,7 +177,7 @@ def entry_precedence(entry: Entry) -> tuple[bool, float, str, str]:
 def _priority_reason(loser: Entry, winner: Entry) -> str:
     """The first difference between the two entries."""
     reasons = (
-        "can be used",
+        "is valid",
         "was added later",
         "has the later creationTimestamp",
         "has the later file name",
@@ -192,7 +192,7 @@ def _duplicate_finding(loser: Entry, winner: Entry, reason: str) -> Finding:
     return Finding(
         DEFINED_TWICE,
         Level.WARNING,
-        f"this object is also defined in {winner.document.origin}, which {reason} and therefore counts; remove one of them",
+        f"this object is also defined in {winner.document.origin}, which {reason} and takes precedence; remove one of them",
         str(loser.key),
         loser.document.origin,
     )
@@ -213,7 +213,7 @@ def _substitute_finding(invalid: Entry, substitute: Document) -> Finding:
     return Finding(
         SUBSTITUTE_IN_FORCE,
         Level.WARNING,
-        "until you correct the resource, meshd rejects all requests that it may have been intended to reject",
+        "this invalid resource fails closed: until you correct it, proxies deny every request that it might cover",
         str(substitute.key),
         invalid.findings[0].origin if invalid.findings else substitute.origin,
     )
@@ -224,8 +224,8 @@ def _unreadable_part_finding(last: Entry) -> Finding:
     return Finding(
         LAST_GOOD_IN_FORCE,
         Level.INFO,
-        "its file does not contain it any more, but something that cannot be read as an object: "
-        "the last valid version stays in force until you correct or remove that",
+        "it is missing from its file, and a part of that file is unreadable: "
+        "the last valid version stays in force until you correct or remove that part",
         str(last.key),
         last.document.origin,
     )

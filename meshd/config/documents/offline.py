@@ -112,7 +112,7 @@ def empty_paths(
     for path in dict.fromkeys(map(str, map(Path, paths))):
         name = STDIN_NAME if path == STDIN else path
         if name not in covered:
-            yield Finding(NOTHING_FOUND, Level.WARNING, "there is no configuration of a mesh here", origin=Origin(name))
+            yield Finding(NOTHING_FOUND, Level.WARNING, "there is no mesh configuration here", origin=Origin(name))
 
 
 def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> LoadedConfig:

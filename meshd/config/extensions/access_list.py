@@ -116,7 +116,7 @@ def _validate(document: Document) -> Iterator[Problem]:
     yield from check_secret_name(policy.secret)
     yield from check_scope(document)
     if policy.failOpen is not None and not (policy.file or policy.url or policy.secret):
-        yield warning((*path, "failOpen"), "it has no effect without a file or a url")
+        yield warning((*path, "failOpen"), "it has no effect without a secret, a file or a url")
 
 
 def list_problem(policy: AccessList, text: str) -> str:
@@ -145,7 +145,7 @@ def _check_entries(entries: tuple[str, ...], kind: EntryType, path: Path) -> Ite
     for index, entry in enumerate(entries):
         try:
             if not read_entries((entry,), kind).entries:
-                yield error((*path, index), "it is empty")
+                yield error((*path, index), "the entry is empty")
         except ConfigError as caught:
             yield error((*path, index), caught.message.removeprefix("line 1").lstrip(": "))
 

@@ -88,11 +88,11 @@ def _validate(document: Document) -> Iterator[Problem]:
     yield from check_scope(document)
     yield from fields.check_duration(policy.timeout, (*path, "timeout"))
     if policy.timeout > MAX_TIMEOUT:
-        yield error((*path, "timeout"), f"more than {MAX_TIMEOUT:g} s")
+        yield error((*path, "timeout"), f"the timeout is too long: the maximum is {MAX_TIMEOUT:g} s")
     if policy.maxThreads is not None and not policy.threaded:
-        yield error((*path, "maxThreads"), "has no effect without threaded: true")
+        yield error((*path, "maxThreads"), "it has no effect without threaded: true")
     elif policy.maxThreads is not None and not 1 <= policy.maxThreads <= MAX_THREADS:
-        yield error((*path, "maxThreads"), f"must be from 1 to {MAX_THREADS}")
+        yield error((*path, "maxThreads"), f"it must be from 1 to {MAX_THREADS}")
 
 
 # Compilation.

@@ -166,13 +166,13 @@ def _check_error_page(page: ErrorPage, path: Path) -> Iterator[Problem]:
         )
     for index, status in enumerate(page.statuses):
         if not 400 <= status <= 599:
-            yield error((*path, "statuses", index), f"{status} is not the status of an error: use 400 to 599")
+            yield error((*path, "statuses", index), f"{status} is not an error status: use 400 to 599")
 
 
 def _check_compression(compression: Compression, path: Path) -> Iterator[Problem]:
     for index, algorithm in enumerate(compression.algorithms):
         if algorithm in compression.algorithms[:index]:
-            yield error((*path, "algorithms", index), f"{algorithm} is here twice")
+            yield error((*path, "algorithms", index), f"{algorithm} appears twice")
     for name_path, name in with_paths(compression.contentTypes, *path, "contentTypes"):
         if not CONTENT_TYPE.fullmatch(name):
             yield error(name_path, f'"{name}" is not a content type such as application/wasm or text/*')

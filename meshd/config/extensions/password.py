@@ -62,7 +62,7 @@ def _validate(document: Document) -> Iterator[Problem]:
         if problem := entry_problem(entry):
             yield error(path, problem)
         elif user in users:
-            yield error(path, f'"{user}" is here twice: remove the old entry')
+            yield error(path, f'"{user}" appears twice: remove the old entry')
         users.add(user)
     if policy.file and not HTPASSWD_FILE.fullmatch(policy.file):
         yield error(("spec", "file"), f'"{policy.file}" must end in htpasswd and have no path, as in staff.htpasswd')

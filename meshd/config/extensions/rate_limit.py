@@ -164,7 +164,7 @@ def validate_attributes(attributes: tuple[str, ...], path: Path) -> Iterator[Pro
     for index, attribute in enumerate(attributes):
         yield from _check_attribute(attribute, (*path, index))
         if attribute in attributes[:index]:
-            yield error((*path, index), f'"{attribute}" is here twice')
+            yield error((*path, index), f'"{attribute}" appears twice')
 
 
 def _check_service(document: Document, service: RateLimitService, path: Path) -> Iterator[Problem]:

@@ -94,7 +94,7 @@ def _validate(document: Document) -> Iterator[Problem]:
     yield from fields.check_count(rollout.steps, MAX_STEPS, (*path, "steps"), "steps")
     rises = all(before < after for before, after in pairwise((0, *rollout.steps, 101)))
     if not (rises and rollout.percentages):
-        reason = "the steps must be rising percentages, of which the first is from 1 to 99, such as [10, 25, 50]"
+        reason = "the steps must be increasing percentages that start between 1 and 99, such as [10, 25, 50]"
         yield error((*path, "steps"), reason)
     yield from fields.check_duration(rollout.stepDuration, (*path, "stepDuration"), minimum=MIN_STEP_DURATION)
     yield from fields.check_percent(rollout.maxErrorIncrease, (*path, "maxErrorIncrease"))

@@ -102,7 +102,7 @@ def _check_account(account: str, namespace: str, path: Path) -> Iterator[Problem
             at_value=False,
         )
     elif not is_name(account):
-        yield error((*path, "serviceAccount"), f'"{account}" is not a valid name of a service account')
+        yield error((*path, "serviceAccount"), f'"{account}" is not a valid service account name')
     elif (namespace, account) == (CONTROL_NAMESPACE, CONTROL_ACCOUNT):
         yield error(
             (*path, "serviceAccount"), "this is the identity of the control plane, which no other process may have"
@@ -136,7 +136,7 @@ def _unmatchable_reason(name: str, value: str | int) -> str:
         case "users" | "groups", str(user) if not _USER.fullmatch(user):
             return f'"{user}" is not the name of a user or group; write numbers under uids and gids'
         case "paths", str(program) if not program.startswith("/") or "\0" in program or _has_dots(program):
-            return f'"{program}" is not an absolute path of a program such as /usr/bin/payments'
+            return f'"{program}" is not the absolute path of an executable, such as /usr/bin/payments'
         case "sha256", str(digest) if not _HASH.fullmatch(digest):
             return f'"{digest}" is not a SHA-256: write 64 hexadecimal digits in lower case, as sha256sum prints them'
         case "systemdUnits", str(unit) if not _UNIT.fullmatch(unit):

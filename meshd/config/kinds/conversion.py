@@ -125,7 +125,7 @@ def parse_text(value: object) -> str:
         return value
     hint = ""
     if isinstance(value, bool):
-        hint = " (so are yes, no, on, off, y and n); put it in quotes"
+        hint = " (YAML reads yes, no, on, off, y and n as booleans); put it in quotes"
     elif isinstance(value, int | float):
         hint = "; put it in quotes"
     raise ValueError(f"expected text, found {describe(value)}{hint}")
@@ -552,7 +552,7 @@ _NO_EFFECT = info((), "this field has no effect in a mesh")
 _NOT_SUPPORTED = not_supported((), "meshd does not support this field yet: it has no effect")
 _REFUSED = error(
     (),
-    "meshd does not support this field yet; without it, meshd would allow more than this document allows",
+    "meshd does not support this field yet, and ignoring it would allow more than this resource does",
     at_value=False,
     code=FIELD_NOT_SUPPORTED,
 )

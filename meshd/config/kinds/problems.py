@@ -13,7 +13,7 @@ from typing import TypeVar
 import attrs
 
 from meshd.config.yaml.origins import Path, format_path
-from meshd.text import printable
+from meshd.text import format_count, printable
 
 _Item = TypeVar("_Item")
 
@@ -126,8 +126,8 @@ def limit_problems(problems: Iterable[Problem]) -> list[Problem]:
             listed.append(problem)
     for (code, level), count in counts.items():
         if count > MAX_PROBLEMS_PER_CODE:
-            noun = "mistakes" if level is Level.ERROR else "findings with this code"
-            listed.append(Problem(code, level, (), f"there are {count - MAX_PROBLEMS_PER_CODE} more {noun}"))
+            more = format_count(count - MAX_PROBLEMS_PER_CODE, "more error" if level is Level.ERROR else "more finding")
+            listed.append(Problem(code, level, (), f"{more} with this code"))
     return listed
 
 

@@ -70,8 +70,8 @@ NOT_ANALYZED: Final = Code(
     "`meshd analyze` skipped a Helm chart, a kustomization, a template, a hidden file or a file that SOPS has encrypted, "
     "so its resources are not checked. The level "
     "is Error if the command names this directory itself, or if `--render` cannot render it. It is Info for a file "
-    "without configuration of a mesh.",
-    "Add --render, or render it yourself and pass the result to `meshd analyze -`.",
+    "without mesh configuration.",
+    "Add --render for a chart or a kustomization. Otherwise render or decrypt the file, and pipe it to `meshd analyze -`.",
 )
 
 CONFIG_CODES: Final = (
@@ -107,7 +107,12 @@ CONFIG_CODES: Final = (
         "Remove the resource, or accept that it has no effect. If Istio runs the mesh, hide the finding with -S "
         "MD0003.",
     ),
-    Code("MD0004", "KindOfNoConcern", Level.INFO, "This kind does not configure proxies. At most, analyses read it."),
+    Code(
+        "MD0004",
+        "KindOfNoConcern",
+        Level.INFO,
+        "This kind is not mesh configuration. meshd skips it, or uses it only for analysis.",
+    ),
     Code(
         "MD0005",
         "FieldWithoutEffect",
@@ -164,9 +169,9 @@ CONFIG_CODES: Final = (
         "FileSkipped",
         Level.WARNING,
         "A file in a directory looks like configuration, but meshd does not read it because of its name, such as "
-        "`deny.yaml.txt` or `.deny.yaml`. Its resources have no effect. Backups of editors are not reported.",
-        "Give the file a name that ends in .yaml, .yml or .json and does not begin with a dot. To keep it without "
-        "effect, add .bak to its name.",
+        "`deny.yaml.txt` or `.deny.yaml`. Its resources have no effect. Editor backups are not reported.",
+        "Give the file a name that ends in .yaml, .yml or .json and does not begin with a dot. To keep it "
+        "disabled, add .bak to its name.",
     ),
     Code(
         "MD0174",
@@ -189,7 +194,7 @@ CONFIG_CODES: Final = (
         "NotAnalyzedYet",
         Level.INFO,
         "The control plane has not analyzed the latest changes, so other findings may be missing or out of date. "
-        "It is a warning if a command has waited for the analysis in vain.",
+        "It is a warning if a command timed out waiting for the analysis.",
         "Run the command again.",
     ),
     Code(
@@ -213,8 +218,8 @@ CONFIG_CODES: Final = (
         "MD0083",
         "PolicyRefusesInDoubt",
         Level.WARNING,
-        "A resource that could refuse requests is invalid, and has no earlier valid version. To be safe, it denies "
-        "every request that it might have been meant to deny.",
+        "A resource that could refuse requests is invalid, and has no earlier valid version. It fails closed: proxies deny "
+        "every request that it might cover.",
         "Correct the resource, or remove it.",
     ),
     Code(
@@ -257,7 +262,7 @@ CONFIG_CODES: Final = (
         "ListNotLoaded",
         Level.ERROR,
         "A list of an AccessList or of Mixer's listchecker cannot be loaded: by a proxy of a running control plane, "
-        "or from a file beside the analysed resources. The last loaded list stays in effect. If none was ever loaded, "
+        "or from a file beside the analyzed resources. The last loaded list stays in effect. If none was ever loaded, "
         "the resource itself decides which requests are allowed. The same code reports a listener, route or cluster "
         "that a proxy cannot apply, and that refuses its traffic, and a Python filter that a proxy cannot load.",
         "Correct what the message names: the resource, the file in the proxy's `--lists` directory, or the response "
@@ -311,7 +316,9 @@ CONFIG_CODES: Final = (
         "ServerWithoutCertificate",
         Level.INFO,
         "A server of a Gateway terminates TLS and names no certificate. A control plane or a standalone gateway with "
-        "`--acme` orders a certificate for each of its hosts. Without this flag, they reject the resource.",
-        "Start it with `--acme EMAIL`, or set credentialName, or serverCertificate and privateKey.",
+        "`--acme` orders a certificate for each of its hosts. Without this flag, they reject the resource. "
+        "An analysis of files cannot know whether you use the flag, so it always reports this.",
+        "Ignore this if you use `--acme EMAIL`. Otherwise add that flag, or set credentialName, or serverCertificate "
+        "and privateKey.",
     ),
 )

@@ -53,7 +53,7 @@ def authorizer_errors(authorizer: Authorizer) -> Iterator[tuple[str, str]]:
         yield "statusOnError", f'"{status}" is not a valid HTTP status for a response'
     body = authorizer.includeRequestBodyInCheck
     if body is not None and not body.maxRequestBytes:
-        yield "includeRequestBodyInCheck", "maxRequestBytes is needed, and it must not be 0"
+        yield "includeRequestBodyInCheck", "maxRequestBytes is required, and must not be 0"
     if isinstance(authorizer, EnvoyExternalAuthorizationGrpcProvider):
         return
     prefix = authorizer.pathPrefix

@@ -73,7 +73,7 @@ def _costs(kind: str, spec: Mapping[str, Any]) -> Iterator[_Cost]:
         copies = _count(spec, "hosts") if "mesh" in (spec.get("gateways") or ("mesh",)) else 1
         rules = _objects(spec, field)
         routes = sum(_count(rule, match) for rule in rules)
-        yield field, "the matches become {} routes for all hosts", copies * routes, LIMITS.routes
+        yield field, "the matches expand to {} routes across all hosts", copies * routes, LIMITS.routes
         size = sum(_size(rule.get(match)) + _count(rule, match) * _size({**rule, match: None}) for rule in rules)
         yield field, "each match and host gets a copy of its rule, which needs {} bytes", copies * size, LIMITS.size
     yield "", "this has {} bytes", _size(spec), LIMITS.size

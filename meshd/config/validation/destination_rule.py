@@ -45,7 +45,7 @@ _FILES = ("clientCertificate", "privateKey", "caCertificates", "caCrl")
 def check_connection_pool(pool: ConnectionPoolSettings, path: Path) -> Iterator[Problem]:
     """Istio's rules for ConnectionPoolSettings."""
     if pool.tcp is None and pool.http is None:
-        yield error(path, "the connection pool is empty: tcp or http is needed", at_value=False)
+        yield error(path, "the connection pool is empty: set tcp or http", at_value=False)
     yield from fields.check_optional(_check_tcp, pool.tcp, (*path, "tcp"))
     yield from fields.check_optional(_check_http, pool.http, (*path, "http"))
 
@@ -72,7 +72,7 @@ def _check_http(http: HTTPSettings, path: Path) -> Iterator[Problem]:
         for name in ("interval", "timeout"):
             field_path = (*path, "http2KeepAlive", name)
             if getattr(http.http2KeepAlive, name) is None:
-                yield error((*path, "http2KeepAlive"), f"{name} is needed", at_value=False)
+                yield error((*path, "http2KeepAlive"), f"{name} is required", at_value=False)
             yield from fields.check_duration(getattr(http.http2KeepAlive, name), field_path)
 
 
@@ -94,7 +94,9 @@ def check_outlier_detection(outlier: OutlierDetection, path: Path) -> Iterator[P
     yield from fields.check_percent(outlier.minHealthPercent, (*path, "minHealthPercent"))
     for index, code in enumerate(outlier.outlierDetectionHttpErrorCodes):
         if not 100 <= code <= 599:
-            yield error((*path, "outlierDetectionHttpErrorCodes", index), f"{code} is not an HTTP status: 100 to 599")
+            yield error(
+                (*path, "outlierDetectionHttpErrorCodes", index), f"{code} is not an HTTP status: use 100 to 599"
+            )
 
 
 def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, private: bool) -> Iterator[Problem]:
@@ -119,7 +121,9 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
     elif tls.mode is ClientTLSmode.MUTUAL and not tls.credentialName:
         for name, description in (("clientCertificate", "client certificate"), ("privateKey", "private key")):
             if name not in files:
-                yield error(path, f"MUTUAL needs a {description}: {name} (a file), or credentialName", at_value=False)
+                yield error(
+                    path, f"MUTUAL needs a {description}: set {name} (a file), or credentialName", at_value=False
+                )
     if not is_custom_tls:
         reason = (
             "ISTIO_MUTUAL uses the certificate of the workload" if tls.mode is ClientTLSmode.ISTIO_MUTUAL else "no TLS"
@@ -157,7 +161,7 @@ def _check_config_map(name: str, namespace: str, path: Path) -> Iterator[Problem
 def check_tunnel(settings: TunnelSettings, path: Path) -> Iterator[Problem]:
     """Istio's rules for TunnelSettings."""
     if settings.protocol not in ("", "CONNECT", "POST"):
-        yield error((*path, "protocol"), f'"{settings.protocol}" is not a protocol for tunnels: CONNECT or POST')
+        yield error((*path, "protocol"), f'"{settings.protocol}" is not a tunnel protocol: use CONNECT or POST')
     if not is_ip(settings.targetHost):
         yield from fields.check_fqdn(settings.targetHost, (*path, "targetHost"))
     yield from fields.check_port(settings.targetPort, (*path, "targetPort"))
@@ -286,7 +290,7 @@ def _check_cookie(cookie: HTTPCookie, path: Path) -> Iterator[Problem]:
         if not name:
             yield error(name_path, "the attribute's name is empty")
         elif name in names[:index]:
-            yield error(name_path, f'the attribute "{name}" is here twice')
+            yield error(name_path, f'the attribute "{name}" appears twice')
 
 
 def _check_table(size: int, path: Path) -> Iterator[Problem]:
@@ -295,7 +299,7 @@ def _check_table(size: int, path: Path) -> Iterator[Problem]:
     elif size >= MAX_MAGLEV_SIZE:
         yield error(path, f"{size} is too large: it must be less than {MAX_MAGLEV_SIZE}")
     elif not _is_prime(size):
-        yield error(path, f"{size} is not a prime: the next one above 65536 is 65537")
+        yield error(path, f"{size} is not a prime: use one such as 65537")
 
 
 def _is_prime(number: int) -> bool:
@@ -370,7 +374,7 @@ def _check_overlaps(localities: Sequence[str], path: Path) -> Iterator[Problem]:
             if prefix[: len(other)] == other or other[: len(prefix)] == prefix:
                 yield error(
                     path,
-                    f'"{text}" and "{"/".join(other) or "*"}" overlap: it is not clear which one counts',
+                    f'"{text}" and "{"/".join(other) or "*"}" overlap: remove one, or make it more specific',
                     at_value=False,
                 )
                 return
@@ -406,7 +410,7 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from _check_subset(subset, subset_path, context)
         if subset.name in seen:
             yield error(
-                (*subset_path, "name"), f'the subset "{subset.name}" is here twice: use a different name for each'
+                (*subset_path, "name"), f'the subset "{subset.name}" appears twice: use a different name for each'
             )
         seen.add(subset.name)
     yield from selectors.check_workload_selector(rule.workloadSelector, (*path, "workloadSelector"))
@@ -453,11 +457,11 @@ def _check_ports(policies: tuple[PortTrafficPolicy, ...], path: Path, context: _
             yield from fields.check_port(settings.port.number, (*settings_path, "port", "number"))
             if settings.port.number in seen:
                 yield no_effect(
-                    (*settings_path, "port"), f"port {settings.port.number} is here twice: only the first one counts"
+                    (*settings_path, "port"), f"port {settings.port.number} appears twice: only the first one applies"
                 )
             seen.add(settings.port.number)
         if settings == PortTrafficPolicy(port=settings.port):
-            yield error(settings_path, "the policy of the port is empty: it needs at least one field", at_value=False)
+            yield error(settings_path, "the port's policy is empty: it needs at least one field", at_value=False)
         yield from _soften_warnings(_check_blocks(settings, settings_path, context))
 
 

@@ -305,7 +305,7 @@ def _check_match_object(patch: Map[str, Any], match: Map[str, Any], path: Path) 
     given = [name for name in ("listener", "routeConfiguration", "cluster", "waypoint") if match.get(name) is not None]
     yield from fields.check_at_most_one(given, path)
     if waypoint != ("waypoint" in given):
-        yield error(path, "waypoint and context: WAYPOINT belong together: set both or neither", at_value=False)
+        yield error(path, "set both waypoint and context: WAYPOINT, or neither", at_value=False)
     expected = _MATCH_FIELDS.get(str(patch.get("applyTo")))
     unexpected = [name for name in given if name not in (expected, "waypoint")]
     if expected is not None and unexpected:

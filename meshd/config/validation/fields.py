@@ -119,7 +119,7 @@ def check_ecdh_curves(names: Iterable[str], path: Path) -> Iterator[Problem]:
             message = f'proxies do not support the curve "{curve}" and ignore it: use {", ".join(ECDH_CURVES[1:5])}'
             yield warning((*path, index), message, at_value=True)
         elif curve in seen:
-            yield warning((*path, index), f'"{curve}" is here twice', at_value=True)
+            yield warning((*path, index), f'"{curve}" appears twice', at_value=True)
         seen.add(curve)
 
 
@@ -223,7 +223,10 @@ def check_scoped_host(text: str, path: Path, *, sidecar: bool = False) -> Iterat
     if not slash:
         name = text
         if sidecar:
-            yield error(path, f'"{text}" is not of the form namespace/host; "./{text}" is in its own namespace')
+            yield error(
+                path,
+                f'"{text}" is not of the form namespace/host; write "./{text}" for this namespace, or "*/{text}" for any',
+            )
             return
     elif not namespace or not name:
         yield error(path, f'"{text}" needs both a namespace and a host')
@@ -261,7 +264,7 @@ def check_subnet(text: str, path: Path) -> Iterator[Problem]:
 def check_port(number: int, path: Path) -> Iterator[Problem]:
     """1 to 65535."""
     if not 1 <= number <= MAX_PORT:
-        yield error(path, f"{number} is not a port: 1 to {MAX_PORT}")
+        yield error(path, f"{number} is not a port: use 1 to {MAX_PORT}")
 
 
 def check_duration(seconds: Duration | None, path: Path, *, minimum: float = MIN_DURATION) -> Iterator[Problem]:
@@ -277,7 +280,7 @@ def check_duration(seconds: Duration | None, path: Path, *, minimum: float = MIN
 def check_port_text(text: str, path: Path, *, at_value: bool = True, minimum: int = 1) -> Iterator[Problem]:
     """A port written as text."""
     if not (text.isascii() and text.isdigit() and len(text) <= 6 and minimum <= int(text) <= MAX_PORT):
-        yield error(path, f'"{text}" is not a port: 1 to {MAX_PORT}', at_value=at_value)
+        yield error(path, f'"{text}" is not a port: use 1 to {MAX_PORT}', at_value=at_value)
 
 
 def check_percent(value: Percent | float | None, path: Path, *, minimum: float = 0.0) -> Iterator[Problem]:
@@ -286,9 +289,9 @@ def check_percent(value: Percent | float | None, path: Path, *, minimum: float =
     if number is None:
         return
     if not 0 <= number <= 100:
-        yield error(path, f"{number:g} is not a percentage: 0 to 100")
+        yield error(path, f"{number:g} is not a percentage: use 0 to 100")
     elif 0 < number < minimum:
-        yield error(path, f"{number:g} is too small a percentage: 0, or at least {minimum:g}")
+        yield error(path, f"{number:g} is too small a percentage: use 0, or at least {minimum:g}")
 
 
 def check_not_negative(number: int | None, path: Path) -> Iterator[Problem]:
@@ -333,7 +336,7 @@ def check_string_match(match: StringMatch | None, path: Path, *, empty_prefix: b
 def check_header_name(name: str, path: Path, *, plain: bool = False) -> Iterator[Problem]:
     """The name of a header. With ``plain``, only letters, digits, "-" and "_" are allowed."""
     if not name:
-        yield error(path, "the name of the header is empty", at_value=False)
+        yield error(path, "the header name is empty", at_value=False)
     elif not (_PLAIN_HEADER_NAME if plain else _HEADER_NAME).fullmatch(name):
         form = 'letters, digits, "-" and "_"' if plain else "no spaces, colons, slashes or brackets"
         yield error(path, f'"{name}" is not a valid header name: {form}', at_value=False)
@@ -358,7 +361,7 @@ def check_host_header(text: str, path: Path) -> Iterator[Problem]:
 def check_header_value(value: str, path: Path) -> Iterator[Problem]:
     """A header value without control characters except the tab."""
     if not _HEADER_VALUE.fullmatch(value):
-        yield error(path, "the value of a header cannot have line breaks, NUL or other control characters")
+        yield error(path, "a header value cannot contain line breaks, NUL or other control characters")
 
 
 def check_labels(values: Mapping[str, str], path: Path) -> Iterator[Problem]:
@@ -370,7 +373,7 @@ def check_labels(values: Mapping[str, str], path: Path) -> Iterator[Problem]:
         if not _LABEL_VALUE.fullmatch(value):
             yield error(
                 (*path, key),
-                f'"{value}" is not a valid label value: letters, digits, "-", "_", ".", at most 63 characters',
+                f'"{value}" is not a valid label value: use letters, digits, "-", "_", ".", at most 63 characters',
             )
 
 
@@ -416,4 +419,4 @@ def parse_protocol_name(text: str) -> str:
 def check_protocol(text: str, path: Path) -> Iterator[Problem]:
     """The protocol of a port; "" means none."""
     if text and not parse_protocol_name(text):
-        yield error(path, f'"{text}" is not a protocol: {", ".join(ALL_PROTOCOLS)}')
+        yield error(path, f'"{text}" is not a protocol: use one of {", ".join(ALL_PROTOCOLS)}')

@@ -93,7 +93,7 @@ def _check_client_restrictions(tls: ServerTLSSettings, path: Path) -> Iterator[P
             ignored = [name for name in (*_CLIENT_RESTRICTIONS, "caCrl") if getattr(tls, name)]
             message = "the server accepts clients with any certificate"
             if ignored:
-                message += f", and {', '.join(ignored)} has no effect"
+                message += f", and ignores {', '.join(ignored)}"
             yield no_effect((*path, "insecureSkipVerify"), message)
         elif tls.mode is ServerTLSmode.OPTIONAL_MUTUAL and (
             present := [name for name in _CLIENT_RESTRICTIONS if getattr(tls, name)]
@@ -116,7 +116,7 @@ def _check_versions(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     if minimum in _OLD_VERSIONS:
         yield warning(
             (*path, "minProtocolVersion"),
-            f"meshd accepts only TLSV1_2 and TLSV1_3: only an Envoy (--envoy) accepts {minimum}, if you set cipherSuites",
+            f"meshd accepts only TLSV1_2 and TLSV1_3: only Envoy (--envoy) accepts {minimum}, if you set cipherSuites",
         )
     if maximum in _OLD_VERSIONS:
         yield warning(
@@ -132,7 +132,7 @@ def _check_ciphers(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
         if suite and suite != "ALL" and suite[0].isalnum() and suite not in CIPHER_SUITES:
             yield warning(suite_path, f'proxies do not support the cipher suite "{suite}" and ignore it', at_value=True)
         elif suite in seen:
-            yield warning(suite_path, f'"{suite}" is here twice', at_value=True)
+            yield warning(suite_path, f'"{suite}" appears twice', at_value=True)
         seen.add(suite)
 
 
@@ -150,7 +150,7 @@ def _check_passthrough(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     if unused:
         yield warning(
             (*path, unused[0]),
-            f"{tls.mode} mode does not use certificates: {', '.join(unused)} ignored; write mode: SIMPLE to terminate",
+            f"{tls.mode} mode does not use certificates: remove {', '.join(unused)}, or write mode: SIMPLE to terminate TLS",
         )
 
 
@@ -202,7 +202,7 @@ def _check_key_pair(mode: ServerTLSmode, pair: object, path: Path) -> Iterator[P
 
 ANY_CERTIFICATE = "acme"
 """Takes the place of the files of a certificate that will be ordered."""
-_ACME_HINT = "start the control plane or the standalone gateway with --acme EMAIL, which orders it"
+_ACME_HINT = "start the control plane or the standalone gateway with --acme EMAIL to get one automatically"
 
 
 def names_no_certificate(tls: ServerTLSSettings | None) -> bool:
@@ -253,9 +253,9 @@ def validate(document: Document) -> Iterator[Problem]:
     for server_path, server in with_paths(gateway.servers, *path, "servers"):
         yield from _check_server(server, server_path)
         if server.port.name in port_names:
-            yield error((*server_path, "port", "name"), f'the port name "{server.port.name}" is here twice')
+            yield error((*server_path, "port", "name"), f'the port name "{server.port.name}" appears twice')
         if server.name and server.name in names:
-            reason = f'the server name "{server.name}" is here twice: use a different name for each'
+            reason = f'the server name "{server.name}" appears twice: use a different name for each'
             yield no_effect((*server_path, "name"), reason)
         port_names.add(server.port.name)
         names.add(server.name)
@@ -267,7 +267,7 @@ def validate(document: Document) -> Iterator[Problem]:
 def _check_server(server: Server, path: Path) -> Iterator[Problem]:
     yield from _check_port(server.port, server.bind, (*path, "port"))
     if not server.hosts:
-        yield error(path, 'there are no hosts; "*" matches all', at_value=False)
+        yield error(path, 'there are no hosts: list them, or write "*" for all', at_value=False)
     yield from fields.check_each(fields.check_scoped_host, server.hosts, (*path, "hosts"))
     yield from _check_bind(server, (*path, "bind"))
     protocol = fields.parse_protocol_name(server.port.protocol)
@@ -284,7 +284,7 @@ def _check_server(server: Server, path: Path) -> Iterator[Problem]:
         yield error((*path, "tls"), message, at_value=False)
     yield from check_server_tls(_with_any_certificate(server).tls or tls, (*path, "tls"))
     if protocol in fields.OPAQUE or (protocol in fields.HTTP and not _only_redirects(tls)):
-        reason = f"{protocol} has no TLS settings; write protocol {'HTTPS' if protocol in fields.HTTP else 'TLS'} to terminate TLS"
+        reason = f"{protocol} cannot have TLS settings; write protocol {'HTTPS' if protocol in fields.HTTP else 'TLS'} to terminate TLS"
         yield error((*path, "tls"), reason, at_value=False)
     if tls.httpsRedirect and protocol not in fields.HTTP:
         yield warning(

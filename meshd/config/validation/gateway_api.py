@@ -208,7 +208,7 @@ def _check_frontend(tls: FrontendTLS, path: Path) -> Iterator[Problem]:
     if not references:
         yield error(
             (*validation_path, "caCertificateRefs"),
-            "the certificate authority of the clients is missing: add a ConfigMap",
+            "the CA for client certificates is missing: add a ConfigMap",
             at_value=False,
         )
     for index, each in enumerate(references):
@@ -347,7 +347,7 @@ def validate_route(document: Document) -> Iterator[Problem]:
             if any(each.externalAuth for each in rule.filters) and any(map(is_service_parent, route.parentRefs)):
                 yield warning(
                     (*path, "filters"),
-                    "the sidecars of the callers carry out ExternalAuth, so a caller can avoid it: "
+                    "ExternalAuth runs in the caller's sidecar, so a caller can bypass it: "
                     "protect the service with an AuthorizationPolicy with action CUSTOM",
                 )
 
@@ -361,7 +361,7 @@ def validate_stream_route(document: Document) -> Iterator[Problem]:
         if is_ip(name):
             yield error(
                 name_path,
-                f"TLS clients send no address as server name, so {name} never matches: write a host name, or remove it",
+                f"TLS clients do not send an IP address as SNI, so {name} never matches: write a host name, or remove it",
             )
         else:
             yield from check_gateway_host(name, name_path)
@@ -457,7 +457,7 @@ def _check_port(reference: BackendObjectReference, path: Path) -> Iterator[Probl
 def _check_http_rule(rule: HTTPRouteRule, path: Path) -> Iterator[Problem]:
     for index, code in enumerate(rule.retry.codes if rule.retry is not None else ()):
         if code not in RETRY_STATUSES:
-            yield error((*path, "retry", "codes", index), f"{code} is not a status for retries: 400 to 599")
+            yield error((*path, "retry", "codes", index), f"{code} is not a status for retries: use 400 to 599")
     redirects = [index for index, each in enumerate(rule.filters) if each.requestRedirect is not None]
     if redirects and rule.backendRefs:
         yield error(

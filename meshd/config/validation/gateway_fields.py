@@ -128,14 +128,17 @@ def check_gateway_host(name: str, path: Path) -> Iterator[Problem]:
     if problem is not None:
         yield problem
     elif not re.fullmatch(_NAME, domain):
-        yield error(path, f'"{name}" is not a valid host: use lower-case letters, and "*" only for whole first parts')
+        yield error(
+            path,
+            f'"{name}" is not a valid host: use lower-case letters, and "*" only at the beginning, as in "*.example.com"',
+        )
 
 
 def _check_unique(values: Iterable[str], path: Path, noun: str) -> Iterator[Problem]:
     seen: set[str] = set()
     for index, value in enumerate(values):
         if value in seen:
-            yield error((*path, index), f'{noun} "{value}" is already here: remove one of the two')
+            yield error((*path, index), f'{noun} "{value}" appears twice: remove one of the two')
         seen.add(value)
 
 

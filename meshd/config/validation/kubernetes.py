@@ -58,9 +58,9 @@ def _check_kubernetes_ports(ports: tuple[ServicePort, ...], path: Path) -> Itera
         if len(ports) > 1 and not port.name:
             yield _rejected_by_kubernetes(port_path, "if there are several ports, each needs a name")
         if port.name and port.name in names:
-            yield _rejected_by_kubernetes((*port_path, "name"), f'the port name "{port.name}" is here twice')
+            yield _rejected_by_kubernetes((*port_path, "name"), f'the port name "{port.name}" appears twice')
         if (port.port, port.protocol) in numbers:
-            yield error((*port_path, "port"), f"port {port.port} is here twice")
+            yield error((*port_path, "port"), f"port {port.port} appears twice")
         names.add(port.name)
         numbers.add((port.port, port.protocol))
 

@@ -79,7 +79,7 @@ def check_mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[
         yield from _check_log_format(form, path, "accessLogFormat")
     yield from fields.check_duration(mesh.connectTimeout, (*path, "connectTimeout"))
     if mesh.connectTimeout > MAX_CONNECT_TIMEOUT:
-        yield error((*path, "connectTimeout"), "a connect timeout of more than an hour has no use")
+        yield error((*path, "connectTimeout"), "a connect timeout of more than an hour is not useful")
     yield from fields.check_duration(mesh.protocolDetectionTimeout, (*path, "protocolDetectionTimeout"), minimum=0.0)
     yield from check_proxy_config(mesh.defaultConfig, (*path, "defaultConfig"), namespace)
     if mesh.defaultConfig.interceptionMode == "NONE":
@@ -210,7 +210,7 @@ def _check_tracing(tracing: Tracing, path: Path, namespace: str) -> Iterator[Pro
         if tracer is not None:
             yield from _check_address(tracer.address.replace(_HOST_IP, "127.0.0.1", 1), (*path, name, "address"))
     if tracing.lightstep is not None and not tracing.lightstep.accessToken:
-        yield error((*path, "lightstep"), "accessToken is needed", at_value=False)
+        yield error((*path, "lightstep"), "accessToken is required", at_value=False)
     if tracing.tlsSettings is not None:
         yield from check_client_tls(tracing.tlsSettings, (*path, "tlsSettings"), namespace=namespace, private=True)
     yield from fields.check_percent(tracing.sampling, (*path, "sampling"))
@@ -219,11 +219,11 @@ def _check_tracing(tracing: Tracing, path: Path, namespace: str) -> Iterator[Pro
 def _check_key_provider(provider: PrivateKeyProvider, path: Path) -> Iterator[Problem]:
     present = fields.given_fields(provider, ("cryptomb", "qat"))
     if len(present) != 1:
-        yield error(path, "exactly one of cryptomb and qat is needed", at_value=False)
+        yield error(path, "exactly one of cryptomb and qat is required", at_value=False)
     for name in present:
         delay = getattr(provider, name).pollDelay
         if not delay:
-            yield error((*path, name), "pollDelay is needed, and it must not be 0", at_value=False)
+            yield error((*path, name), "pollDelay is required, and must not be 0", at_value=False)
 
 
 _COLLECTORS = frozenset({"zipkin", "opentelemetry", "envoyHttpAls", "envoyTcpAls", "envoyOtelAls"})
@@ -239,14 +239,16 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
             yield no_effect(provider_path, "the provider has no name, so no policy can use it")
         elif provider.name in seen:
             effect = (
-                "the later one counts" if authorizer_of(provider) is None else "policies that name it deny all requests"
+                "the later one applies"
+                if authorizer_of(provider) is None
+                else "policies that name it deny all requests"
             )
-            yield no_effect((*provider_path, "name"), f'the provider "{provider.name}" is here twice: {effect}')
+            yield no_effect((*provider_path, "name"), f'the provider "{provider.name}" appears twice: {effect}')
         seen.add(provider.name)
         present = fields.given_fields(provider, kinds)
         if len(present) != 1:
             yield no_effect(
-                provider_path, f"exactly one kind of provider is needed, not {' and '.join(present) or 'none'}"
+                provider_path, f"exactly one kind of provider is required, not {' and '.join(present) or 'none'}"
             )
         for kind in present:
             if isinstance(remote := getattr(provider, kind), ServiceProvider):
@@ -312,7 +314,7 @@ def check_mesh_networks(networks: MeshNetworks, path: Path) -> Iterator[Problem]
         network_path = (*path, "networks", name)
         for item_path, endpoints in with_paths(network.endpoints, *network_path, "endpoints"):
             if (endpoints.fromCidr is None) == (endpoints.fromRegistry is None):
-                yield error(item_path, "either fromCidr or fromRegistry is needed", at_value=False)
+                yield error(item_path, "set either fromCidr or fromRegistry", at_value=False)
             yield from fields.check_optional(fields.check_subnet, endpoints.fromCidr, (*item_path, "fromCidr"))
             if endpoints.fromRegistry is not None and not fields.LABEL.fullmatch(endpoints.fromRegistry):
                 yield error((*item_path, "fromRegistry"), f'"{endpoints.fromRegistry}" is not a valid registry name')

@@ -66,7 +66,7 @@ def _check_remote_handler(resource: Handler) -> Iterator[Problem]:
         mutual = authentication.mutual
         if bool(mutual.clientCertificate) is not bool(mutual.privateKey):
             mutual_path = (*SPEC, "connection", "authentication", "mutual")
-            yield error(mutual_path, "clientCertificate and privateKey belong together: set both", at_value=False)
+            yield error(mutual_path, "set both clientCertificate and privateKey", at_value=False)
 
 
 def header_operation_attributes(resource: Rule, text: str) -> Mapping[str, ValueType]:
@@ -219,7 +219,7 @@ def _check_list_provider(params: api.ListChecker, path: Path) -> Iterator[Proble
 
 def _check_denier(params: api.Denier, path: Path) -> Iterator[Problem]:
     if not 0 <= params.status.code <= 16:
-        yield error((*path, "status", "code"), f"{params.status.code} is not a gRPC status: 0 to 16")
+        yield error((*path, "status", "code"), f"{params.status.code} is not a gRPC status: use 0 to 16")
 
 
 def _check_list_entry(params: api.ListEntry, path: Path) -> Iterator[Problem]:

@@ -97,10 +97,10 @@ def _check_jwt_rule(rule: JWTRule, path: Path) -> Iterator[Problem]:
     yield from _check_keys(rule, path)
     for index, header in enumerate(rule.fromHeaders):
         if not header.name:
-            yield error((*path, "fromHeaders", index, "name"), "the name of the header is empty")
+            yield error((*path, "fromHeaders", index, "name"), "the header name is empty")
     for output_path, output in with_paths(rule.outputClaimToHeaders, *path, "outputClaimToHeaders"):
         if not output.claim:
-            yield error((*output_path, "claim"), "the name of the claim is empty")
+            yield error((*output_path, "claim"), "the claim name is empty")
         for problem in fields.check_header_name(output.header, (*output_path, "header"), plain=True):
             yield error(problem.path, problem.message)
     yield from fields.check_duration(rule.timeout, (*path, "timeout"))
@@ -117,9 +117,9 @@ def _check_keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
         elif reason := _url_problem(rule.jwksUri):
             yield error(uri_path, f'"{rule.jwksUri}" is not a valid URL for keys: {reason}')
         elif rule.jwksUri.startswith("http://"):
-            yield no_effect(uri_path, "an attacker in the network can replace the keys: use https://")
+            yield no_effect(uri_path, "an attacker on the network can replace the keys: use https://")
     if rule.jwks and (reason := _keys_problem(rule.jwks)):
-        yield error((*path, "jwks"), f"this is not a set of JSON Web Keys: {reason}")
+        yield error((*path, "jwks"), f"this is not a JSON Web Key Set: {reason}")
     elif rule.jwks and any(key["kty"] == "oct" or "d" in key for key in _keys_of(rule.jwks)):
         yield warning((*path, "jwks"), "it contains a private key, which can sign tokens: write only public keys here")
 
@@ -148,7 +148,7 @@ def _keys_problem(text: str) -> str:
         if not isinstance(kind, str):
             return 'a key has no "kty"'
         if kind not in _KEY_MEMBERS:
-            return f'"{kind}" is not a type of key: {", ".join(_KEY_MEMBERS)}'
+            return f'"{kind}" is not a key type: use one of {", ".join(_KEY_MEMBERS)}'
         missing = [name for name in _KEY_MEMBERS[kind] if not key.get(name)]
         if missing:
             return f"a key of type {kind} has no {' and '.join(missing)}"
@@ -344,7 +344,7 @@ def _check_source(source: Source, path: Path) -> Iterator[Problem]:
 
 def _check_trust_domain(text: str, path: Path) -> Iterator[Problem]:
     if "/" in text:
-        yield error(path, f'"{text}" is not a trust domain: it has no "/"')
+        yield error(path, f'"{text}" is not a trust domain: it cannot contain "/"')
     yield from _check_one_wildcard(text, path)
 
 

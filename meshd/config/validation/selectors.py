@@ -104,7 +104,7 @@ def check_export_to(
     for value_path, value in with_paths(listed, *path):
         namespace = resource_namespace if value == "." else value
         if namespace in seen:
-            yield error(value_path, f'"{value}" is here twice')
+            yield error(value_path, f'"{value}" appears twice')
         seen.add(namespace)
         if value == "~":
             if not none_allowed:

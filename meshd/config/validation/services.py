@@ -106,13 +106,13 @@ def check_labels_selector(selector: LabelsSelector | None, path: Path) -> Iterat
 def _check_probe(probe: ReadinessProbe, path: Path) -> Iterator[Problem]:
     types = fields.given_fields(probe, _PROBE_TYPES)
     if not types:
-        yield error(path, f"the type of the probe is missing: {', '.join(_PROBE_TYPES)}", at_value=False)
+        yield error(path, f"the probe type is missing: set one of {', '.join(_PROBE_TYPES)}", at_value=False)
     yield from fields.check_at_most_one(types, path)
     if probe.httpGet is not None:
         http_path = (*path, "httpGet")
         yield from fields.check_port(probe.httpGet.port, (*http_path, "port"))
         if probe.httpGet.scheme not in ("", "HTTP", "HTTPS"):
-            yield error((*http_path, "scheme"), f'"{probe.httpGet.scheme}" is not a scheme: HTTP or HTTPS')
+            yield error((*http_path, "scheme"), f'"{probe.httpGet.scheme}" is not a scheme: use HTTP or HTTPS')
         for index, header in enumerate(probe.httpGet.httpHeaders):
             if not _HEADER.fullmatch(header.name):
                 yield error((*http_path, "httpHeaders", index, "name"), f'"{header.name}" is not a valid header name')
@@ -156,7 +156,7 @@ def validate_service_entry(document: Document) -> Iterator[Problem]:
 
 def _check_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     if not entry.hosts:
-        yield error(path, "there are no hosts")
+        yield error(path, "there are no hosts: add at least one")
     yield from fields.check_count(entry.hosts, MAX_HOSTS, path, "hosts")
     for host_path, host in with_paths(entry.hosts, *path):
         if host == "*":
@@ -195,9 +195,9 @@ def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterato
             reason = "it has no effect with resolution NONE: the proxy uses the port of the client's connection"
             yield no_effect((*port_path, "targetPort"), reason)
         if port.number in numbers:
-            yield error((*port_path, "number"), f"port {port.number} is here twice")
+            yield error((*port_path, "number"), f"port {port.number} appears twice")
         if port.name in names:
-            yield error((*port_path, "name"), f'the port name "{port.name}" is here twice')
+            yield error((*port_path, "name"), f'the port name "{port.name}" appears twice')
         if not allocated and not entry.addresses and port.protocol in ("", "TCP"):
             yield warning(
                 port_path,

@@ -90,7 +90,7 @@ def check_shape(value: Any, shape: Shape, path: Path) -> Iterator[Problem]:
             if not isinstance(value, int) or isinstance(value, bool):
                 yield error(path, f"expected a whole number, found {describe(value)}")
             elif not shape.minimum <= value <= shape.maximum:
-                yield error(path, f"{value} is out of range: {shape.minimum} to {shape.maximum}")
+                yield error(path, f"{value} is out of range: use {shape.minimum} to {shape.maximum}")
         case Items():
             yield from _check_items(value, shape, path)
         case AnyMapping() | Texts() | Fields() if not isinstance(value, Map):
@@ -125,7 +125,7 @@ def _check_items(value: Any, shape: Items, path: Path) -> Iterator[Problem]:
         if shape.unique and isinstance(each, Map):
             unique_value = each.get(shape.unique)
             if unique_value in seen:
-                yield error((*item_path, shape.unique), f'"{unique_value}" is here twice')
+                yield error((*item_path, shape.unique), f'"{unique_value}" appears twice')
             seen.add(unique_value)
 
 

@@ -45,7 +45,7 @@ def validate(document: Document) -> Iterator[Problem]:
     for ingress_path, ingress in with_paths(sidecar.ingress, *path, "ingress"):
         yield from _check_ingress(ingress, ingress_path)
         if ingress.port.number in ports:
-            yield error((*ingress_path, "port", "number"), f"port {ingress.port.number} is here twice")
+            yield error((*ingress_path, "port", "number"), f"port {ingress.port.number} appears twice")
         ports.add(ingress.port.number)
     if sidecar.inboundConnectionPool is not None:
         yield from check_connection_pool(sidecar.inboundConnectionPool, (*path, "inboundConnectionPool"))
@@ -76,7 +76,9 @@ def _check_ingress(listener: IstioIngressListener, path: Path) -> Iterator[Probl
     if listener.tls is not None:
         yield from _check_tls(listener.tls, (*path, "tls"))
         if fields.parse_protocol_name(port.protocol) not in fields.TLS:
-            reason = f"{port.protocol or 'a port without a protocol'} has no TLS settings: write protocol HTTPS or TLS"
+            reason = (
+                f"{port.protocol or 'a port without a protocol'} cannot have TLS settings: write protocol HTTPS or TLS"
+            )
             yield error((*path, "tls"), reason, at_value=False)
     if listener.connectionPool is not None:
         pool_path = (*path, "connectionPool")
@@ -120,7 +122,7 @@ def _check_tls(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
         if getattr(tls, name):
             yield error((*path, name), f"{name} is not supported for a Sidecar: use files")
     if tls.mode in (ServerTLSmode.ISTIO_MUTUAL, ServerTLSmode.AUTO_PASSTHROUGH):
-        yield error((*path, "mode"), f"{tls.mode} is not possible for the listener of a Sidecar: use SIMPLE or MUTUAL")
+        yield error((*path, "mode"), f"a Sidecar listener does not support {tls.mode}: use SIMPLE or MUTUAL")
     yield from check_server_tls(tls, path)
 
 
@@ -176,7 +178,7 @@ def _check_egress_hosts(hosts: Sequence[str], path: Path, namespace: str) -> Ite
             continue
         seen_hosts = seen.setdefault(namespace if host_namespace == "." else host_namespace, set())
         if seen_hosts and (name in seen_hosts or "*" in seen_hosts or name == "*"):
-            yield warning(item_path, f'"{text}" is here twice, or another entry includes it', at_value=True)
+            yield warning(item_path, f'"{text}" appears twice, or another entry includes it', at_value=True)
         seen_hosts.add(name)
     if "*" in seen.get("*", ()) and len(seen) > 1:
         yield warning(path, '"*/*" matches all services: remove the other entries')

@@ -68,7 +68,7 @@ def check_destination(target: Destination, path: Path) -> Iterator[Problem]:
 def check_subset_name(name: str, path: Path) -> Iterator[Problem]:
     """The name of a subset of a DestinationRule."""
     if not fields.LABEL.fullmatch(name):
-        yield error(path, f'"{name}" is not a valid subset name: letters, digits and "-", at most 63 characters')
+        yield error(path, f'"{name}" is not a valid subset name: use letters, digits and "-", at most 63 characters')
 
 
 # Validation of CORS policies.
@@ -85,7 +85,9 @@ def check_cors_policy(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
             yield from fields.check_string_match(origin, origin_path)
     for index, method in enumerate(policy.allowMethods):
         if method not in METHODS:
-            yield error((*path, "allowMethods", index), f'"{method}" is not an HTTP method: {", ".join(METHODS)}')
+            yield error(
+                (*path, "allowMethods", index), f'"{method}" is not an HTTP method: use one of {", ".join(METHODS)}'
+            )
     for name in ("allowHeaders", "exposeHeaders"):
         for index, header in enumerate(getattr(policy, name)):
             if header != "*":
@@ -270,7 +272,7 @@ def _check_redirect(redirect: HTTPRedirect, route: HTTPRoute, path: Path) -> Ite
         yield error((*path, "prefixRewrite"), "prefixRewrite needs matches on the prefix of a uri")
     code = redirect.redirectCode
     if code and not 300 <= code <= 399:
-        yield error((*path, "redirectCode"), f"{code} is not a redirect: 301, 302, 303, 307 or 308")
+        yield error((*path, "redirectCode"), f"{code} is not a redirect status: use 301, 302, 303, 307 or 308")
     elif code and code not in (301, 302, 303, 307, 308):
         yield error((*path, "redirectCode"), f"the proxy cannot send {code}: use 301, 302, 303, 307 or 308")
 
@@ -283,7 +285,7 @@ def check_redirect_target(
 ) -> Iterator[Problem]:
     """The parts of the new URL. A HeaderPolicy has its own checks for path and host, because they can have operators."""
     if redirect.scheme not in ("", "http", "https"):
-        yield error((*path, "scheme"), f'"{redirect.scheme}" is not a scheme: http or https')
+        yield error((*path, "scheme"), f'"{redirect.scheme}" is not a scheme: use http or https')
     if redirect.port:
         yield from fields.check_port(redirect.port, (*path, "port"))
     for name in ("uri", "prefixRewrite"):
@@ -318,7 +320,7 @@ def check_rewrite(rewrite: HTTPRewrite, path: Path, check_path: TextCheck, check
     if pattern is not None:
         rewrite_path = (*path, "uriRegexRewrite")
         if not pattern.match or not pattern.rewrite:
-            yield error(rewrite_path, "both match and rewrite are needed", at_value=False)
+            yield error(rewrite_path, "set both match and rewrite", at_value=False)
         if pattern.match:
             yield from fields.check_regex(pattern.match, (*rewrite_path, "match"), pattern.rewrite)
         yield from fields.check_uri_path(pattern.rewrite, (*rewrite_path, "rewrite"))
@@ -331,8 +333,8 @@ def check_retries(policy: HTTPRetry, path: Path) -> Iterator[Problem]:
     yield from fields.check_duration(policy.backoff, (*path, "backoff"))
     others = (policy.perTryTimeout, policy.retryOn or None, policy.retryRemoteLocalities)
     if not policy.attempts and any(other is not None for other in others):
-        given = "0 attempts" if policy.attempts == 0 else "attempts is not set, which means 0, and 0 attempts"
-        yield error((*path, "attempts"), f"{given} turn retries off: set attempts, or remove the other fields")
+        given = "0 attempts turn retries off" if policy.attempts == 0 else "retries are off without attempts"
+        yield error((*path, "attempts"), f"{given}: set attempts, or remove the other fields")
     for token in policy.retryOn.split(","):
         word = token.strip()
         if word and word not in RETRY_ON and word not in _STATUSES:
@@ -369,7 +371,7 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from _check_delegate(service, path)
     yield from check_gateway_names(service.gateways, (*path, "gateways"))
     if not (service.http or service.tls or service.tcp):
-        yield error(path, "there are no routes: http, tls or tcp is needed", at_value=False)
+        yield error(path, "there are no routes: set http, tls or tcp", at_value=False)
     for route_path, route in with_paths(service.http, *path, "http"):
         yield from check_http_route(route, route_path, delegated=not service.hosts)
         yield from check_destinations(route.route, (*route_path, "route"))
@@ -415,7 +417,7 @@ def _check_hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
             yield error(host_path, 'the host "*" is not allowed in the mesh: bind it to a gateway, or write host names')
         for other in service.hosts[:index]:
             if overlaps(host, other):
-                yield error(host_path, f'"{host}" and "{other}" overlap: it is not clear which one a request matches')
+                yield error(host_path, f'"{host}" and "{other}" overlap, so a request can match both: remove one')
                 break
 
 

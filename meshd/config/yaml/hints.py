@@ -80,7 +80,7 @@ def lookalike_warnings(value: Any, path: Path) -> Iterator[Problem]:
 
 def _text_warning(text: str) -> str:
     if "{{" in text and _TEMPLATE_ACTION.search(text):
-        return "this looks like a template without its values: meshd uses the text unchanged"
+        return "this looks like an unrendered template: meshd uses the text unchanged"
     if text.isascii():
         return ""
     if _OUTER_INVISIBLE.match(text) and (match := _SPACE.search(text)):

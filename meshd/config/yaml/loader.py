@@ -426,12 +426,14 @@ class Loader:
     def _unknown_kind_problem(self, group: str, version: str, name: str) -> Problem:
         """The finding for a kind that meshd does not know."""
         if group in OLD_SECURITY_GROUPS:
-            message = f"the kind {name} is from Istio 1.4, and meshd does not carry it out: convert it to a current kind with `meshd convert`"
+            message = (
+                f"the kind {name} is from Istio 1.4, and meshd does not support it: convert it with `meshd convert`"
+            )
             return warning(("kind",), message, code=KIND_NOT_SUPPORTED)
         if (group, name) == INSTALLATION:
             message = (
                 "meshd reads only meshConfig and meshNetworks of an IstioOperator, and not in a cluster; "
-                "the other parts are installation settings: use the values of the Helm chart meshd for them"
+                "the rest are installation settings: set them as values of meshd's Helm chart"
             )
             return info(("kind",), message)
         if group in UNSUPPORTED_GROUPS:
@@ -445,7 +447,7 @@ class Loader:
         )
         if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
-        return info(("kind",), f"the kind {name} does not concern a mesh: meshd skips it", code=IRRELEVANT_KIND)
+        return info(("kind",), f"the kind {name} is not mesh configuration: meshd skips it", code=IRRELEVANT_KIND)
 
 
 def _redacted(problem: Problem, secret: dict[str, Any]) -> Problem:
@@ -494,7 +496,11 @@ def _untyped_kind_problem(kind: Kind) -> Problem:
         return warning(("kind",), f"{message}proxies refuse all that it selects", code=KIND_NOT_SUPPORTED)
     if kind.group == GATEWAY_API:
         return _no_effect(kind.name)
-    return info(("kind",), f"the kind {kind.name} configures no proxy: only analyses read it", code=IRRELEVANT_KIND)
+    return info(
+        ("kind",),
+        f"the kind {kind.name} is not mesh configuration: meshd uses it only for analysis",
+        code=IRRELEVANT_KIND,
+    )
 
 
 # Conversion of the objects of a Kubernetes API server to documents.

@@ -104,6 +104,16 @@ _TEMPLATE_MESSAGE: Final = "this is a template, not YAML"
 _IPV6_IN_LIST = re.compile(r"[\[,]\s*(?:::|[0-9a-fA-F]+:+[0-9a-fA-F:]*)")
 _TEMPLATE_ACTION = re.compile(r"""[^"'#]*\{[{%]""")
 _SEPARATOR = re.compile(r"\s*(?:--|-{4,}|[–—]+|[ \t]+---)\s*")  # noqa: RUF001  what word processors make of "--"
+_HINTS: Final = (
+    ("unknown escape character", "write a value that contains backslashes in single quotes"),
+    ("end of stream while scanning a quoted scalar", "add the closing quote"),
+    ("document indicator while scanning a quoted scalar", "add the closing quote"),
+    ("expected ',' or ']'", 'add the missing "," or "]", or put the value in quotes'),
+    ("expected ',' or '}'", 'add the missing "," or "}", or put the value in quotes'),
+    ("expected ':'", 'write ": " after the key, or indent the line if it continues a value'),
+    ("while parsing a flow node", "add the missing value or closing bracket"),
+)
+"""Words of libyaml, whose errors have no other field for their cause, and the hint for each."""
 
 
 def _explain_error(error: yaml.YAMLError, text: str, first_line: int) -> tuple[tuple[int, int], str, str]:
@@ -112,12 +122,12 @@ def _explain_error(error: yaml.YAMLError, text: str, first_line: int) -> tuple[t
     if error_mark is None:
         reason = str(error).splitlines()[0]
         position = getattr(error, "position", 0) or 0
-        return (first_line + text.count("\n", 0, position) + 1, 1), f"not YAML: {reason}", ""
+        return (first_line + text.count("\n", 0, position) + 1, 1), f"invalid YAML: {reason}", ""
     line, column = error_mark.line, error_mark.column
     problem = getattr(error, "problem", None) or "it cannot be read"
     context = getattr(error, "context", None)
     context_mark = getattr(error, "context_mark", None)
-    message = f"not YAML: {problem}"
+    message = f"invalid YAML: {problem}"
     if context:
         message += f" {context}"
         if context_mark is not None and context_mark.line != line:
@@ -162,7 +172,9 @@ def _hint(line: str, before: str, column: int, problem: str) -> str:
         return f'write a value that begins with "{character}" in quotes'
     if "mapping values" in problem:
         return 'write a value that contains ": " in quotes, and check the indentation'
-    return ""
+    if "expected key" in problem or "'-' indicator" in problem:
+        return "put the whole value in quotes" if line[:column].strip() else "check the indentation of this line"
+    return next((hint for words, hint in _HINTS if words in problem), "")
 
 
 # The parser.
@@ -515,7 +527,7 @@ class _Builder:
             first = _line(top.children[key])
             raise _InvalidDocument(
                 place,
-                f'the key "{key}" is here twice; it is first in line {first}',
+                f'the key "{key}" is already defined in line {first}',
                 _duplicate_key_hint(key, len(self._stack)),
                 first,
             )

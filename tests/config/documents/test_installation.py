@@ -79,12 +79,12 @@ def test_an_error_has_its_line_and_no_setting_counts(tmp_path: Path, spec: str, 
     ("texts", "reason"),
     [
         ([operator(FIVE, "namespace: default")], "not in the root namespace"),
-        ([operator(FIVE), operator(SIX), operator(SIX, "name: c")], "different ones"),
-        ([f"{operator(FIVE)}---\n{operator(SIX)}"], "different ones"),
-        ([operator(FIVE), operator("  meshConfig: {typo: 1}\n", "name: b")], "different ones"),
+        ([operator(FIVE), operator(SIX), operator(SIX, "name: c")], "different settings"),
+        ([f"{operator(FIVE)}---\n{operator(SIX)}"], "different settings"),
+        ([operator(FIVE), operator("  meshConfig: {typo: 1}\n", "name: b")], "different settings"),
         ([operator("  meshConfig: {connectTimeout: 5s, rootNamespace: a}\n")], "rootNamespace"),
-        ([operator(FIVE), MAP % "{}"], "counts instead"),
-        ([operator(FIVE), MAP % "typo: 1"], "counts instead"),
+        ([operator(FIVE), MAP % "{}"], "takes precedence"),
+        ([operator(FIVE), MAP % "typo: 1"], "takes precedence"),
     ],
 )
 def test_one_finding_says_why_no_setting_counts(tmp_path: Path, texts: list[str], reason: str) -> None:

@@ -116,7 +116,7 @@ def test_of_two_files_what_was_created_later_wins() -> None:
         assert hosts(merged) == {"a": "new"}
         assert str(merged.findings[0]) == (
             "z.yaml:1:1: warning MD0006 VirtualService default/a: this object is also defined in b.yaml:7:1, "
-            "which has the later creationTimestamp and therefore counts; remove one of them"
+            "which has the later creationTimestamp and takes precedence; remove one of them"
         )
         assert codes(merged) == ["MD0006", "MD0006"]
 
@@ -124,7 +124,7 @@ def test_of_two_files_what_was_created_later_wins() -> None:
 def test_what_was_given_later_wins() -> None:
     merged = rounds(files(good("a", "piped", "a.yaml", rank=2.0), good("a", "file", "z.yaml")))
     assert hosts(merged) == {"a": "piped"}
-    assert "which was added later and therefore counts" in merged.findings[0].message
+    assert "which was added later and takes precedence" in merged.findings[0].message
 
 
 def test_three_times_in_one_file_each_is_told_who_wins() -> None:
@@ -132,7 +132,7 @@ def test_three_times_in_one_file_each_is_told_who_wins() -> None:
     assert hosts(merged) == {"a": "three"}
     assert [(finding.origin.line, finding.code) for finding in merged.findings] == [(1, "MD0006"), (2, "MD0006")]
     assert all(
-        "f.yaml:3:1, which comes later in the file and therefore counts" in finding.message
+        "f.yaml:3:1, which comes later in the file and takes precedence" in finding.message
         for finding in merged.findings
     )
 
@@ -142,7 +142,7 @@ def test_of_two_files_the_last_by_name_wins() -> None:
     assert hosts(merged) == {"a": "two"}
     assert codes(merged) == ["MD0006", "MD0006"]
     assert all(
-        "c.yaml:1:1, which has the later file name and therefore counts" in finding.message
+        "c.yaml:1:1, which has the later file name and takes precedence" in finding.message
         for finding in merged.findings
     )
 
@@ -150,7 +150,7 @@ def test_of_two_files_the_last_by_name_wins() -> None:
 def test_within_a_file_the_later_wins() -> None:
     merged = rounds(files(good("a", "one"), good("a", "two", line=9)))
     assert hosts(merged) == {"a": "two"}
-    assert "f.yaml:9:1, which comes later in the file and therefore counts" in merged.findings[0].message
+    assert "f.yaml:9:1, which comes later in the file and takes precedence" in merged.findings[0].message
 
 
 def test_a_newer_broken_file_does_not_silence_an_older_good_one() -> None:

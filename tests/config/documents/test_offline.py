@@ -135,7 +135,7 @@ def test_paths_with_nothing_in_them_are_told(tmp_path: Path) -> None:
     (tmp_path / "broken.yaml").write_text("a: b: c\n")
     found = load([*sorted(tmp_path.iterdir()), "-"], stdin="# nothing\n")
     assert [str(each) for each in found.findings if each.code == "MD0070"] == [
-        f"{tmp_path}/empty: warning MD0070: there is no configuration of a mesh here",
-        "<stdin>: warning MD0070: there is no configuration of a mesh here",
+        f"{tmp_path}/empty: warning MD0070: there is no mesh configuration here",
+        "<stdin>: warning MD0070: there is no mesh configuration here",
     ]
     assert not any(each.code == "MD0070" for each in load([tmp_path]).findings)

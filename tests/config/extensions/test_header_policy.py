@@ -30,7 +30,7 @@ def test_good_rules(rule: str) -> None:
     [
         ("match: [{uri: {prefix: /}}]", "set headers, rewrite, redirect, compression or errorPage"),
         ("compression: {algorithms: [br]}", "it must be one of gzip, zstd"),
-        ("compression: {algorithms: [gzip, gzip]}", "gzip is here twice"),
+        ("compression: {algorithms: [gzip, gzip]}", "gzip appears twice"),
         ("compression: {contentTypes: ['*/*']}", "is not a content type such as"),
         ("compression: {contentTypes: [text/html; charset=utf-8]}", "is not a content type such as"),
         ("compression: {contentTypes: [application/grpc+proto]}", "proxies do not compress gRPC"),
@@ -38,7 +38,7 @@ def test_good_rules(rule: str) -> None:
         ("errorPage: {html: ' '}", "the page is empty"),
         (f"errorPage: {{html: {'a' * 40_000}}}", "the page has 40000 bytes, and the maximum is 32768"),
         ("errorPage: {html: a, statuses: []}", "the list is empty"),
-        ("errorPage: {html: a, statuses: [503, 200]}", "200 is not the status of an error"),
+        ("errorPage: {html: a, statuses: [503, 200]}", "200 is not an error status"),
     ],
 )
 def test_bad_rules(rule: str, message: str) -> None:

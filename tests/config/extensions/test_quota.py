@@ -46,7 +46,7 @@ def test_good_quotas(spec: str) -> None:
         ("amount: 5, per: day, timeZone: Berlin", "write a name such as Europe/Berlin"),
         ("amount: 5, per: day, by: [source.pricipal]", 'did you mean "source.principal"?'),
         ("amount: 5, per: day, by: [header.x]", "a header is written request.headers[name]"),
-        ("amount: 5, per: day, by: [source.ip, source.ip]", '"source.ip" is here twice'),
+        ("amount: 5, per: day, by: [source.ip, source.ip]", '"source.ip" appears twice'),
         (f"amount: 5, per: day, by: [{', '.join(['source.ip'] * 9)}]", "more than 8 attributes"),
     ],
 )

@@ -61,7 +61,7 @@ def test_good_limits(limit: str) -> None:
         ("requests: 1, per: second, by: [request.auth.claims.plan]", "a claim is written request.auth.claims[name]"),
         ("requests: 1, per: second, when: [{key: source.ip}]", "when[0]: set values or notValues"),
         ("requests: 1, per: second, to: [{operation: {path: [/a]}}]", 'did you mean "paths"?'),
-        ("requests: 1, per: second, by: [source.ip, source.ip]", '"source.ip" is here twice'),
+        ("requests: 1, per: second, by: [source.ip, source.ip]", '"source.ip" appears twice'),
         (f"requests: 1, per: second, by: [{', '.join(['source.ip'] * 9)}]", "more than 8 attributes"),
     ],
 )

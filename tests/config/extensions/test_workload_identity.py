@@ -33,7 +33,7 @@ def test_good_ones(spec: str) -> None:
     ("spec", "message"),
     [
         (GOOD.replace("payments,", "'',", 1), "serviceAccount is missing"),
-        (GOOD.replace("payments,", "a/b,", 1), "is not a valid name of a service account"),
+        (GOOD.replace("payments,", "a/b,", 1), "is not a valid service account name"),
         (GOOD.replace("[web-1]", "[]"), 'write ["*"] for all'),
         (GOOD.replace("web-1", "'w*b'"), '"w*b" is not the name of a machine'),
         (GOOD.replace("web-1", "'**'"), '"**" is not the name of a machine'),
@@ -45,11 +45,11 @@ def test_good_ones(spec: str) -> None:
         (GOOD.replace("users: [payments]", "uids: [-1]"), "too small"),
         (
             GOOD.replace("users: [payments]", "paths: [bin/a]"),
-            "is not an absolute path of a program such as /usr/bin/payments",
+            "is not the absolute path of an executable, such as /usr/bin/payments",
         ),
         (
             GOOD.replace("users: [payments]", "paths: [/usr/../a]"),
-            "is not an absolute path of a program such as /usr/bin/payments",
+            "is not the absolute path of an executable, such as /usr/bin/payments",
         ),
         (GOOD.replace("users: [payments]", f"sha256: ['{'0A' * 32}']"), "in lower case"),
         (

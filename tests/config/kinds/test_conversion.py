@@ -111,7 +111,7 @@ def test_numbers_or_names(converter: Converter) -> None:
         (
             {"name": True},
             HTTPRoute,
-            "name: expected text, found the boolean true (so are yes, no, on, off, y and n); put it in quotes",
+            "name: expected text, found the boolean true (YAML reads yes, no, on, off, y and n as booleans); put it in quotes",
         ),
         ({"name": 1.5}, HTTPRoute, "name: expected text, found the number 1.5; put it in quotes"),
         ({"name": {}}, HTTPRoute, "name: expected text, found a mapping"),
@@ -165,7 +165,7 @@ def test_numbers_or_names(converter: Converter) -> None:
         ({"zzz": []}, DestinationRule, "zzz: unknown field; known here: exportTo, host, subsets"),
         (5, VirtualService, "expected a mapping, found the number 5"),
         ([], VirtualService, "expected a mapping, found a list"),
-        ({"guard": "x"}, Half, "does not support this field yet; without it, meshd would allow more"),
+        ({"guard": "x"}, Half, "does not support this field yet, and ignoring it would allow more"),
     ],
 )
 def test_one_mistake(converter: Converter, value: Any, cls: type, message: str) -> None:

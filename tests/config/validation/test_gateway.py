@@ -43,7 +43,7 @@ def test_good(server: str) -> None:
         (["port: {number: 80, name: a}, hosts: ['*']"], "the protocol is missing"),
         (["port: {number: 80, name: a, protocol: UDP}, hosts: ['*']"], "warning MD0002 spec.servers[0].port.protocol"),
         (["port: {number: 80, name: a, protocol: TCP, targetPort: 1}, hosts: ['*']"], "a gateway has no targetPort"),
-        (["port: {number: 80, name: a, protocol: TCP}, hosts: ['*'], tls: {}"], "TCP has no TLS settings"),
+        (["port: {number: 80, name: a, protocol: TCP}, hosts: ['*'], tls: {}"], "TCP cannot have TLS settings"),
         ([f"{HTTP}, hosts: ['*'], bind: 'unix:///a'"], "a Unix socket has no port: write port number 0"),
         (
             [f"{HTTP}, hosts: ['*'], name: a", "port: {number: 81, name: b, protocol: HTTP}, hosts: [a.b], name: a"],
@@ -51,7 +51,7 @@ def test_good(server: str) -> None:
         ),
         ([f"{HTTPS}, hosts: ['*'], tls: {{httpsRedirect: true}}"], "should only be used with http servers"),
         ([f"{HTTPS}, hosts: ['*'], tls: {{cipherSuites: [x]}}"], 'proxies do not support the cipher suite "x"'),
-        ([f"{HTTPS}, hosts: ['*'], tls: {{cipherSuites: [AES128-SHA, AES128-SHA]}}"], '"AES128-SHA" is here twice'),
+        ([f"{HTTPS}, hosts: ['*'], tls: {{cipherSuites: [AES128-SHA, AES128-SHA]}}"], '"AES128-SHA" appears twice'),
         ([f"{HTTPS}, hosts: ['*'], tls: {{minProtocolVersion: TLSV1_0}}"], "accepts only TLSV1_2 and TLSV1_3"),
         ([f"{HTTPS}, hosts: ['*'], tls: {{maxProtocolVersion: TLSV1_1}}"], "it refuses all clients"),
         (
@@ -78,11 +78,11 @@ def test_good(server: str) -> None:
         (["port: {number: 0, name: a, protocol: HTTP}, hosts: ['*']"], "0 is not a port"),
         (["port: {number: 80, name: a, protocol: HTP}, hosts: ['*']"], 'invalid protocol "HTP": one of HTTP'),
         (["port: {number: 80, name: '', protocol: HTTP}, hosts: ['*']"], "the port name is missing"),
-        ([f"{HTTP}, hosts: [a]", f"{HTTP}, hosts: [b]"], 'servers[1].port.name: the port name "http" is here twice'),
+        ([f"{HTTP}, hosts: [a]", f"{HTTP}, hosts: [b]"], 'servers[1].port.name: the port name "http" appears twice'),
         ([f"{HTTPS}, hosts: ['*']"], "HTTPS needs TLS settings"),
         (
             [f"{HTTP}, hosts: ['*'], tls: {{mode: SIMPLE, credentialName: c}}"],
-            "HTTP has no TLS settings; write protocol HTTPS",
+            "HTTP cannot have TLS settings; write protocol HTTPS",
         ),
         (
             [f"{HTTPS}, hosts: ['*'], tls: {{mode: SIMPLE}}"],
@@ -123,7 +123,7 @@ def test_good(server: str) -> None:
             [
                 f"{HTTPS}, hosts: ['*'], tls: {{mode: MUTUAL, credentialName: c, subjectAltNames: [a], insecureSkipVerify: true}}"
             ],
-            "the server accepts clients with any certificate, and subjectAltNames has no effect",
+            "the server accepts clients with any certificate, and ignores subjectAltNames",
         ),
     ],
 )

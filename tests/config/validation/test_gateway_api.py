@@ -204,4 +204,4 @@ def test_warnings_about_external_auth() -> None:
     [order] = problems(REDIRECT % "", check)
     assert "the check runs before RequestRedirect" in order
     [in_mesh] = problems(check, parent="name: a, kind: Service, group: ''")
-    assert "a caller can avoid it" in in_mesh
+    assert "a caller can bypass it" in in_mesh

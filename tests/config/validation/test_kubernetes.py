@@ -20,9 +20,9 @@ from tests.support.builders.resources import document
         ),
         (
             "{ports: [{port: 80, name: a}, {port: 81, name: a}]}",
-            'warning MD0005 spec.ports[1].name: the port name "a" is here twice',
+            'warning MD0005 spec.ports[1].name: the port name "a" appears twice',
         ),
-        ("{ports: [{port: 80, name: a}, {port: 80, name: b}]}", "port 80 is here twice"),
+        ("{ports: [{port: 80, name: a}, {port: 80, name: b}]}", "port 80 appears twice"),
         ("{type: ExternalName}", "ExternalName needs externalName"),
         ("{type: ExternalName, externalName: 'a b'}", '"a b" is not a domain name'),
         ("{ports: [{port: 80}], clusterIP: x}", '"x" is not an IP address'),
@@ -56,7 +56,7 @@ def test_endpoints() -> None:
     ]
     assert problem_lines(head + "subsets: [{notReadyAddresses: [{ip: x}], ports: [{port: 0}]}]\n") == [
         'error subsets[0].notReadyAddresses[0].ip: "x" is not an IP address',
-        "error subsets[0].ports[0].port: 0 is not a port: 1 to 65535",
+        "error subsets[0].ports[0].port: 0 is not a port: use 1 to 65535",
     ]
 
 
@@ -71,7 +71,7 @@ def test_endpoint_slice() -> None:
     assert problem_lines(labelled + "addressType: IPX\nendpoints: [{addresses: [x]}]\nports: [{port: -1}]\n") == [
         'error addressType: "IPX" is not IPv4, IPv6 or FQDN',
         'error endpoints[0].addresses[0]: "x" is not an IP address',
-        "error ports[0].port: -1 is not a port: 1 to 65535",
+        "error ports[0].port: -1 is not a port: use 1 to 65535",
     ]
     assert problem_lines(labelled + "addressType: FQDN\nendpoints: [{addresses: ['a b']}]\n")[0].startswith(
         "error endpoints"

@@ -62,7 +62,7 @@ def test_what_is_accepted(kind: str, spec: str) -> None:
         (
             "handler",
             "{adapter: a, connection: {address: 'a:1', authentication: {mutual: {privateKey: /k}}}}",
-            "belong together",
+            "set both clientCertificate and privateKey",
         ),
         (
             "rule",

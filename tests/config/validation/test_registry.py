@@ -26,7 +26,7 @@ def test_the_number_of_findings_is_bounded() -> None:
     entries = ", ".join("''" for _ in range(500))
     lines = problem_lines(document("ServiceEntry", f"{{hosts: [a], subjectAltNames: [{entries}]}}"))
     assert len(lines) == MAX_PROBLEMS_PER_CODE + 1
-    assert lines[-1].endswith(" more mistakes")
+    assert lines[-1].endswith(" more errors with this code")
 
 
 def test_an_error_after_many_warnings_rejects_the_document() -> None:

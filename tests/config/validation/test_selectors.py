@@ -61,7 +61,7 @@ def test_bad(spec: str, message: str) -> None:
     [
         ("exportTo: ['*', a]", '"*" means all namespaces: it must be the only entry'),
         ("exportTo: ['~']", '"~" is not allowed here'),
-        ("exportTo: [., default]", '"default" is here twice'),
+        ("exportTo: [., default]", '"default" appears twice'),
         ("exportTo: [A_B]", '"A_B" is not a namespace'),
         ("exportTo: [Abc]", "warning MD0005 spec.exportTo[0]"),
         ("exportTo: [a], workloadSelector: {matchLabels: {a: b}}", 'write "." instead of "a"'),

@@ -41,7 +41,7 @@ def test_good(route: str) -> None:
         ("", "the route has no action: set route, redirect or directResponse"),
         ("route: [{destination: {host: '*'}}]", '"*" is not a valid destination: write the name of a service'),
         ("route: [{destination: {host: a, subset: 'v 1'}}]", '"v 1" is not a valid subset name'),
-        ("route: [{destination: {host: a, port: {number: 70000}}}]", "70000 is not a port: 1 to 65535"),
+        ("route: [{destination: {host: a, port: {number: 70000}}}]", "70000 is not a port: use 1 to 65535"),
         ("route: [{destination: {host: a}, weight: -1}]", "route[0].weight: -1 is negative"),
         (
             "route: [{destination: {host: a}}, {destination: {host: b}, weight: 0}]",
@@ -65,7 +65,7 @@ def test_good(route: str) -> None:
         (f"{ROUTE}, match: [{{uri: {{regex: '(?=a)'}}}}]", "RE2 has no look-around"),
         (f"{ROUTE}, match: [{{uri: {{regex: '{'a' * 1025}'}}}}]", "is longer than 1024 bytes"),
         (f"{ROUTE}, match: [{{headers: {{'a b': {{}}}}}}]", '"a b" is not a valid header name'),
-        (f"{ROUTE}, match: [{{headers: {{'': {{}}}}}}]", "the name of the header is empty"),
+        (f"{ROUTE}, match: [{{headers: {{'': {{}}}}}}]", "the header name is empty"),
         (
             f"{ROUTE}, match: [{{queryParams: {{a: {{regex: '['}}}}}}]",
             "queryParams.a.regex: '[' is not a valid RE2 regular expression",
@@ -98,8 +98,8 @@ def test_good(route: str) -> None:
         (f"{ROUTE}, mirror: {{host: 'b/c'}}", '"b/c" is not a domain name'),
         (f"{ROUTE}, mirrorPercentage: {{value: -1}}", "-1 is not a percentage"),
         (f"{ROUTE}, headers: {{request: {{set: {{'a:b': x}}}}}}", "'a:b' is not a valid header name"),
-        (f'{ROUTE}, headers: {{response: {{add: {{a: "x\\r\\nset-cookie: y"}}}}}}', "cannot have line breaks, NUL"),
-        (f'{ROUTE}, headers: {{response: {{add: {{a: "x\\0"}}}}}}', "cannot have line breaks, NUL"),
+        (f'{ROUTE}, headers: {{response: {{add: {{a: "x\\r\\nset-cookie: y"}}}}}}', "cannot contain line breaks, NUL"),
+        (f'{ROUTE}, headers: {{response: {{add: {{a: "x\\0"}}}}}}', "cannot contain line breaks, NUL"),
         (f"{ROUTE}, headers: {{request: {{remove: ['']}}}}", "a header name is empty"),
         ("redirect: {}", "a redirect needs uri, authority, scheme, port or prefixRewrite"),
         ("redirect: {uri: /a, prefixRewrite: /b}", "uri and prefixRewrite cannot both be given"),
@@ -139,7 +139,7 @@ def test_good(route: str) -> None:
         ),
         (f"{ROUTE}, rewrite: {{}}", "a rewrite needs uri, uriRegexRewrite or authority"),
         (f"{ROUTE}, rewrite: {{uri: /a, uriRegexRewrite: {{match: a, rewrite: b}}}}", "uri and uriRegexRewrite cannot"),
-        (f"{ROUTE}, rewrite: {{uriRegexRewrite: {{match: a}}}}", "both match and rewrite are needed"),
+        (f"{ROUTE}, rewrite: {{uriRegexRewrite: {{match: a}}}}", "set both match and rewrite"),
         (
             f"{ROUTE}, rewrite: {{authority: a}}, headers: {{request: {{set: {{host: b}}}}}}",
             "headers.request sets the authority too",
@@ -159,7 +159,7 @@ def test_good(route: str) -> None:
             "warning MD0005 spec.http[0].match[0].queryParams",
         ),
         (f"{ROUTE}, match: [{{gateways: [a/]}}]", '"a/" is not a gateway'),
-        (f"{ROUTE}, retries: {{retryOn: 5xx}}", "attempts is not set, which means 0, and 0 attempts turn retries off"),
+        (f"{ROUTE}, retries: {{retryOn: 5xx}}", "retries are off without attempts"),
         (f"{ROUTE}, fault: {{delay: {{exponentialDelay: 1s}}}}", "meshd supports this field"),
         (f"{ROUTE}, fault: {{delay: {{exponentialDelay: 1s, fixedDelay: 1s}}}}", "cannot both be given"),
         (f"{ROUTE}, fault: {{abort: {{http2Error: CANCEL}}}}", "meshd supports this field"),
@@ -205,7 +205,7 @@ def test_good_of_service(spec: str) -> None:
 @pytest.mark.parametrize(
     ("spec", "message"),
     [
-        ("{}", "there are no routes: http, tls or tcp is needed"),
+        ("{}", "there are no routes: set http, tls or tcp"),
         (
             f"{{http: [{{{ROUTE}}}], gateways: [gw]}}",
             "error spec.gateways: a VirtualService without hosts is a delegate and cannot have ",
@@ -239,7 +239,7 @@ def test_good_of_service(spec: str) -> None:
         (f"{{hosts: [a], exportTo: [~], http: [{{{ROUTE}}}]}}", "exportTo[0]: expected text, found nothing"),
         (f"{{hosts: [a], exportTo: ['~'], http: [{{{ROUTE}}}]}}", '"~" is not allowed here'),
         (f"{{hosts: [a], exportTo: ['*', x], http: [{{{ROUTE}}}]}}", '"*" means all namespaces'),
-        (f"{{hosts: [a], exportTo: [x, x], http: [{{{ROUTE}}}]}}", '"x" is here twice'),
+        (f"{{hosts: [a], exportTo: [x, x], http: [{{{ROUTE}}}]}}", '"x" appears twice'),
         ("{hosts: [a], tcp: [{}]}", "spec.tcp[0]: there is no destination: set route"),
         ("{hosts: [a], tls: [{match: [], route: [{destination: {host: b}}]}]}", "needs a match with sniHosts"),
         (

@@ -42,8 +42,8 @@ def test_what_may_be_meant(exact: str) -> None:
         ("„jason“", "this text contains typographic quotes"),
         ("jason\u00a0", "a no-break space (U+00A0)"),
         ("'\u200bjason'", "a zero-width space (U+200B)"),
-        ("'{{ .Values.user }}'", "looks like a template without its values"),
-        ("'x-{{ include `a` . }}'", "looks like a template without its values"),
+        ("'{{ .Values.user }}'", "looks like an unrendered template"),
+        ("'x-{{ include `a` . }}'", "looks like an unrendered template"),
     ],
 )
 def test_what_nobody_means(exact: str, found: str) -> None:

@@ -174,9 +174,12 @@ def test_a_broken_document_still_has_its_name(loader: Loader) -> None:
             "apiVersion: v1\nkind: Servce",
             'error IST0106 Servce: kind: unknown kind Servce in v1; did you mean "Service"?',
         ),
-        ("apiVersion: v1\nkind: ResourceQuota", "info MD0004 ResourceQuota: kind: the kind ResourceQuota does not"),
+        ("apiVersion: v1\nkind: ResourceQuota", "info MD0004 ResourceQuota: kind: the kind ResourceQuota is not"),
         ("apiVersion: apps/v1\nkind: ControllerRevision", "info MD0004 ControllerRevision: kind: the kind"),
-        ("apiVersion: acme.example/v1\nkind: Gateway", "info MD0004 Gateway: kind: the kind Gateway does not concern"),
+        (
+            "apiVersion: acme.example/v1\nkind: Gateway",
+            "info MD0004 Gateway: kind: the kind Gateway is not mesh configuration",
+        ),
         ("apiVersion: gateway.networking.k8s.io/v1\nkind: FooRoute", "warning MD0003 FooRoute: kind: meshd does not"),
         *(
             (
@@ -283,7 +286,7 @@ def test_the_number_of_mistakes_is_bounded(loader: Loader) -> None:
     wrong = ", ".join("5" for _ in range(150))
     lines = problem_lines(loader, VIRTUAL_SERVICE.replace("[reviews]", f"[{wrong}]"))
     assert len(lines) == 101
-    assert lines[-1].endswith("there are 50 more mistakes")
+    assert lines[-1].endswith("50 more errors with this code")
 
 
 @pytest.mark.parametrize("body", ["stringData: password:hunter2", "data: hunter2", "data: {a: '%hunter2'}"])

@@ -110,11 +110,11 @@ def test_a_mistake_leaves_the_neighbours_standing() -> None:
     [
         (
             "a: b: c\n",
-            '1:5: not YAML: mapping values are not allowed in this context; write a value that contains ": " in quotes',
+            '1:5: invalid YAML: mapping values are not allowed in this context; write a value that contains ": " in quotes',
         ),
         (
             "a:\n\t- b\n",
-            "2:1: not YAML: found character that cannot start any token while scanning for the next token; ",
+            "2:1: invalid YAML: found character that cannot start any token while scanning for the next token; ",
         ),
         ("a:\n\t- b\n", "indent with spaces, not tabs"),
         ("a: [::1]\n", "write an IPv6 address inside [ ] in quotes"),
@@ -127,15 +127,24 @@ def test_a_mistake_leaves_the_neighbours_standing() -> None:
         ("a: '{{ x }}'\nb: c: d\n", 'write a value that contains ": " in quotes'),
         (
             "kind: A\nkind: B\n",
-            'the key "kind" is here twice; it is first in line 1; write a line "---" between two objects',
+            'the key "kind" is already defined in line 1; write a line "---" between two objects',
         ),
         ("kind: A\n----\nkind: B\n", 'write a line "---" between two documents'),
         ("a: [b]\n ---\nkind: B\n", 'write a line "---" between two documents'),
         ("kind: A\n\u2014\nkind: B\n", 'write a line "---" between two documents'),
         ("```yaml\na: 1\n```\n", "remove the lines that begin with ```"),
         ("a: [1,\nb: 2\n", "that begins in line 1"),
-        ("a: 1\na: 2\n", '2:1: the key "a" is here twice; it is first in line 1; remove one of them'),
-        ("8080: 1\n'8080': 2\n", 'the key "8080" is here twice'),
+        ("a: [1, 2\nb: 1\n", 'add the missing "," or "]"'),
+        ("a: {b: 1\n", 'add the missing "," or "}"'),
+        ("a: [\n", "add the missing value or closing bracket"),
+        ('a: "x\nb: 1\n', "add the closing quote"),
+        ('a: "\\d+"\n', "write a value that contains backslashes in single quotes"),
+        ('a: "x" y\n', "put the whole value in quotes"),
+        ("a:\n  b: 1\n c: 2\n", "check the indentation of this line"),
+        ("a:\n  - x\n  y: 1\n", "check the indentation of this line"),
+        ("a: 1\nb\nc: 2\n", 'write ": " after the key'),
+        ("a: 1\na: 2\n", '2:1: the key "a" is already defined in line 1; remove one of them'),
+        ("8080: 1\n'8080': 2\n", 'the key "8080" is already defined'),
         ("a: !!str 5\n", "1:4: the tag !!str is not allowed"),
         ("a: !!python/object/apply:os.system [x]\n", "the tag !!python/object/apply:os.system is not allowed"),
         ("a: ! x\n", "the tag ! is not allowed"),
@@ -175,7 +184,7 @@ def test_anchors_aliases_and_merge_keys() -> None:
 
 
 def test_a_key_merged_and_written_twice_is_twice() -> None:
-    assert "is here twice" in mistake("x: &x {a: 1}\nz: {<<: *x, a: 2, a: 3}\n")
+    assert "is already defined" in mistake("x: &x {a: 1}\nz: {<<: *x, a: 2, a: 3}\n")
 
 
 def test_what_an_alias_brings_has_its_place() -> None:

@@ -60,7 +60,7 @@ class UncheckedService:
     def cause(self) -> str:
         """Why its callers must check."""
         if self.lacks_sidecars:
-            return f"{self.service.host} has endpoints without a sidecar of its own"
+            return f"{self.service.host} has endpoints without their own sidecar"
         return f"{self.routes[0]} changes requests for {self.service.host} or sends them to other workloads"
 
     @property
@@ -146,9 +146,7 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
         if is_other_service or (each.only_responds and scope.envoy):
             continue
         unsupported = next((policy for policy in each.protections if not policy.accepts_unsupported), None)
-        reason = (
-            f"meshd cannot carry out {unsupported}, because {each.cause}: see `meshd analyze`" if unsupported else ""
-        )
+        reason = f"meshd cannot enforce {unsupported}, because {each.cause}: see `meshd analyze`" if unsupported else ""
         for port in each.service.ports:
             policies = WaypointPolicies.of(view.mesh, each.policies.binding, port.number).authorization
             http, tcp = (

@@ -249,7 +249,7 @@ def _actions(
         for reference in action.instances:
             instance = find_part(mixer.instances, reference, rule.namespace)
             if not rule.accepts_unsupported and is_invalid_check(mixer, action.handler, reference, rule.namespace):
-                reason = f"meshd cannot carry out this check of {rule}: see `meshd analyze`"
+                reason = f"meshd cannot enforce this check of {rule}: see `meshd analyze`"
                 yield MixerAction("denier", action.handler, reference, code=PERMISSION_DENIED, message=reason)
             elif instance is not None and handler is not None and accepts_instance(handler, instance):
                 compiled = _action(handler, instance, charges.get(instance.name.lower(), ()), action.name)

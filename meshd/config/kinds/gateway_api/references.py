@@ -16,7 +16,7 @@ from meshd.config.kinds.fields import Duration, Int32, Labels, Map, Natural, Ran
 
 GROUP = "gateway.networking.k8s.io"
 
-NO_EXTENSIONS: Final = "meshd supports no filters of other vendors, so it answers requests that need one with 500"
+NO_EXTENSIONS: Final = "meshd does not support other vendors' filters, so requests that need one get 500"
 """The warning for the ``extensionRef`` of a route."""
 
 Weight = Annotated[int, Range(0, 1_000_000)]

@@ -406,8 +406,8 @@ class MeshConfig:
     )
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {
-            **dict.fromkeys(("ca", "certificates", "configSources"), "it concerns only Istio's control plane"),
-            "hboneIdleTimeout": "it concerns only the tunnels of ambient mode",
+            **dict.fromkeys(("ca", "certificates", "configSources"), "it applies only to Istio's control plane"),
+            "hboneIdleTimeout": "it applies only to the tunnels of ambient mode",
             "serviceScopeConfigs": "sidecars do not use it; with several clusters, serviceSettings keeps a service local",
             "verifyCertificateAtClient": "Istio no longer uses it",
         }

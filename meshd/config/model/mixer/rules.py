@@ -213,7 +213,7 @@ def unsupported_problem(path: Path, noun: str, name: str, names: Iterable[str]) 
         reason = f"meshd does not support Mixer's {noun} {name}: it has no effect; proxies have Istio's metrics and access logs"
         return warning(path, reason, code=FIELD_NOT_SUPPORTED)
     if name in ENFORCING_KINDS:
-        reason = f"meshd does not support Mixer's {noun} {name} yet; without it, meshd would allow more than this document allows"
+        reason = f"meshd does not support Mixer's {noun} {name} yet, and ignoring it would allow more than this resource does"
         return error(path, reason, code=FIELD_NOT_SUPPORTED)
     return error(path, f"there is no {noun} {name!r}: meshd has {', '.join(names)}")
 

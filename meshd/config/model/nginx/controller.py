@@ -239,7 +239,7 @@ def _server(settings: Annotations, class_name: str) -> ServerAdditions:
         settings.report_unsupported("ssl-protocols", "with versions below TLS 1.2")
     curves = settings.text("ssl-ecdh-curve", default="auto").lower().split(":")
     if curves != ["auto"] and not _CURVES.keys() >= set(curves):
-        settings.report_unsupported("ssl-ecdh-curve", f"with other curves than {', '.join(_CURVES)}")
+        settings.report_unsupported("ssl-ecdh-curve", f"with curves other than {', '.join(_CURVES)}")
     count, size = _header_buffers(settings)
     keep_alive = settings.number("keep-alive", -1)
     limits = HttpOverrides(

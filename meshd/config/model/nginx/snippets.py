@@ -389,7 +389,7 @@ class _Translator:
             pattern = read_pattern(old.lstrip("~*"), ignores_case=old.startswith("~*"))
             return Replacement("location", pattern, value, directive, sets_groups=True)
         if "$" in old or old.startswith("~"):
-            raise ConfigError("the first argument must be a plain text")
+            raise ConfigError("the first argument must be plain text")
         if directive == "proxy_redirect":
             return Replacement("location", f"^{re.escape(old)}(.*)", value + "${1}", directive)
         if directive == "proxy_cookie_path":

@@ -36,9 +36,9 @@ def _read(config: Message) -> Iterator[Effect]:
         if kind == "FileAccessLog":
             # The author of an EnvoyFilter may have no right to write files on the machine of the proxy.
             if logger.text("path") not in _STREAM_FILES:
-                logger.refuse("path", "with another file than /dev/stdout, for which meshd has the kind Telemetry")
+                logger.refuse("path", "with a file other than /dev/stdout (use a Telemetry resource)")
         elif kind not in _STREAMS:
-            entry.refuse("typed_config", "with this access log, for which meshd has the kind Telemetry")
+            entry.refuse("typed_config", "with this access log (use a Telemetry resource)")
         form = logger.message("log_format")
         settings = _format(logger, form)
         if error := log_format_error(settings):

@@ -29,7 +29,7 @@ def _read(value: Message) -> Iterator[Effect]:
     context = socket.typed()
     # With another name, Istio replaces the settings of the chain, and its certificate with them.
     if socket.text("name") != "envoy.transport_sockets.tls" or not context.type.endswith(".v3.DownstreamTlsContext"):
-        value.refuse("transport_socket", "with another name than envoy.transport_sockets.tls, or another type")
+        value.refuse("transport_socket", "with a name other than envoy.transport_sockets.tls, or another type")
     parameters = context.message("common_tls_context").message("tls_params")
     versions = (
         parameters.choice(f"tls_{each}_protocol_version", _VERSIONS, "TLS_AUTO") for each in ("minimum", "maximum")

@@ -64,7 +64,7 @@ def read_header_case(http1: Message) -> None:
     formatter = http1.message("header_key_format").message("stateful_formatter")
     formatter.ignore("name")
     if formatter.present and not formatter.typed().type.endswith(_PRESERVE_CASE):
-        formatter.refuse("typed_config", "with another formatter than preserve_case")
+        formatter.refuse("typed_config", "with a formatter other than preserve_case")
 
 
 def _limits(config: Message) -> Iterator[tuple[str, Any]]:

@@ -53,7 +53,7 @@ def is_unnecessary(value: Message) -> bool:
     else:
         return False
     if _changes_metrics(settings):
-        value.refuse("typed_config", "with changed metrics, for which meshd has the kind Telemetry")
+        value.refuse("typed_config", "with changed metrics (use a Telemetry resource)")
     config.ignore_rest()
     value.ignore("name")
     return True

@@ -223,7 +223,7 @@ def _network_filter_effects(patch: Patch, value: Message) -> Iterable[Effect]:
     assert isinstance(chains, Chains)
     by_port = chains == Chains(chains.port, http=chains.http, tcp=chains.tcp)
     if config.has("access_log") and Direction.OUTBOUND in patch.directions and not by_port:
-        config.refuse("access_log", "for outbound traffic with another match than a port")
+        config.refuse("access_log", "for outbound traffic with a match other than a port")
     http = part == "HttpConnectionManager"
     return [
         attrs.evolve(each, http=http) if isinstance(each, AddedLog) else each

@@ -93,7 +93,7 @@ class Message:
         """A string."""
         value = self._scalar(name)
         if value is not None and not isinstance(value, str):
-            self.refuse(name, ", which must be a text")
+            self.refuse(name, ", which must be a string")
         return default if value is None else value
 
     def matching(self, name: str, pattern: re.Pattern[str], expected: str) -> str:
@@ -158,7 +158,7 @@ class Message:
         """A list of strings."""
         values = self._list(name)
         if not all(isinstance(each, str) for each in values):
-            self.refuse(name, ", which must be a list of texts")
+            self.refuse(name, ", which must be a list of strings")
         return values
 
     def integers(self, name: str) -> tuple[int, ...]:

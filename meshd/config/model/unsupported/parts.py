@@ -143,7 +143,4 @@ def refusal_reason(document: Document, what: str) -> str:
     """The reason of a refusal."""
     if document.stands_in:
         return f"{document.key} is invalid, so meshd refuses the traffic that it selects: correct it"
-    return (
-        f"meshd cannot carry out {what} of {document.key}, so it refuses the traffic that this selects: "
-        "see `meshd analyze`"
-    )
+    return f"meshd cannot enforce {what} of {document.key}, so it refuses the affected traffic: see `meshd analyze`"

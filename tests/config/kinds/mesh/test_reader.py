@@ -89,10 +89,13 @@ def test_mistakes_stand_where_they_are_made() -> None:
             '  mesh: "{trustDomian: a}"',
             'istio.yaml:7:3 error data.mesh.trustDomian: unknown field; did you mean "trustDomain"?',
         ),
-        ("  mesh: >\n    a: b\n    c: d", "istio.yaml:7:9 error data.mesh: in line 1 of the text, column 7: not YAML"),
+        (
+            "  mesh: >\n    a: b\n    c: d",
+            "istio.yaml:7:9 error data.mesh: in line 1 of the text, column 7: invalid YAML",
+        ),
         ("  mesh: |\n    [a]\n", "istio.yaml:7:9 error data.mesh: expected settings, found a list"),
         ("  mesh: |\n    a: 1\n    ---\n    b: 1\n", "istio.yaml:7:9 error data.mesh: there is more than one document"),
-        ("  mesh: |\n    a: [\n", "istio.yaml:7:9 error data.mesh: in line 2 of the text, column 1: not YAML"),
+        ("  mesh: |\n    a: [\n", "istio.yaml:7:9 error data.mesh: in line 2 of the text, column 1: invalid YAML"),
         ("  mesh: |\n    a: &a [*a]\n", "in line 1 of the text, column 8: the alias *a is inside its own anchor"),
         (
             "  meshNetworks: |\n    networks: []\n",

@@ -189,7 +189,7 @@ async def test_a_new_route_does_not_skip_the_filters_before_the_router(mesh) -> 
     gateway = await serve(mesh, ingress({"server-snippet": "rewrite ^/old /new last;"}), LAST_FILTER)
     for path in ("/old", "/new"):
         answer = await gateway.call(f"GET http://a.test{path}")
-        assert (answer.status, "cannot carry out" in repr(answer)) == (403, False)
+        assert (answer.status, "cannot enforce" in repr(answer)) == (403, False)
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ def _uses_http2(value: Message) -> bool:
 def _tls(socket: Message) -> UpstreamTls:
     context = socket.typed()
     if (context.type or socket.text("name")) not in (_TLS, "envoy.transport_sockets.tls", "tls"):
-        socket.refuse("name", "with another transport than TLS")
+        socket.refuse("name", "with a transport other than TLS")
     socket.ignore("name")
     roots = context.message("common_tls_context").message("validation_context").message("trusted_ca").text("filename")
     # Envoy verifies the server only if it has root certificates.
@@ -130,7 +130,7 @@ def _direct_service(service: Message) -> GrpcService:
     target = service.text("target_uri").removeprefix("dns:///")
     host, port = split_address(target)
     if not port or not (is_ip(host) or host.replace(".", "").replace("-", "").isalnum()):
-        service.refuse("target_uri", "with another form than HOST:PORT")
+        service.refuse("target_uri", "with a form other than HOST:PORT")
     name = f"grpc|{target}"
     discovery = Discovery.ENDPOINTS if is_ip(host) else Discovery.DNS
     cluster = Cluster(name, discovery, port=port, http2=True, external=True)

@@ -48,7 +48,7 @@ def _read(config: Message) -> _Settings:
     config.message("compressor_library").ignore("name")
     library = config.message("compressor_library").typed()
     if library.type not in _LIBRARIES:
-        config.refuse("compressor_library", "with another library than gzip or zstd")
+        config.refuse("compressor_library", "with a library other than gzip or zstd")
     library.ignore(*_TUNING)
     config.only_off("choose_first")
     requests = config.message("request_direction_config")

@@ -20,7 +20,7 @@ def _read(config: Message) -> tuple[ResponseDecompression, ...]:
     config.message("decompressor_library").ignore("name")
     library = config.message("decompressor_library").typed()
     if library.type != _GZIP:
-        config.refuse("decompressor_library", "with another library than gzip")
+        config.refuse("decompressor_library", "with a library other than gzip")
     # These only define the sizes of Envoy's buffers.
     library.ignore("window_bits", "chunk_size")
     requests = config.message("request_direction_config")

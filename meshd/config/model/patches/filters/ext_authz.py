@@ -136,7 +136,7 @@ def _build(settings: _Settings, site: Site) -> Iterator[ExternalAuthorization]:
     authorization = settings.authorization
     if authorization.only_if is not None and site.unsupported_filters:
         raise ConfigError(
-            f"filter_enabled_metadata may depend on the filter {site.unsupported_filters[0]}, which meshd cannot carry out"
+            f"filter_enabled_metadata may depend on the filter {site.unsupported_filters[0]}, which meshd does not support"
         )
     if site.route is not None and site.route.body is not None:
         authorization = _with_body(authorization, site.route.body)

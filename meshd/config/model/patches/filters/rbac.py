@@ -133,7 +133,7 @@ def _build(settings: _Settings, site: Site) -> Iterator[RbacRules]:
     for rules in _with_prefixes(settings, site.route):
         if site.unsupported_filters and any(each.metadata is not None for each in rules.conditions):
             raise ConfigError(
-                f"its rules may depend on the filter {site.unsupported_filters[0]}, which meshd cannot carry out"
+                f"its rules may depend on the filter {site.unsupported_filters[0]}, which meshd does not support"
             )
         yield attrs.evolve(rules, resource=site.resource)
 
