@@ -19,11 +19,11 @@ _FORMS: Final = {
     r"\ufffd{4}\0\0\0": "is a Java key store: export its content with `keytool`",
     r"0\ufffd.{0,3}\x06\t\*|.*-----BEGIN PKCS7": "is a PKCS#7 file (.p7b): convert it with `openssl pkcs7 -print_certs`",
     r"0(?:\ufffd|.\x02\x01)": "is in the binary format DER: convert it with `openssl {} -inform der`",
-    r"\s*LS0tLS1CRUdJTi": "is encoded in base64 a second time: decode it with `base64 -d`",
+    r"\s*LS0tLS1CRUdJTi": "is base64-encoded twice: decode it with `base64 -d`",
     r"\s*M[A-Za-z0-9+/=\s]{60,}\Z": "is base64 without the lines BEGIN and END: add them",
     r".*-----\\[nr]": r"has the two characters \n in place of line breaks: replace them",
-    r".*[\u2010-\u2015\u2212]-*BEGIN": "has dashes of a word processor around BEGIN and END: write five hyphens",
-    r".*REQUEST-----": "is a certificate request (CSR): use the certificate that the authority issued for it",
+    r".*[\u2010-\u2015\u2212]-*BEGIN": "has typographic dashes around BEGIN and END: write five hyphens",
+    r".*REQUEST-----": "is a certificate request (CSR): use the certificate that the CA issued for it",
     r"\s*\.{0,2}/\S+\s*\Z": "is the name of a file: use its content",
 }
 
@@ -32,7 +32,7 @@ def pem_problem(text: str, label: str) -> str:
     """Why a text has no PEM block with this label, such as "is empty"; "" if it has one."""
     name = f"(?:[A-Z]+ )?{label}" if label == PRIVATE_KEY else label
     if re.search(rf"-----BEGIN {name}-----(?!\\)", text):
-        return "" if re.search(f"-----END {name}-----", text) else "is cut off: its END line is missing"
+        return "" if re.search(f"-----END {name}-----", text) else "is truncated: its END line is missing"
     for form, problem in _FORMS.items():
         if re.match(form, text, re.DOTALL):
             return problem.format(_COMMANDS[label])

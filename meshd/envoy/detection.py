@@ -22,7 +22,7 @@ from meshd.protocol.snapshot.names import HTTP1_OFFER
 from meshd.protocol.snapshot.tracing import Tracing
 
 ONLY_HTTP: Final = (
-    "other protocols than HTTP at a port without a declared protocol, if a policy checks its requests: "
+    "protocols other than HTTP on a port without a declared protocol, if a policy checks its requests: "
     "declare such a port as tcp"
 )
 _REQUEST_PARTS: Final = ("HTTP_FILTER", "ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")

@@ -356,7 +356,7 @@ def _listener_filters(spec: Listener, matched: Sequence[MatchedFilterChain]) -> 
     """The listener filters, which inspect a connection before its filter chain is selected."""
     if spec.proxy_senders is not None:
         raise ConfigError(
-            f"Envoy accepts the PROXY protocol from all senders at the port {spec.port}: start this gateway without "
+            f"Envoy accepts the PROXY protocol from all senders on port {spec.port}: start this gateway without "
             "--envoy, or remove this port from tcp-services"
         )
     if spec.proxy_protocol:

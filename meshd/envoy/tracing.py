@@ -55,7 +55,7 @@ def _provider(spec: Tracing, omit: ReportOmission, resource: dict[str, str], env
     headers = {header: value for header, value in (*collector.headers, *from_environment) if value}
     if collector.form is Form.ZIPKIN:
         if spec.service or spec.naming is not Naming.APP_AND_NAMESPACE:
-            omit("another tracingServiceName for Zipkin than APP_AND_NAMESPACE")
+            omit("a tracingServiceName for Zipkin other than APP_AND_NAMESPACE")
         both = spec.propagation is Propagation.B3_AND_W3C
         return extension(
             "envoy.tracers.zipkin",

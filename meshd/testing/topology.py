@@ -111,7 +111,7 @@ def name_error(name: str, namespace: str, account: str, versions: Iterable[str])
     ]
     for noun, text, pattern, example in named:
         if pattern.fullmatch(text) is None:
-            return f"{text!r} is not a valid name of {noun}: expected letters, digits and dashes, as in {example}"
+            return f"{text!r} is not a valid name for {noun}: expected letters, digits and dashes, as in {example}"
     return ""
 
 

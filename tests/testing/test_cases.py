@@ -122,7 +122,7 @@ def test_what_does_not_hold(tmp_path: Path) -> None:
         ),
         ("x", "{received: {x: z}}", [("received.x", "'z'", "none")]),
         ("old", "{receivedPath: /old}", [("receivedPath", "a request", "none reached an application")]),
-        ("x", "{error: reset}", [("error", "'reset'", "an answer")]),
+        ("x", "{error: reset}", [("error", "'reset'", "a response")]),
         ("x", "{verdict: deny}", [("verdict", "deny", "allow")]),
         ("x", "{route: VirtualService other}", [("route", "VirtualService other", "VirtualService default/reviews")]),
         ("x", "{route: {rule: 0, name: moved}}", [("route.rule", "0", "3"), ("route.name", "moved", "none")]),
@@ -246,7 +246,7 @@ def test_what_a_caller_s_token_says(tmp_path: Path) -> None:
     for outcome, more in zip(outcomes(tmp_path, "".join(cases)), asked, strict=True):
         assert outcome.passed, (more, outcome.error, outcome.failures)
     both = CALL % ("x", "{status: 200}, claims: {}, headers: {Authorization: x}")
-    assert "they become the header authorization" in problems(tmp_path, f"cases:\n{both}")[0]
+    assert "claims set the authorization header" in problems(tmp_path, f"cases:\n{both}")[0]
 
 
 def test_scripts_retries_and_given_answers(tmp_path: Path) -> None:
@@ -298,7 +298,7 @@ def test_callers_and_their_mistakes(tmp_path: Path) -> None:
     place = f"{tmp_path}/cases.yaml"
     assert (
         played[0].error
-        == f"{place}:8:19: there is no service or workload 'pag'; did you mean \"page\"?; add it under `services`"
+        == f"{place}:8:19: there is no service or workload 'pag': add it under `services`; did you mean \"page\"?"
     )
     assert played[1].error == f"{place}:9:68: this case has no service 'review'; did you mean \"reviews\"?"
     assert played[3].error == f"{place}:11:34: there is no service 'nobody' in this mesh"
@@ -347,10 +347,10 @@ def test_mistakes_have_places_and_remedies(tmp_path: Path) -> None:
         'cases.yaml:3:1: error IST0106 MeshTest: confg: unknown field; did you mean "config"?'
     ]
     assert problems(tmp_path, "cases: []\n") == [
-        "cases.yaml:3:8: error IST0106 MeshTest: cases: there is no case in it"
+        "cases.yaml:3:8: error IST0106 MeshTest: cases: there are no cases: add at least one"
     ]
     assert problems(tmp_path, "config: nowhere\ncases:\n" + CALL % ("x", "{status: 200}")) == [
-        f"cases.yaml:3:1: error IST0106 MeshTest: config[0]: no file or directory 'nowhere' from {tmp_path}"
+        f"cases.yaml:3:1: error IST0106 MeshTest: config[0]: there is no file or directory 'nowhere' relative to {tmp_path}"
     ]
     message = "\n".join(
         problems(
@@ -370,13 +370,13 @@ cases:
         "services.reviews: give answers, or versions",
         "services.reviews.versions.v1[0]: give one of hang, reset and echo",
         "services.reviews.versions.v2[0].status: 99 is not a valid status for a response",
-        "services.Bad/name: 'Bad/name' is not a valid name of a service",
+        "services.Bad/name: 'Bad/name' is not a valid name for a service",
         "services.Bad/name.protocol: it must be one of http, http2, grpc",
         "services.Bad/name.port: it must be between 1 and 65535",
-        "cases[0]: name the caller",
+        "cases[0]: set exactly one of `from`",
         "cases[0].expect: this case has no expectations",
-        "cases[1].name: this is also the name of case 1",
-        "cases[1]: name the caller",
+        "cases[1].name: case 1 has the same name",
+        "cases[1]: set exactly one of `from`",
         "cases[1].call: 'reviews' is not a valid URL",
         'cases[1].expect.verdict: unknown value; did you mean "allow"?',
         "cases[1].expect.mtls: unknown value; it must be one of mutual, simple, disable",

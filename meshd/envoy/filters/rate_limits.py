@@ -116,8 +116,7 @@ def local_rate_limit_http_filters(spec: RateLimits, origin: ConnectionOrigin) ->
     for each in spec.limits:
         if each.shared:
             raise ConfigError(
-                "an Envoy cannot share counters: start this proxy without --envoy, or remove shared from "
-                f"{each.resource}"
+                f"Envoy cannot share counters: start this proxy without --envoy, or remove shared from {each.resource}"
             )
     marks = [
         request_mark_filter(_limit_name(each), _limit_name(each), with_all_spellings(each.only), origin)

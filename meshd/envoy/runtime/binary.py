@@ -49,7 +49,7 @@ def find(named: str) -> EnvoyProgram:
     """
     path = shutil.which(named)
     if path is None:
-        where = "is not an executable program" if "/" in named else "is not on PATH"
+        where = "is not an executable file" if "/" in named else "is not on PATH"
         raise StartError(f"--envoy {named}: it {where}; install Envoy (https://www.envoyproxy.io), or give its path")
     try:
         result = subprocess.run(  # noqa: S603 - what the user has named
@@ -65,7 +65,7 @@ def find(named: str) -> EnvoyProgram:
     match = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", result.stdout)
     oldest = ".".join(map(str, MIN_ENVOY_VERSION))
     if match is None:
-        raise StartError(f"--envoy {path}: this is not an Envoy; give one of release {oldest} or newer")
+        raise StartError(f"--envoy {path}: this is not Envoy; pass the path of Envoy {oldest} or newer")
     if (int(match[2]), int(match[3])) < MIN_ENVOY_VERSION:
         raise StartError(f"--envoy {path}: this is Envoy {match[1]}, and meshd needs {oldest} or newer")
     return EnvoyProgram(path, match[1])

@@ -225,7 +225,7 @@ class EnvoyManager:
             delay = backoff.record_exit(trio.current_time() - started)
             if backoff.exhausted and not self._has_served:
                 raise StartError(
-                    f"Envoy does not start ({exit_reason}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
+                    f"Envoy failed to start ({exit_reason}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
                 )
             logger.warning("Envoy has ended; a new process replaces it", extra={"reason": exit_reason, "delay": delay})
             await trio.sleep(delay)

@@ -143,18 +143,18 @@ def _finding(problem: Problem, tree: Tree, file: Path) -> Finding:
 def _check_paths(test: MeshTest, file: Path) -> Iterator[Problem]:
     for index, path in enumerate(test.config or ()):
         if not (file.parent / path).exists():
-            yield error(("config", index), f"no file or directory {path!r} from {file.parent}")
+            yield error(("config", index), f"there is no file or directory {path!r} relative to {file.parent}")
 
 
 def _check_test(test: MeshTest) -> Iterator[Problem]:
     """Rules that the types cannot express."""
     if not test.cases:
-        yield error(("cases",), "there is no case in it")
+        yield error(("cases",), "there are no cases: add at least one")
     names: dict[str, int] = {}
     for index, case in enumerate(test.cases):
         path: FieldPath = ("cases", index)
         if case.name in names:
-            yield error((*path, "name"), f"this is also the name of case {names[case.name] + 1}")
+            yield error((*path, "name"), f"case {names[case.name] + 1} has the same name: rename one of them")
         names[case.name] = index
         yield from _check_case(case, path)
     for name, service in test.services.items():
@@ -182,9 +182,11 @@ def _check_case(case: Case, path: FieldPath) -> Iterator[Problem]:
     if not 1 <= case.times <= MAX_REPETITIONS:
         yield error((*path, "times"), f"it must be between 1 and {MAX_REPETITIONS}")
     if bool(case.from_) == bool(case.through) and case.from_ != OUTSIDE:
-        yield error(path, "name the caller: `from`, a service or workload, or `through`, a gateway")
+        yield error(path, "set exactly one of `from` (a service or workload) and `through` (a gateway)")
     if case.claims is not None and any(name.lower() == "authorization" for name in case.headers):
-        yield error((*path, "claims"), "they become the header authorization, which this case already has")
+        yield error(
+            (*path, "claims"), "claims set the authorization header, which this case also sets: remove one of them"
+        )
     if not fields_with_values(case.expect, (*BEHAVIOUR_FIELDS, *DECISION_FIELDS)):
         yield error((*path, "expect"), "this case has no expectations")
     yield from _check_expect(case, (*path, "expect"))

@@ -156,7 +156,7 @@ class _CaseRunner:
         return attrs.evolve(
             outcome,
             failures=failures,
-            description=_describe_responses(answers) or (f"no answer: {error}" if error else ""),
+            description=_describe_responses(answers) or (f"no response: {error}" if error else ""),
             decisions=_decision_lines(explained) if failures and explained is not None else (),
         )
 
@@ -174,7 +174,7 @@ class _CaseRunner:
             names = [*self._mesh.services, *(each.name for each in self._mesh.workloads)]
             hint = suggestion(case.from_, names)
             raise InvalidTestCase(
-                f"there is no service or workload {case.from_!r}{hint}; add it under `services`", "from"
+                f"there is no service or workload {case.from_!r}: add it under `services`{hint}", "from"
             )
         self._add_names()
         for service in self._mesh.services.values():
@@ -296,7 +296,7 @@ class _CaseRunner:
 
 def _compare_error(expect: Expect, error: str) -> Iterator[Mismatch]:
     if expect.error is None:
-        yield Mismatch("", "an answer", error)
+        yield Mismatch("", "a response", error)
     elif not expect.error.holds(error):
         yield Mismatch("error", str(expect.error), repr(error))
 
@@ -319,7 +319,7 @@ def _compare_responses(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mi
         frequency = f" ({len(mismatches)} of {len(answers)} times)" if len(answers) > 1 else ""
         yield Mismatch(FIELD_NAMES.get(field, field), mismatches[0].expected, f"{mismatches[0].got}{frequency}")
     if expect.error is not None:
-        yield Mismatch("error", str(expect.error), "an answer")
+        yield Mismatch("error", str(expect.error), "a response")
     if status.shares:
         yield from compare_shares("status", status.shares, [(str(each.status),) for each in answers], expect.within)
     if served.shares:
@@ -333,7 +333,7 @@ def _describe_responses(answers: Sequence[Answer]) -> str:
     if len(answers) == 1:
         return answers[0].story()
     counts = Counter(" ".join(filter(None, (str(each.status), *each.flags, each.served_by))) for each in answers)
-    return f"{len(answers)} calls: " + ", ".join(f"{count} times {what}" for what, count in counts.most_common(6))
+    return f"{len(answers)} calls: " + ", ".join(f"{count} x {what}" for what, count in counts.most_common(6))
 
 
 def _decision_lines(explanation: Explanation) -> tuple[str, ...]:

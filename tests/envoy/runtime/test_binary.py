@@ -26,7 +26,7 @@ def test_one_that_will_do(tmp_path: Path) -> None:
     ("message", "why"),
     [
         ("envoy  version: 9e55809/1.22.0/Clean/RELEASE/BoringSSL", r"this is Envoy 1\.22\.0, and meshd needs 1\.40"),
-        ("nginx version: nginx/1.22.1", "this is not an Envoy"),
+        ("nginx version: nginx/1.22.1", "this is not Envoy"),
     ],
 )
 def test_others(tmp_path: Path, message: str, why: str) -> None:
@@ -35,7 +35,7 @@ def test_others(tmp_path: Path, message: str, why: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("named", "why"), [("envoy-of-nobody", "is not on PATH"), ("./nope", "not an executable program")]
+    ("named", "why"), [("envoy-of-nobody", "is not on PATH"), ("./nope", "not an executable file")]
 )
 def test_nobody(named: str, why: str) -> None:
     with pytest.raises(StartError, match=why):
