@@ -117,7 +117,8 @@ class AgentProgram:
                 path.parent.chmod(0o755)
             return path.absolute(), open_socket(deps.network, path)
         except OSError as error:
-            raise StartError(f"--socket {path}: {describe_os_error(error)}") from error
+            hint = "; use a directory that this user can write to" if isinstance(error, PermissionError) else ""
+            raise StartError(f"--socket {path}: {describe_os_error(error)}{hint}") from error
         except ConfigError as error:
             raise StartError(f"--socket {error}") from error
 
@@ -167,7 +168,7 @@ async def _report_ready(agent: NodeAgent, path: Path, deps: ProcessDependencies)
     snapshot = agent.snapshot
     while agent.waiting_for():
         snapshot = await agent.wait_change(snapshot)
-    logger.info("programs get their identities at SPIFFE_ENDPOINT_SOCKET=unix://%s", path)
+    logger.info("serving the Workload API at SPIFFE_ENDPOINT_SOCKET=unix://%s", path)
     deps.on_ready()
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import signal
 import socket
@@ -16,6 +15,7 @@ import attrs
 import trio
 
 from meshd.app.demo.plan import HOST, Member
+from meshd.app.process.runtime import bind_problem
 from meshd.app.settings import ListenAddress
 from meshd.children import describe_exit, die_with_parent, wait_exit
 from meshd.errors import StartError
@@ -23,6 +23,7 @@ from meshd.net.address import Address
 from meshd.net.linux import IS_LINUX
 from meshd.net.network import open_listener
 
+_CLAIMED = "another demo uses it; use another port (0 selects a free one)"
 RESTART_DELAY = 1.0
 """Seconds between a crash and a new start."""
 MIN_UPTIME = 3.0
@@ -67,9 +68,9 @@ class Children:
             failures = failures + 1 if trio.current_time() - started < MIN_UPTIME else 0
             if failures >= MAX_FAILED_STARTS:
                 raise StartError(
-                    f"{member.name} does not start ({describe_exit(code)}): {self._log_tail(member)}", exit_code=1
+                    f"{member.name} failed to start ({describe_exit(code)}): {self._log_tail(member)}", exit_code=1
                 )
-            self.report(f"{member.name} ended ({describe_exit(code)}); starting it again")
+            self.report(f"{member.name} exited ({describe_exit(code)}); restarting it")
             await trio.sleep(RESTART_DELAY)
 
     async def _run(self, member: Member) -> int:
@@ -165,7 +166,7 @@ class PortReservations:
                 ports.append(port)
             if len(ports) == count:
                 return ports
-        raise StartError(f"no {count} free ports on {HOST}", exit_code=1)
+        raise StartError(f"cannot find {count} free ports on {HOST}", exit_code=1)
 
     def gateway_address(self, listening: ListenAddress) -> Address:
         """The gateway's address: the requested one, or the first free one from the default.
@@ -177,15 +178,18 @@ class PortReservations:
         assert wanted is not None
         host = wanted.host or HOST
         if wanted.port == 0:
-            with socket.create_server((host, 0)) as free:
-                return Address(host, free.getsockname()[1])
+            try:
+                with open_listener(Address(host, 0), 1) as free:
+                    return Address(host, free.getsockname()[1])
+            except OSError as error:
+                raise StartError(f"--port {wanted}: {bind_problem(error, 0)}") from error
         tries = 1 if listening.explicit else MAX_PORT_ATTEMPTS
         reason = ""
         for port in range(wanted.port, min(wanted.port + tries, 65536)):
-            reason = _bind_problem(Address(host, port)) or ("" if self._claim(port) else "another demo uses it")
+            reason = _bind_problem(Address(host, port)) or ("" if self._claim(port) else _CLAIMED)
             if not reason:
                 return Address(host, port)
-        raise StartError(f"--port {wanted}: {reason}; use another port (0 selects a free one)")
+        raise StartError(f"--port {wanted}: {reason}")
 
     def _claim(self, port: int) -> bool:
         if not IS_LINUX:
@@ -206,4 +210,4 @@ def _bind_problem(address: Address) -> str:
         with open_listener(address, 1):
             return ""
     except OSError as error:
-        return os.strerror(error.errno).lower() if error.errno else str(error)
+        return bind_problem(error, address.port)

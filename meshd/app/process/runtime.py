@@ -61,6 +61,7 @@ GC_THRESHOLD = 20_000
 
 Reference counting frees nearly all garbage of a request, and fewer collections save 3 to 4 % of the time (measured).
 """
+FIRST_UNPRIVILEGED_PORT = 1024
 MAX_PORT_ATTEMPTS = 200
 """How many ports to try when a default one is in use."""
 DEFAULT_PORTS = frozenset({15000, 15001, 15006, 15012, 15014, 15021, 15053, 15090})
@@ -270,14 +271,14 @@ async def _watch_signals(
                 case Effect.NONE:
                     logger.warning("this signal has no effect", extra=extra)
                 case Effect.LIMIT if not stop.is_set():
-                    logger.error("stopping: the limit for processor time is reached (ulimit -t)", extra=extra)
+                    logger.error("stopping: the CPU time limit is reached (ulimit -t)", extra=extra)
                     stop.set()
                 case Effect.STOP if not stop.is_set():
                     logger.info("stopping", extra=extra)
                     stop.set()
                 case Effect.STOP | Effect.END:
                     # After a second signal, the process waits only for this line.
-                    logger.warning("stopping at once", extra=extra)
+                    logger.warning("stopping immediately", extra=extra)
                     flush_log()
                     os._exit(128 + number)
 
@@ -309,7 +310,8 @@ def listen(deps: ProcessDependencies, listening: ListenAddress, flag: str) -> Li
             if error.errno == errno.EADDRINUSE and candidate != candidates[-1]:
                 continue
             option = flag if flag.isupper() else f"--{flag}"
-            raise StartError(f"{option} {candidate}: {_bind_error_reason(error, fixed=listening.fixed)}") from error
+            problem = bind_problem(error, candidate.port, fixed=listening.fixed)
+            raise StartError(f"{option} {candidate}: {problem}") from error
         if address.port not in (0, listener.address.port):
             hint = OFFSET_HINT if flag in OFFSET_HINT_FLAGS else ""
             logger.warning("port %d is in use; %s listens at %s%s", address.port, flag, listener.address, hint)
@@ -336,12 +338,15 @@ def _candidate_addresses(
     return addresses if before is None or before.host != address.host else [before, *addresses]
 
 
-def _bind_error_reason(error: OSError, *, fixed: bool) -> str:
+def bind_problem(error: OSError, port: int, *, fixed: bool = False) -> str:
+    """Why an address cannot be bound, with a hint for that cause. ``fixed``: the port comes from --port-offset."""
     reason = describe_os_error(error)
     if error.errno == errno.EADDRINUSE and fixed:
         return f"{reason}; each proxy on a machine needs its own --port-offset, for example 1000, 2000 or 3000"
     if error.errno == errno.EADDRINUSE:
-        return f"{reason}; stop the program that listens there, or use another port (0 selects a free one)"
-    if error.errno == errno.EACCES:
-        return f"{reason}; ports below 1024 need root or CAP_NET_BIND_SERVICE"
+        return f"{reason}; stop the process that listens there, or use another port (0 selects a free one)"
+    if error.errno == errno.EACCES and 0 < port < FIRST_UNPRIVILEGED_PORT:
+        return f"{reason}; ports below {FIRST_UNPRIVILEGED_PORT} need root or CAP_NET_BIND_SERVICE"
+    if error.errno == errno.EADDRNOTAVAIL:
+        return f"{reason}; use an IP address of this machine"
     return reason

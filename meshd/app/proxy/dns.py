@@ -12,10 +12,10 @@ from typing import Protocol, runtime_checkable
 import attrs
 import trio
 
-from meshd.app.process.runtime import ProcessDependencies, listen
+from meshd.app.process.runtime import ProcessDependencies, bind_problem, listen
 from meshd.app.proxy.ipv6 import listen_at_ipv6_loopback
 from meshd.app.settings import SidecarSettings
-from meshd.errors import StartError, describe_os_error
+from meshd.errors import StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
@@ -100,7 +100,7 @@ def open_dns(
             raise
         logger.warning("captured DNS queries over IPv6 do not reach this sidecar: %s", error)
     if not read_resolv().servers:
-        logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
+        logger.warning("/etc/resolv.conf has no other name server: only names in the mesh can be resolved")
     logger.info("answering DNS queries", extra={"dns": str(listener.address)})
     return tasks
 
@@ -115,8 +115,8 @@ def _serve_at(
         sock = trio.socket.from_stdlib_socket(std_socket)
     except OSError as error:
         listener.close()
-        reason = describe_os_error(error)
-        raise StartError(f"--dns {listener.address} by UDP: {reason}") from error
+        problem = bind_problem(error, listener.address.port)
+        raise StartError(f"--dns {listener.address} (UDP): {problem}") from error
     deps.resources.use(BoundSocket(listener.address, std_socket), server.stop)
 
     async def serve_udp() -> None:
@@ -138,7 +138,7 @@ def other_name_servers(resolv: ResolvConf, listen_addresses: Iterable[Address]) 
 def _bind(address: Address) -> socket.socket:
     host = address.host or ("::" if socket.has_dualstack_ipv6() else "0.0.0.0")  # noqa: S104 - "" asks for it
     if not is_ip_literal(host):
-        raise OSError(errno.EADDRNOTAVAIL, "it needs an IP address")
+        raise OSError(errno.EADDRNOTAVAIL, "host names are not supported")
     ipv6 = ":" in host
     sock = socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
     try:

@@ -12,7 +12,7 @@ from meshd.app.demo.processes import PortReservations
 from meshd.app.demo.service import Service, demo_client
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.settings import ListenAddress
-from meshd.errors import ConnectionLost, MeshdError, ProtocolError
+from meshd.errors import ConnectionLost, MeshdError, ProtocolError, StartError
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from tests.support.system.programs import needs_linux
@@ -84,3 +84,9 @@ async def test_two_demos_choose_different_ports(deps: ProcessDependencies) -> No
         assert not set(first) & set(second)
         gateway_address = one.gateway_address(ListenAddress(Address("127.0.0.1", first[0])))
         assert gateway_address.port != first[0], "it is taken, and was not asked for"
+
+
+@pytest.mark.parametrize("port", [0, 8080])
+def test_an_address_of_another_machine(port: int) -> None:
+    with closing(PortReservations()) as ports, pytest.raises(StartError, match=r"; use an IP address of this machine$"):
+        ports.gateway_address(ListenAddress(Address("192.0.2.1", port), explicit=True))

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 
-from meshd.app.process.runtime import ProcessDependencies, expected_error, listen
+from meshd.app.process.runtime import ProcessDependencies, bind_problem, expected_error, listen
 from meshd.app.settings import ListenAddress
 from meshd.errors import ConfigError, StartError
 from meshd.net.address import Address
@@ -56,8 +58,24 @@ async def test_a_port_of_our_own_choice_is_where_the_predecessor_had_it(deps: Pr
 
 
 async def test_an_address_that_is_not_ours(deps: ProcessDependencies) -> None:
-    with pytest.raises(StartError, match=r"--admin 192\.0\.2\.1:1"):
+    with pytest.raises(StartError, match=r"--admin 192\.0\.2\.1:1: .*; use an IP address of this machine$"):
         listen(deps, ListenAddress(Address("192.0.2.1", 1)), "admin")
+
+
+@pytest.mark.parametrize(
+    ("number", "port", "expected"),
+    [
+        (
+            errno.EADDRINUSE,
+            80,
+            "reason; stop the process that listens there, or use another port (0 selects a free one)",
+        ),
+        (errno.EACCES, 80, "reason; ports below 1024 need root or CAP_NET_BIND_SERVICE"),
+        (errno.EACCES, 8080, "reason"),
+    ],
+)
+def test_the_hint_fits_the_cause(number: int, port: int, expected: str) -> None:
+    assert bind_problem(OSError(number, "Reason"), port) == expected
 
 
 async def test_off_listens_nowhere(deps: ProcessDependencies) -> None:
