@@ -21,7 +21,7 @@ from meshd.errors import ConfigError
 from meshd.net.clients.service import Limits, Service, Trust
 
 UNSUPPORTED_FIELDS = {
-    "exec": "programs that create credentials are not supported: use a token or a tokenFile",
+    "exec": "exec credential plugins are not supported: use a token or a tokenFile",
     "auth-provider": "auth-providers are not supported: use a token or a tokenFile",
     "username": "passwords are not supported: use a token or a tokenFile",
     "insecure-skip-tls-verify": "the server must be verified: give its certificate-authority",

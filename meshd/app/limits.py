@@ -117,7 +117,7 @@ def parse(text: str) -> Setting:
         expected = {
             bool: "on or off",
             int: "a whole number, as in 500, 64k or 16m",
-            float: "a time, as in 90, 250ms or 5m",
+            float: "a duration, as in 90, 250ms or 5m",
         }
         at_least = f", at least {minimum}" if minimum else ""
         raise ConfigError(f"{written}: {value!r} is not valid; expected {expected[type(field.default)]}{at_least}")

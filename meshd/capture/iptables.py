@@ -118,13 +118,13 @@ class CaptureConfig:
         for text in (*self.outbound_ranges, *self.excluded_outbound_ranges, self.loopback):
             cidr(text)
         if not cidr(self.loopback).ip.is_loopback:
-            raise ConfigError(f"{self.loopback!r} is no loopback address: expected one of 127.0.0.0/8")
+            raise ConfigError(f"{self.loopback!r} is not a loopback address: expected one in 127.0.0.0/8")
         for server in self.dns_servers:
             if not is_ip_literal(server):
                 raise ConfigError(f"{server!r} is not the IP address of a DNS server")
         if not (self.uids or self.gids):
             raise ConfigError(
-                "no user and no group of the proxy is set: the proxy would capture its own connections in an endless loop"
+                "neither the proxy's user nor its group is set: the proxy would capture its own connections in an endless loop"
             )
 
     def check_untrusted(self) -> None:
@@ -143,7 +143,7 @@ class CaptureConfig:
             )
         for owner in owners:
             if not re.fullmatch(r"0|[1-9][0-9]{0,9}", owner) or int(owner) > MAX_OWNER_ID:
-                raise ConfigError(f"{owner!r:.40} is not the number of a user or group")
+                raise ConfigError(f"{owner!r:.40} is not a numeric user or group ID")
         for interface in interfaces:
             if not _INTERFACE.fullmatch(interface):
                 raise ConfigError(f"{interface!r:.40} is not the name of a network interface")
@@ -158,11 +158,11 @@ def cidr(text: str) -> ipaddress.IPv4Interface | ipaddress.IPv6Interface:
     """
     # Kernel rules do not accept addresses with a zone.
     if "/" not in text or "%" in text:
-        raise ConfigError(f"{text!r:.60} is no address range: expected a CIDR, such as 10.0.0.0/8 or 10.1.2.3/32")
+        raise ConfigError(f"{text!r:.60} is not an address range: expected a CIDR, such as 10.0.0.0/8 or 10.1.2.3/32")
     try:
         return ipaddress.ip_interface(text)
     except ValueError as error:
-        raise ConfigError(f"{text!r:.60} is no address range: expected a CIDR, such as 10.0.0.0/8") from error
+        raise ConfigError(f"{text!r:.60} is not an address range: expected a CIDR, such as 10.0.0.0/8") from error
 
 
 # The rules of the capture: converts the settings to the input of ``iptables-restore``.

@@ -81,7 +81,7 @@ def run_program(command: Sequence[str], stdin: str = "") -> str:
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise StartError(f"{command[0]} did not end within {PROGRAM_TIMEOUT:g} s") from error
+        raise StartError(f"{command[0]} did not finish within {PROGRAM_TIMEOUT:g} s") from error
     if done.returncode:
         reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
         raise StartError(f"{' '.join(command)}: {reason}")

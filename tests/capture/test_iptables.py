@@ -153,12 +153,12 @@ def test_every_chain_that_is_jumped_to_exists() -> None:
     ("config", "says"),
     [
         (CaptureConfig(outbound_ranges=("10.0.0.1",)), "expected a CIDR"),
-        (CaptureConfig(excluded_outbound_ranges=("ten/8",)), "no address range"),
-        (CaptureConfig(outbound_ranges=("fe80::1%a -j ACCEPT/64",)), "no address range"),
+        (CaptureConfig(excluded_outbound_ranges=("ten/8",)), "not an address range"),
+        (CaptureConfig(outbound_ranges=("fe80::1%a -j ACCEPT/64",)), "not an address range"),
         (CaptureConfig(groups=("a",), excluded_groups=("b",)), "not both"),
         (CaptureConfig(groups=tuple(map(str, range(65)))), "65 groups"),
         (CaptureConfig(dns_servers=("ns.example.com",)), "not the IP address"),
-        (CaptureConfig(loopback="10.0.0.1/32"), "no loopback address"),
+        (CaptureConfig(loopback="10.0.0.1/32"), "not a loopback address"),
         (CaptureConfig(uids=(), gids=()), "endless loop"),
     ],
 )

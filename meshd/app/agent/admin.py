@@ -51,15 +51,19 @@ def _metrics_registry(agent: NodeAgent, server: WorkloadApiServer) -> Registry:
     registry = Registry()
     count_bugs(registry)
     for name, text, source in (
-        ("ready", "1 when programs can get their identities, else 0.", lambda: not agent.waiting_for()),
-        ("entries", "Number of identities that programs of this machine can get.", lambda: len(agent.snapshot.entries)),
+        ("ready", "1 when workloads can get their identities, else 0.", lambda: not agent.waiting_for()),
+        (
+            "entries",
+            "Number of identities available to workloads on this machine.",
+            lambda: len(agent.snapshot.entries),
+        ),
         ("certificates", "Number of certificates that the agent has for them.", lambda: len(agent.snapshot.identities)),
         (
             "first_expiry_seconds",
             "Time when the first of these certificates expires, in seconds since 1970; 0 without certificates.",
             agent.first_expiry,
         ),
-        ("connections", "Number of connected programs.", lambda: server.connections),
+        ("connections", "Number of connected workloads.", lambda: server.connections),
     ):
         registry.gauge(f"meshd_agent_{name}", text).labels().follow(source)
     return registry

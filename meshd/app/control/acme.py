@@ -54,11 +54,11 @@ OWNERS_FILE: Final = "owners.json"
 HOSTS_FILE_PREFIX: Final = "hosts-"
 """The beginning of the names of files with the hosts of one control plane."""
 _NO_GATEWAY: Final = {
-    "error": "nothing is ordered, because no running gateway serves this host",
+    "error": "no certificate is ordered, because no running gateway serves this host",
     "cause": "start `meshd gateway`, or correct the selector of the Gateway; `meshd check` shows other causes",
 }
 _NO_KEY: Final = {
-    "error": "nothing is ordered, because no gateway of this host may have its key",
+    "error": "no certificate is ordered, because no gateway of this host may have its key",
     "cause": "run the gateway in istio-system; `meshd check` shows other solutions",
 }
 

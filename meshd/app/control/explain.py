@@ -52,7 +52,7 @@ def _contain_bugs() -> Iterator[None]:
     except Exception as error:
         report_bug(error, Owner.REQUEST, "explain")
         raise Refusal(
-            500, "bug", "the explanation failed because of a bug of meshd; its log has the details"
+            500, "bug", "the explanation failed because of a bug in meshd; see the control plane's log"
         ) from error
 
 
@@ -109,7 +109,7 @@ class Explainer:
         async with self._configuration() as config:
             view = await self.work(partial(service_view, config, host, namespace, await self.nodes()))
             if view is None:
-                raise Refusal(404, "no_service", f"there is no resource and no proxy of a service {host[:253]!r}")
+                raise Refusal(404, "no_service", f"no resource or proxy belongs to a service named {host[:253]!r}")
             return json.dumps(attrs.asdict(view)).encode()
 
     async def evaluate(self, task: Callable[[MeshConfiguration], bytes]) -> bytes:

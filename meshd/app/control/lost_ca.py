@@ -72,7 +72,7 @@ async def _find_in_etcd(settings: ControlSettings, deps: ProcessDependencies) ->
     if peers:
         # Without a shared state, several meshes may use one configuration.
         logger.warning(
-            "this control plane begins a separate mesh with a new CA, although others use the same etcd; to join their "
+            "this control plane starts a separate mesh with a new CA, although others use the same etcd; to join their "
             "mesh, start all of them with --state-key",
             extra={"others": ", ".join(peer.name for peer in peers)},
         )

@@ -164,7 +164,7 @@ def _parse_options(
             raise ConfigError(f"{name!r} needs a value")
         if name in values:
             several = "datacenters" if name == "dc" else "values"
-            raise ConfigError(f"{name!r} is there twice; for several {several}, give --registry several times")
+            raise ConfigError(f"{name!r} is set twice; for several {several}, repeat --registry")
         values[name] = value
     options = {name: values.get(name) or environ.get(variable, "") for name, variable in variables.items()}
     # A file in the URL is for this agent only. The variable is for all agents.
@@ -175,7 +175,7 @@ def _agent_url(address: str, tls: str, *, ports: tuple[int, int]) -> str:
     """The URL of an agent. ``ports``: the default ones for HTTP and HTTPS."""
     scheme, separated, authority = (address.rstrip("/") or f"127.0.0.1:{ports[0]}").rpartition("://")
     if separated and scheme not in {"http", "https"}:
-        raise ConfigError(f"{address!r:.200} is not supported: expected HOST:PORT, of HTTP or HTTPS")
+        raise ConfigError(f"{address!r:.200} is not supported: expected the HOST:PORT of an HTTP or HTTPS server")
     secure = scheme == "https" or tls.lower() in TRUE
     has_port, parts = _has_port(authority), urlsplit(f"//{authority}")
     if parts.username is not None or parts.path:

@@ -174,8 +174,8 @@ async def _restore_checkpoint(checkpoint: Checkpoint) -> None:
         await checkpoint.restore()
     except (ServiceError, OSError) as error:
         logger.warning(
-            "the services that the other control planes remember cannot be read: calls to removed services may be sent"
-            " in plain text",
+            "cannot read the services that the other control planes know: calls to removed services may be sent"
+            " in plaintext",
             extra={"error": str(error)},
         )
 
@@ -203,7 +203,7 @@ def load_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
             if copy.mark is not None or not await copy.initialize():
                 if isinstance(key, ServiceAddress):
                     raise ConfigError(f"{copy.store.place} already has a state: stop the control planes, and delete it")
-                raise ConfigError("the etcd already has a state: use another prefix, as in etcd://HOST:PORT/PREFIX")
+                raise ConfigError("etcd already has a state: use another prefix, as in etcd://HOST:PORT/PREFIX")
             return len(copy.folder.known)
 
     return run_command(load)

@@ -38,8 +38,8 @@ PRODUCTS: tuple[Json, ...] = (
         "id": 0,
         "title": "The Comedy of Errors",
         "description": (
-            "Two pairs of twins, parted by a shipwreck, walk about in the same town without knowing it. "
-            "Every message reaches the wrong person, which is what a mesh is for."
+            "Two pairs of twins, separated by a shipwreck, end up in the same town without knowing it. "
+            "Every message reaches the wrong person."
         ),
     },
 )

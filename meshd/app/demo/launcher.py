@@ -82,7 +82,7 @@ def _directory(settings: DemoSettings) -> Iterator[Path]:
         if settings.directory is None and not settings.keep:
             shutil.rmtree(directory, ignore_errors=True)
         elif os.access(directory, os.F_OK):
-            report(f"Left behind: {directory}")
+            report(f"Kept the directory {directory}")
 
 
 def _create_files(directory: Path) -> None:
@@ -190,7 +190,7 @@ class Demo:
                     page = None if waiting else await visitor.page()
                     if page is not None and page.is_complete:
                         return
-                    missing = ", ".join(waiting) or "a whole page"
+                    missing = ", ".join(waiting) or "a complete page"
                 except MeshdError as error:
                     missing = str(error)
                 await trio.sleep(POLL_INTERVAL)
@@ -230,7 +230,7 @@ Bookinfo runs: {services} services in {count} versions with a sidecar each, a ga
   metrics  {plan.directory / PROMETHEUS_FILE}
            (the addresses for Prometheus: file_sd_configs)
 
-Reload the page: the reviews have no stars, black stars or red stars, because the three versions take turns.
+Reload the page: the reviews have no stars, black stars or red stars, because requests are balanced across three versions.
 Then try this in another terminal:
 
   cp {plan.examples}/reviews-v3.yaml {store}/       # red stars for all users
@@ -238,7 +238,7 @@ Then try this in another terminal:
   cp {plan.examples}/details-rollout.yaml {store}/  # release details v2; see `meshd rollout status`
   {_meshd_command()} top       # busy, slow and failing services; `tap` shows requests, `graph` all connections
 
-To undo a change, remove its file from the store. Ctrl-C ends the demo."""
+To undo a change, remove its file from the store. Ctrl-C stops the demo."""
 
 
 def _meshd_command() -> str:

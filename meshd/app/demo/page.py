@@ -157,11 +157,11 @@ def _render_hops(hops: Sequence[Hop]) -> str:
 <strong>{escape(hop.service)}</strong> <code>{escape(hop.version)}</code></td><td>{_render_caller(hop)}</td></tr>"""
         for hop in hops
     )
-    return f"""<section class="card" id="hops"><h2>How this page came to be</h2>
-<table><thead><tr><th>Who answered</th><th>Whose certificate it saw</th></tr></thead><tbody>{rows}</tbody></table></section>"""
+    return f"""<section class="card" id="hops"><h2>Services behind this page</h2>
+<table><thead><tr><th>Service</th><th>Caller's identity</th></tr></thead><tbody>{rows}</tbody></table></section>"""
 
 
 def _render_caller(hop: Hop) -> str:
     if not hop.caller:
-        return "none: plain text"
+        return "none: plaintext"
     return f"""<code title="SHA-256 {escape(hop.certificate)}">{escape(hop.caller)}</code>"""

@@ -31,6 +31,7 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.tls.connection import wrap_client
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.messages.rollouts import FAILED, PROMOTED, RolloutsResponse
+from meshd.text import format_count
 
 MAX_BODY_SIZE = 4 * 1024 * 1024
 """Maximum bytes of a page or a configuration dump."""
@@ -38,7 +39,7 @@ PAGE_TIMEOUT = 12.0
 """Seconds for a page. A page that waits twice for reviews needs six."""
 
 _HOP = re.compile(
-    r"<strong>([\w-]+)</strong> <code>(v\d)</code></td><td>(?:<code title=\"SHA-256 (\w*)\">([^<]+)</code>|none: plain text)"
+    r"<strong>([\w-]+)</strong> <code>(v\d)</code></td><td>(?:<code title=\"SHA-256 (\w*)\">([^<]+)</code>|none: plaintext)"
 )
 HANDSHAKE_INTERVAL = 0.2
 """Seconds between two checks of a certificate."""
@@ -191,7 +192,7 @@ class Visitor:
                 return hashlib.sha256(der).hexdigest()
         finally:
             connection.close()
-        raise ConnectionLost(f"the TLS handshake with the sidecar of {workload.name} failed")
+        raise ConnectionLost(f"the TLS handshake with {workload.name}'s sidecar failed")
 
 
 class FeatureCheckFailed(MeshdError):
@@ -232,21 +233,21 @@ class Tour:
         """Title and function of each step, in order."""
         return (
             ("mutual TLS on every hop", self.mutual_tls),
-            ("plain text is rejected", self.plain_text),
-            ("the versions take turns", self.turns),
-            ("a route changes", self.route),
-            ("a route by weight", self.weights),
-            ("a new version is released", self.rollout),
+            ("plaintext is refused", self.plain_text),
+            ("load balancing across versions", self.turns),
+            ("a route change", self.route),
+            ("a weighted route", self.weights),
+            ("a canary release", self.rollout),
             ("an injected abort", self.abort),
             ("an injected delay", self.delay),
-            ("a policy refuses", self.deny),
+            ("an authorization policy", self.deny),
             ("a sidecar is killed under traffic", self.sidecar),
             ("the control plane is killed under traffic", self.control),
             ("certificates are renewed under traffic", self.rotation),
         )
 
     async def mutual_tls(self) -> str:
-        page = await self._wait_page(lambda page: len(page.hops) == 4, "a page of four hops")
+        page = await self._wait_page(lambda page: len(page.hops) == 4, "a page with four hops")
         for hop in page.hops:
             if not (hop.caller and hop.certificate):
                 raise FeatureCheckFailed(f"{hop.service} was called without a certificate")
@@ -258,8 +259,8 @@ class Tour:
     async def plain_text(self) -> str:
         response = await self.visitor.plain_text(self.plan.workload("ratings-v1"))
         if response:
-            raise FeatureCheckFailed(f"the sidecar of ratings responded: {response.splitlines()[0]}")
-        return "the sidecar of ratings closed the connection"
+            raise FeatureCheckFailed(f"the ratings sidecar responded: {response.splitlines()[0]}")
+        return "the ratings sidecar closed the connection"
 
     async def turns(self) -> str:
         seen: Counter[str] = Counter()
@@ -267,7 +268,7 @@ class Tour:
             while len(seen) < 3:
                 seen[(await self.visitor.page()).reviews] += 1
         if set(seen) != {"reviews-v1", "reviews-v2", "reviews-v3"}:
-            raise FeatureCheckFailed(f"only {sorted(seen)} answered")
+            raise FeatureCheckFailed(f"only {', '.join(sorted(seen))} responded")
         return ", ".join(f"{name} {count}x" for name, count in sorted(seen.items()))
 
     async def route(self) -> str:
@@ -290,8 +291,8 @@ class Tour:
                         pages_nursery.start_soon(count_page)
         percent = round(100 * seen["reviews-v2"] / SAMPLE_PAGES)
         if set(seen) != {"reviews-v1", "reviews-v2"} or not MIN_SPLIT_PERCENT <= percent <= MAX_SPLIT_PERCENT:
-            raise FeatureCheckFailed(f"of {SAMPLE_PAGES} pages: {dict(seen)}")
-        return f"{percent} % of {SAMPLE_PAGES} pages come from version 2; the route sends it 20 %"
+            raise FeatureCheckFailed(f"expected an 80/20 split of {SAMPLE_PAGES} pages, got {dict(seen)}")
+        return f"{percent} % of {SAMPLE_PAGES} pages came from v2, whose weight is 20 %"
 
     async def rollout(self) -> str:
         productpage, console = self.plan.workload("productpage-v1"), Address(HOST, self.plan.console)
@@ -312,14 +313,14 @@ class Tour:
         async with self._stable_start():
             with self._in_store("ratings-abort.yaml"):
                 elapsed = await self._time_change(lambda page: page.stars == "unavailable" and page.is_complete)
-                return f"reviews without ratings after {elapsed}, the rest of the page complete"
+                return f"reviews without ratings after {elapsed}; the rest of the page still works"
 
     async def delay(self) -> str:
         async with self._stable_start():
             with self._in_store("ratings-delay.yaml"):
                 page = await self._wait_page(lambda page: page.seconds >= 1.5, "a slow page")
                 if page.stars != "red":
-                    raise FeatureCheckFailed(f"a slow page with stars: {page.stars}")
+                    raise FeatureCheckFailed(f"expected red stars on the slow page, got {page.stars}")
                 return f"the page took {page.seconds:.1f} s, and came with red stars"
 
     async def deny(self) -> str:
@@ -341,7 +342,7 @@ class Tour:
     async def sidecar(self) -> str:
         async with self._traffic() as traffic:
             old_pid = await self._kill("reviews-v2.sidecar")
-            await self._wait_page(lambda page: page.reviews == "reviews-v2", "an answer of reviews-v2")
+            await self._wait_page(lambda page: page.reviews == "reviews-v2", "a response from reviews-v2")
         return f"SIGKILL to {old_pid}; reviews-v2 is back; {traffic.verdict()}"
 
     async def control(self) -> str:
@@ -349,9 +350,9 @@ class Tour:
             old_pid = await self._kill("control")
             with self._in_store("reviews-v3.yaml"):
                 started = trio.current_time()
-                await self._wait_stable(lambda page: page.reviews == "reviews-v3", "the change made after its return")
+                await self._wait_stable(lambda page: page.reviews == "reviews-v3", "the change after the restart")
                 elapsed = trio.current_time() - started
-        return f"SIGKILL to {old_pid}; a change was live {elapsed:.1f} s after its return; {traffic.verdict()}"
+        return f"SIGKILL to {old_pid}; a change was live {elapsed:.1f} s after the restart; {traffic.verdict()}"
 
     async def rotation(self) -> str:
         # New connections get the new certificate. Existing ones keep the old one.
@@ -384,9 +385,7 @@ class Tour:
     async def _stable_start(self) -> AsyncIterator[None]:
         """Wait until all pages come from version 3, without delays and errors, as a start for the next change."""
         with self._in_store("reviews-v3.yaml"):
-            await self._wait_stable(
-                lambda page: page.stars == "red" and page.seconds < 1, "a quiet page with red stars"
-            )
+            await self._wait_stable(lambda page: page.stars == "red" and page.seconds < 1, "a fast page with red stars")
             yield
 
     async def _wait_page(self, is_expected: Callable[[Page], bool], subject: str) -> Page:
@@ -396,7 +395,7 @@ class Tour:
                 if is_expected(page):
                     return page
                 await trio.sleep(POLL_INTERVAL)
-        raise FeatureCheckFailed(f"{subject} did not come within {STEP_TIMEOUT:.0f} s")
+        raise FeatureCheckFailed(f"timed out after {STEP_TIMEOUT:.0f} s waiting for {subject}")
 
     async def _wait_stable(self, is_expected: Callable[[Page], bool], subject: str) -> float:
         """The time (trio's clock) of the first of several correct pages in a row."""
@@ -410,7 +409,7 @@ class Tour:
                     correct_pages = 0
                     await trio.sleep(POLL_INTERVAL)
             return first
-        raise FeatureCheckFailed(f"{subject} did not come within {STEP_TIMEOUT:.0f} s")
+        raise FeatureCheckFailed(f"timed out after {STEP_TIMEOUT:.0f} s waiting for {subject}")
 
     async def _time_change(self, is_expected: Callable[[Page], bool]) -> str:
         """The time from now until every page is correct, as text."""
@@ -428,7 +427,7 @@ class Tour:
             while self.children.pid(name) == old_pid or not self.children.is_alive(name):
                 await trio.sleep(POLL_INTERVAL)
             return old_pid
-        raise FeatureCheckFailed(f"{name} was not started again")
+        raise FeatureCheckFailed(f"{name} was not restarted")
 
     @contextlib.asynccontextmanager
     async def _traffic(self) -> AsyncIterator[Traffic]:
@@ -481,9 +480,8 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
     if done < len(steps):
         failed += 1
         report(f"FAIL  {steps[done][0]}: the tour took longer than {TOUR_TIMEOUT:.0f} s")
-    report(
-        f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - started + elapsed:.0f} s."
-    )
+    result = f"{format_count(failed, 'step')} failed" if failed else "All steps passed"
+    report(f"{result}, in {trio.current_time() - started + elapsed:.0f} s.")
     return 1 if failed else 0
 
 

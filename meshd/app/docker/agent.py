@@ -194,7 +194,7 @@ class DockerAgent:
         deadline = trio.current_time() + JOIN_TIMEOUT
         while (agent := None if self._program is None else self._program.agent) is None or not agent.node:
             if trio.current_time() > deadline:
-                stopped = "the control plane does not run: start it, in Compose with `docker compose up -d mesh`"
+                stopped = "the control plane is not running: start it, in Compose with `docker compose up -d mesh`"
                 raise MeshdError(stopped if agent is None else agent.waiting_for())
             await trio.sleep(POLL_INTERVAL)
         return agent

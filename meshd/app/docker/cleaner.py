@@ -73,7 +73,7 @@ class CleanerContainer:
                     "POST", f"/containers/{await create_container(self.context, self._name, settings)}/start"
                 )
         except MeshdError as error:
-            logger.warning("`docker compose down` may leave the rules of the machine", extra={"error": str(error)})
+            logger.warning("`docker compose down` may leave firewall rules on the host", extra={"error": str(error)})
 
     async def remove(self) -> None:
         """Remove it, if it exists."""

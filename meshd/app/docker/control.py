@@ -81,7 +81,7 @@ class ComposeResolver:
             if named := [each for each in members if each["Labels"].get(COMPOSE_PROJECT) == self.project]:
                 if addresses := tuple(found[0] for each in named for found in networks_of(each).values() if found):
                     return addresses
-                raise ConnectionLost(f"the service {host} does not run: run `docker compose up -d {host}`")
+                raise ConnectionLost(f"the service {host} is not running: run `docker compose up -d {host}`")
         return await self.resolver.resolve(host)
 
     def report_failure(self, host: str, address: str) -> None:

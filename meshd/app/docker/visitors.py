@@ -62,7 +62,7 @@ class GatewayNetwork:
             bound.sock.listen(backlog)
             self.resources.receive([BoundSocket(bound.address, bound.sock.dup())])
         except OSError as error:
-            logger.warning("IPv6 visitors cannot connect: %s", error.strerror, extra={"listener": str(address)})
+            logger.warning("IPv6 clients cannot connect: %s", error.strerror, extra={"listener": str(address)})
             return listener
         sources = dict.fromkeys((listener, network.listen(bound.address, backlog=backlog)), accept_unchanged)
         return _DualListener(listener.address, PreparingListener(sources, self.container.nursery), bound.sock)

@@ -128,7 +128,7 @@ class EnvoyDataPlane:
         self._serving = EnvoyServing(self._admin)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
         self._restarted = engine.deps.registry.counter(
-            "meshd_envoy_restarted_total", "Envoy processes that ended unexpectedly and were replaced."
+            "meshd_envoy_restarted_total", "Envoy processes that exited unexpectedly and were replaced."
         ).labels()
         self.count = settings.workers
         self._snapshot: Snapshot | None = None

@@ -85,7 +85,7 @@ class Handover:
         try:
             path, sock = create_handover_socket(directory)
         except (OSError, ConfigError) as error:
-            logger.info("no successor can take over from this process", extra={"reason": str(error)})
+            logger.info("hot restart (--takeover) is not available for this process", extra={"reason": str(error)})
             return
         try:
             # An error affects only one client.
@@ -125,7 +125,7 @@ class Handover:
 
     async def _hand_over(self, channel: Channel) -> None:
         self._has_successor = True
-        logger.info("a successor is starting")
+        logger.info("a new process is taking over")
         response = None
         with suppress(ConnectionLost):
             locks = dict(self._resources.locks)
@@ -134,7 +134,7 @@ class Handover:
             response = await channel.receive()
         if response is None or response.data not in (READY, RENAMED):
             self._has_successor = False
-            logger.warning("the successor did not start; this process continues")
+            logger.warning("the new process failed to start; this one keeps running")
             return
         self._resources.release()
         self.renamed = response.data == RENAMED

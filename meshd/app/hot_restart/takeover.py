@@ -68,7 +68,7 @@ class Takeover:
                 await self.channel.send(RENAMED if renamed else READY)
                 await self.channel.receive()
         except ConnectionLost as error:
-            logger.info("the old process has already ended", extra={"reason": str(error)})
+            logger.info("the old process has already exited", extra={"reason": str(error)})
         else:
             logger.info("took over", extra={"from": self.greeting.pid})
 

@@ -20,7 +20,7 @@ def exit_with_report(program: str, error: BaseException, commit: str | None = No
     lines = [
         f"meshd: {program} has failed {describe_cause(error)}",
         "".join(traceback.format_exception(error)).rstrip(),
-        "This is a bug of meshd, or a damaged installation. Please report it with this text and these versions:",
+        "This is a bug in meshd, or a damaged installation. Please report it with this text and these versions:",
         program_version() + (f", commit {commit}" if commit else ""),
         libraries_line(),
     ]

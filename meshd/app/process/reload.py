@@ -44,7 +44,9 @@ def variable_digests(environ: Mapping[str, str]) -> dict[str, str]:
 def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
     """An error for each variable that the process would only get by a restart."""
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
-    return [f"{name} has changed, but a reload does not read variables: restart the program" for name in changed]
+    return [
+        f"{name} has changed, but a reload does not read environment variables: restart the process" for name in changed
+    ]
 
 
 async def serve_reloads(

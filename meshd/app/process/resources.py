@@ -105,7 +105,7 @@ def worker_count_mismatch(concurrency: int, running: int, max_workers: int) -> s
     if max_workers == AUTO:
         if running > 1 or concurrency <= 1:
             return ""
-        return f"ProxyConfig's concurrency of {concurrency} has no effect: it needs the flag --workers auto, but this proxy is one process"
+        return f"ProxyConfig's concurrency of {concurrency} has no effect: this proxy runs as one process; start it with --workers auto"
     wanted = workers_for(concurrency, max_workers)
     if wanted == running:
         return ""

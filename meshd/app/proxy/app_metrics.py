@@ -227,7 +227,7 @@ def _read_page(head: ResponseHead, body: bytes) -> _Scraped:
     if len(body) > MAX_METRICS_SIZE:
         raise ConfigError(f"the page is larger than {MAX_METRICS_SIZE // MIB} MiB")
     if "protobuf" in content_type or _text(head.headers, "content-encoding").lower() not in {"", "identity"}:
-        raise ConfigError("the page is protobuf or compressed, although the sidecar has asked for text")
+        raise ConfigError("the page is protobuf or compressed, although the sidecar requested text")
     # The content type does not decide: Flask and Express label every text as HTML.
     if _DOCUMENT.match(body):
         raise ConfigError("the page is HTML or JSON: give the path of the metrics in Prometheus' format")

@@ -55,13 +55,13 @@ def bind_problems(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
 def _problem_message(bind: ServiceBind, service_ports: set[int] | None, services: dict[str, set[int]]) -> str:
     if service_ports:
         listed = ", ".join(map(str, sorted(service_ports)))
-        return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(service_ports) > 1)} {listed}"
+        return f"the service {bind.host} has no port {bind.port}, only {listed}"
     unknown = f"the mesh has no service {bind.host}"
     if not services:
         return f"{unknown}, and no other service that this sidecar can call"
     similar = similar_names(bind.host.lower(), services, limit=MAX_SUGGESTIONS)
     if similar:
-        return f"{unknown}; similar names are {', '.join(similar)}"
+        return f"{unknown} (did you mean {' or '.join(similar)}?)"
     more = ", ..." if len(services) > MAX_LISTED_SERVICES else ""
     return f"{unknown}; the services are {', '.join(sorted(services)[:MAX_LISTED_SERVICES])}{more}"
 

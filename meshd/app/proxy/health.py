@@ -242,7 +242,7 @@ def _other_loopback_hint(addresses: tuple[Address, ...], deps: ProcessDependenci
     """Check this machine's other loopback address, because many servers listen only on IPv6 for `localhost`."""
     others = (Address(each, address.port) for address in addresses[:1] for each in LOOPBACK)
     found = next((other for other in others if other not in addresses and deps.listens(other)), None)
-    return f"; but a program listens at {found}" if found else ""
+    return f"; but a process listens at {found}" if found else ""
 
 
 async def _connect_problem(upstream: Address, deps: ProcessDependencies) -> str:

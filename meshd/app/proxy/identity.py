@@ -69,7 +69,7 @@ def with_joined_identity(settings: S, environ: Mapping[str, str]) -> S:
         account = wanted.service_account or wanted.service or "NAME"
         raise StartError(
             f"this machine has joined as {names}, not as {wanted.namespace}/{account}: run `meshd token create --namespace "
-            f"{wanted.namespace} --service-account {account}` on the control plane's machine, and here the `meshd join` that it prints"
+            f"{wanted.namespace} --service-account {account}` on the control plane's machine, then run the printed `meshd join` command here"
         )
     account = identity.spiffe.service_account
     serves = isinstance(settings, SidecarSettings) and settings.upstream is not None and account != "default"

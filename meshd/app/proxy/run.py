@@ -94,7 +94,7 @@ class ApplicationRunner:
                     self.code = shell_exit_code(await wait_exit(self._child))
                     self._ended.set()
                 if not self._stopping:
-                    logger.info("the application has ended", extra={"code": self.code})
+                    logger.info("the application has exited", extra={"code": self.code})
                     await self.sidecar.program.drain()
                     runner_nursery.cancel_scope.cancel()
         finally:
@@ -118,7 +118,7 @@ class ApplicationRunner:
             with trio.move_on_after(self.stop_timeout):
                 await self._ended.wait()
             if child.poll() is None:
-                logger.warning("the application does not end: it is killed", extra={"after": self.stop_timeout})
+                logger.warning("the application did not exit in time; killing it", extra={"after": self.stop_timeout})
                 child.kill()
         await self.sidecar.program.drain()
 
@@ -184,7 +184,7 @@ def run(settings: SidecarSettings, command: Sequence[str]) -> int:
     """
     if shutil.which(command[0]) is None:
         hint = "; remove the quotes around the command, or use a shell: sh -c '...'" if " " in command[0] else ""
-        raise StartError(f"{command[0]}: there is no such program{hint}", exit_code=NOT_FOUND)
+        raise StartError(f"{command[0]}: command not found{hint}", exit_code=NOT_FOUND)
     sidecar = create_sidecar(settings)
     if sidecar.role.application is not None:
         sidecar.role.application.is_starting = True

@@ -391,7 +391,7 @@ class SidecarRole:
         ports = loopback_ports(snapshot)
         if ports and not self._warned_of_loopback:
             logger.warning(
-                "the application sees all callers as local at port %s, because a Sidecar resource leads them to loopback: "
+                "the application sees all callers as local at port %s, because a Sidecar resource forwards them to loopback: "
                 "use `defaultEndpoint: 0.0.0.0:PORT` to keep their addresses",
                 ", ".join(map(str, sorted(ports))),
             )

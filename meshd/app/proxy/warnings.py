@@ -48,7 +48,7 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
     exposure = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
     if not mesh:
         return f"{exposure}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
-    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, set `mode: STRICT` in your PeerAuthentication; if you have none, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT_POLICY}"
+    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, set `mode: STRICT` in your PeerAuthentication; if you have none, put this line in a .yaml file in the store, or pipe it to `meshd apply -f -`: {STRICT_POLICY}"
 
 
 def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> str:
@@ -75,7 +75,7 @@ def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> st
     seen, other = ("::1", "another address of this machine") if ":" in upstream.host else ("127.0.0.1", "127.0.0.6")
     return (
         f"the application at {upstream} sees every caller as {seen}, and many databases let this address log in without a password: "
-        f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} ends this warning"
+        f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} silences this warning"
     )
 
 
@@ -92,7 +92,7 @@ def plain_proxy_warning(local: Address | None, *, other_control: bool) -> str:
     parts.append(JOIN_HINT)
     if other_control:
         parts.append(
-            "a program listens at port 15012 of this machine: if it is the control plane of another user, this user can create the token"
+            "a process listens at port 15012 of this machine: if it is the control plane of another user, this user can create the token"
         )
     if local is not None:
         parts.append("to accept requests from other machines without a mesh, start the sidecar with --plain")
@@ -105,7 +105,7 @@ def waiting_warning(control: str) -> str:
     hint = (
         "start it with `meshd control`"
         if is_loopback(address.host)
-        else "run `meshd token create` there, and here the `meshd join` command that it prints"
+        else "run `meshd token create` there, then run the printed `meshd join` command here"
     )
     return (
         f"this machine has joined a mesh before, so this sidecar waits for the control plane at {control}: {hint}; "

@@ -97,7 +97,7 @@ class WorkerSupervisor:
         self._totals = Totals(registry)
         self._relay = RateLimitRelay(engine.deps.pool or NoLeaseStore())
         self._restarted = registry.counter(
-            "meshd_workers_restarted_total", "Workers that ended unexpectedly and were replaced."
+            "meshd_workers_restarted_total", "Workers that exited unexpectedly and were replaced."
         ).labels()
         registry.gauge("meshd_workers", "Number of workers that serve now.").labels().follow(self._serving)
         self._workers: tuple[WorkerHandle, ...] = ()
@@ -273,7 +273,7 @@ class WorkerSupervisor:
     def _problem_of(self, worker: WorkerHandle, now: float) -> str:
         name = f"worker {worker.position.index + 1}"
         if now < self._crash_loops.get(worker.position.index, 0.0):
-            return f"{name} ends again and again"
+            return f"{name} keeps crashing"
         return f"{name} hangs" if worker.pid and now - worker.last_seen > HANG_TIMEOUT else ""
 
     async def _supervise(self, worker: WorkerHandle) -> None:
@@ -298,10 +298,10 @@ class WorkerSupervisor:
                 self._note_problem(worker.position.index, resource, part, "")
             if backoff.exhausted and not worker.served:
                 raise StartError(
-                    f"worker {worker.position.index + 1} does not start ({exit_reason}); see its own log lines"
+                    f"worker {worker.position.index + 1} failed to start ({exit_reason}); see its own log lines"
                 )
             logger.warning(
-                "a worker has ended; a new process replaces it",
+                "a worker has exited; a new process replaces it",
                 extra={"worker": worker.position.index + 1, "reason": exit_reason, "delay": delay},
             )
             if delay > MAX_BACKLOG_WAIT:

@@ -115,7 +115,7 @@ class DockerEngine:
         query = urlencode({"filters": json.dumps({"type": ["container", "network"], "event": EVENTS})})
         async with self._http.stream("GET", f"http://docker/events?{query}", timeout=math.inf) as response:
             if response.status != 200:
-                raise EngineError(response.status, f"the request for events got the status {response.status}")
+                raise EngineError(response.status, f"the request for events returned status {response.status}")
             on_open()
             tail = b""
             while piece := await response.receive():

@@ -132,7 +132,7 @@ class DockerGateway:
                     continue
                 await self._serve(await self._start())
             except (MeshdError, OSError) as error:
-                self.problem = f"the gateway does not run: {error}"
+                self.problem = f"the gateway is not running: {error}"
             finally:
                 while self._ipv6_sockets:
                     self._ipv6_sockets.pop().sock.close()
@@ -200,7 +200,7 @@ class DockerGateway:
             with suppress(MeshdError):
                 code = await proxies.wait_exit(self.context.engine, container.id)
                 if self._networks is not None:
-                    self.problem = f"the gateway has ended with the exit code {code}, and starts again"
+                    self.problem = f"the gateway exited with code {code}, and is restarting"
             nursery.cancel_scope.cancel()
 
         self._link = ProxyLink(self.context, sockets=self._ipv6_sockets)

@@ -310,7 +310,7 @@ class Kernel:
         with self.open_netlink(NETLINK_NETFILTER) as kernel:
             kernel.send(_FLUSH_CONNTRACK)
             if error := -struct.unpack_from("=i", kernel.recv(1024), 16)[0]:
-                raise OSError(error, f"its earlier connections cannot be ended: {os.strerror(error)}")
+                raise OSError(error, f"its existing connections cannot be closed: {os.strerror(error)}")
 
     def listening_ports(self, container: Container) -> frozenset[int]:
         """The TCP ports at which other containers can reach a program of this one.

@@ -175,8 +175,8 @@ def find_notes(
         if container.published_ipv6 and not (container.has_ipv6 and machine.docker_filters_ipv6):
             port = container.published_ipv6[0]
             text = (
-                f"{container.name}: IPv6 visitors of its port {port} get a private address of Docker, and pass rules "
-                f'for private ranges: publish it only by IPv4, as in "0.0.0.0:{port}:{port}"'
+                f"{container.name}: IPv6 clients of its port {port} get a private Docker address, and match rules "
+                f'for private ranges: publish it only on IPv4, as in "0.0.0.0:{port}:{port}"'
             )
             yield Note(text, each.checks_callers)
     if names := _list_names(container for container, each in members if each.allows_egress is False):
@@ -195,7 +195,7 @@ def find_refused_visitors(container: Container, workload: ContainerWorkload, pol
         hint = f"add it to the label {PERMISSIVE_PORTS}, or use {HOST} instead"
         if not permissive_ports(workload.labels).isdisjoint(map(int, ports)):
             hint = "remove it from portLevelMtls, or upgrade the control plane"
-        yield f"STRICT refuses all visitors of its published port {first_names(ports)}: {hint}"
+        yield f"STRICT refuses all external clients at its published port {first_names(ports)}: {hint}"
 
 
 def _list_names(members: Iterable[Container]) -> str:
@@ -236,7 +236,7 @@ def find_port_problems(container: Container, workload: ContainerWorkload) -> Ite
     if others := [each for each in closed if not each.endswith("/udp")]:
         yield f"the published port {first_names(others)} is closed, because it is not TCP or UDP: remove it, or the label {INJECT}"
     if container.is_router:
-        yield f"its sidecar takes the TCP connections that it should forward: remove the sysctl, or the label {INJECT}"
+        yield f"its sidecar intercepts the TCP connections that it should forward: remove the sysctl, or the label {INJECT}"
     for address in container.link_local_addresses:
         yield f"calls to its link-local address {address} have no mutual TLS: remove it, and use the name of the service"
     for port in containers.labelled_ports(container.labels.get(PORTS, "")):
@@ -255,9 +255,9 @@ def find_site_problem(workload: ContainerWorkload, known: Collection[int], liste
     chosen = ports[0].number
     others = [each.number for each in ports[1:] if each.number in listening and each.may_be_http]
     if not ports[0].may_be_http:
-        return f"{HOST} leads to port {chosen}, which is not for HTTP: {hint}"
+        return f"{HOST} routes to port {chosen}, which is not for HTTP: {hint}"
     if chosen not in listening:
-        return f"{HOST} leads to port {chosen}, at which no program listens: {hint}"
+        return f"{HOST} routes to port {chosen}, at which no process listens: {hint}"
     if others and workload.finds_ports and chosen != containers.HTTP_PORT:
-        return f"{HOST} leads to port {chosen}, but the container also listens at {others[0]}: {hint}"
+        return f"{HOST} routes to port {chosen}, but the container also listens at {others[0]}: {hint}"
     return ""

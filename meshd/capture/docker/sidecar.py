@@ -151,9 +151,9 @@ class CapturedContainer:
     def find_warnings(self) -> Iterator[str]:
         """The problems of its sidecar and its ports."""
         if self._is_outdated and has_original_source(self.workload):
-            yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
+            yield "its sidecar is from an earlier release, so it sees all callers as 127.0.0.6: restart the container"
         elif self.workload.sidecar_user == ISTIO_USER:
-            yield f"its sidecar is of an earlier release, so the user {ISTIO_USER} bypasses it: restart the container"
+            yield f"its sidecar is from an earlier release, so the user {ISTIO_USER} bypasses it: restart the container"
         if self._status.has_dropped_udp:
             yield f"UDP packets were dropped, because a sidecar handles only TCP: {self._udp_log.hint}"
         yield from filter(None, (self._closed_ports.problem, self._pings.problem))
@@ -336,7 +336,7 @@ class CapturedContainer:
         self.problem = ""
         self.on_change()
         code = await proxies.wait_exit(engine, self._sidecar)
-        self.problem = f"its sidecar has ended with the exit code {code}, and starts again"
+        self.problem = f"its sidecar exited with code {code}, and is restarting"
 
     async def _start_sidecar(self) -> None:
         workload, self._is_outdated = self.workload, False
@@ -416,7 +416,7 @@ class CapturedContainer:
             # Workers and jobs often share the image of a server. Only the labels promise a port.
             is_promised = self.workload.sites or not self.workload.finds_ports
             is_expected = self._has_listened or (is_promised and self.container.health != "starting")
-            problem = problem or ("no program listens at its ports" if is_expected else NEVER_LISTENED)
+            problem = problem or ("no process listens at its ports" if is_expected else NEVER_LISTENED)
         elif self.container.health == "starting":
             problem = HEALTH_PENDING
         joined = [bridges[name] for name in self.container.networks if name in bridges]

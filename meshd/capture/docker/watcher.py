@@ -283,7 +283,7 @@ class EngineWatcher:
                     await trio.to_thread.run_sync(apply)
                 self._rules_problem = ""
             except (MeshdError, OSError) as error:
-                self._rules_problem = f"the agent cannot change the rules of the machine: {error}"
+                self._rules_problem = f"the agent cannot change the host's firewall rules: {error}"
             problem = next(self._find_health_errors(), "")
             if self.project is not None:
                 is_ready = self._has_read_engine and self.joined.is_set()
@@ -357,7 +357,7 @@ class EngineWatcher:
             docker_uses_nftables=uses_nftables,
             has_ipv6="global" in self._kernel.ipv6_scopes(),
         )
-        untested = "Docker Desktop is not tested: check that a container without the label cannot get past STRICT"
+        untested = "Docker Desktop is not tested: check that a container without the label cannot bypass STRICT"
         self._engine_notes = (untested,) if "Docker Desktop" in info.get("OperatingSystem", "") else ()
 
     async def _read_engine(self) -> EngineState:

@@ -78,7 +78,7 @@ class Child:
             os.killpg(self.pid, signal.SIGKILL)
         if status is None:
             self._is_killed = True
-            return ChildResult(f"the work did not end within {CHILD_TIMEOUT:g} s", failed=True)
+            return ChildResult(f"the child process did not finish within {CHILD_TIMEOUT:g} s", failed=True)
         os.waitpid(self.pid, 0)
         self.has_ended = True
         with os.fdopen(self.pipe, "rb", buffering=0) as pipe:
@@ -86,7 +86,7 @@ class Child:
         if self._is_killed:
             return None
         if status.si_code != os.CLD_EXITED:
-            return ChildResult(f"the work ended with the signal {status.si_status}", failed=True)
+            return ChildResult(f"the child process was killed by signal {status.si_status}", failed=True)
         return ChildResult(text, failed=status.si_status != 0)
 
 

@@ -248,13 +248,15 @@ def _node_networks() -> frozenset[int]:
     Machine().check()
     hint = "run it with hostPID and the securityContext of the DaemonSet in the Helm chart"
     if os.getpid() == 1:
-        raise StartError(f"this program sees no processes of the node: {hint}")
+        raise StartError(f"this process cannot see the node's processes: {hint}")
     try:
         with _open_descriptor(PROCESSES / "self/ns/net") as network:
             enter_network(network)
         return frozenset((PROCESSES / each / "ns/net").stat().st_ino for each in ("self", "1"))
     except OSError as error:
-        raise StartError(f"this program cannot enter the networks of pods ({error.strerror}): {hint}") from error
+        raise StartError(
+            f"this process cannot enter the pods' network namespaces ({error.strerror}): {hint}"
+        ) from error
 
 
 def run(parse: FlagParser, create_event: Callable[[str, str], str]) -> NoReturn:

@@ -57,7 +57,7 @@ def test_another_root_and_no_request_fails(tmp_path: Path, server: ThreadedServe
             # Each call is a new handshake, which costs milliseconds.
             with Load(outbound_address(page), pause=0.05, host="reviews") as load:
                 code, text = finished(tmp_path, "ca", "rotate", "--all")
-                assert (code, "the control plane takes the other steps" in text) == (0, True), text
+                assert (code, "the control plane runs the other steps" in text) == (0, True), text
                 control.wait_for("the signing CA has changed")
                 control.wait_for("an old root is no longer trusted")
                 time.sleep(2)
@@ -104,10 +104,10 @@ def test_vault(tmp_path: Path, server: ThreadedServer) -> None:
         control.wait_for("no new intermediate certificate was signed.*Vault is sealed")
         server.vault.sealed = False
         assert ca_hash(control) == describe(server.vault.ca.pem)[0].pin
-        assert "signs: vault, in http://127.0.0.1" in finished(tmp_path, "ca", "show")[1]
+        assert "signer: vault, in http://127.0.0.1" in finished(tmp_path, "ca", "show")[1]
         assert finished(tmp_path, "ca", "rotate", "--all")[0] == 0
         control.wait_for("a new intermediate certificate was signed[^$]*a new intermediate certificate was signed")
         assert control.stop() == 0
     code, text = finished(tmp_path, *control_arguments(tmp_path / "new"), *flags[:2])
     assert code == 2, text
-    assert "give a way to log in to Vault: --vault-login HOW, or the environment variable VAULT_TOKEN" in text
+    assert "Vault needs a login: set --vault-login HOW, or the environment variable VAULT_TOKEN" in text

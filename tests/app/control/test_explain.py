@@ -155,7 +155,7 @@ async def test_too_much_at_once(autojump_clock: trio.testing.MockClock) -> None:
 async def test_a_bug_in_an_explanation_ends_nothing(caplog: pytest.LogCaptureFixture) -> None:
     present: list[tuple[Document, ...]] = [(None,)]  # type: ignore[list-item]
     asked = explainer(present)
-    with pytest.raises(Refusal, match="a bug of meshd") as raised:
+    with pytest.raises(Refusal, match="a bug in meshd") as raised:
         await ask(asked, {"calls": [CALL]})
     assert raised.value.status == 500
     assert "a bug in meshd" in caplog.text

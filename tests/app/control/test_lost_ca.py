@@ -38,7 +38,7 @@ async def test_the_record_of_a_stopped_control_plane_prevents_a_new_ca(tmp_path,
         await check_no_mesh(attrs.evolve(settings, ca=CaFiles.inside(tmp_path)), tmp_path, machine)
     await check_no_mesh(alone, tmp_path, NEW)
     await check_no_mesh(ControlSettings(store=tmp_path, state_secret=ServiceAddress("a", "b")), tmp_path, NEW)
-    assert "begins a separate mesh with a new CA" in caplog.text
+    assert "starts a separate mesh with a new CA" in caplog.text
 
 
 async def test_the_webhook_or_the_newest_sidecar_of_a_cluster_prevents_it(tmp_path, monkeypatch, autojump_clock):

@@ -19,7 +19,7 @@ async def test_a_service() -> None:
     said = json.loads(await ask({"host": HOST, "namespace": "default"}))
     assert said["ports"] == [{"number": 9080, "name": "http", "protocol": "HTTP", "target": "9080"}]
     assert said["routes"][0]["to"] == [{"cluster": f"outbound|9080|v2|{HOST}", "percent": 100.0}]
-    with pytest.raises(Refusal, match="there is no resource and no proxy of a service 'nobody'") as gone:
+    with pytest.raises(Refusal, match="no resource or proxy belongs to a service named 'nobody'") as gone:
         await ask({"host": "nobody"})
     assert gone.value.status == 404
     with pytest.raises(Refusal, match="which service"):

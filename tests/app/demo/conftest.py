@@ -17,7 +17,7 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
     """After SIGINT it ends, and leaves neither processes nor files."""
     with running(tmp_path_factory.mktemp("demo"), "demo", "--visits", "0", "--port", "127.0.0.1:0") as program:
         directory = Path(program.wait_for(r"processes in (\S+) \.\.\.")[1])
-        program.wait_for("Ctrl-C ends the demo")
+        program.wait_for("Ctrl-C stops the demo")
         yield Demo(program, directory)
         assert processes_in(directory)
         program.signal(signal.SIGINT)

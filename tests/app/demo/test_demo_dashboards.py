@@ -102,7 +102,7 @@ def test_boards_and_graphs_show_what_was_sent(tmp_path: Path) -> None:
         real_prometheus(home / "prometheus", files) as prometheus,
         running(home, "demo", "--visits", "0", "--dir", str(home / "d"), "--port", "127.0.0.1:0") as demo,
     ):
-        demo.wait_for("Ctrl-C ends the demo")
+        demo.wait_for("Ctrl-C stops the demo")
         browser = Browser(demo.wait_for(r"http://127\.0\.0\.1:\d+/productpage")[0])
         with echo(home) as port:
             # Rates are told of series that were there before.

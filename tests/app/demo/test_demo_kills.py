@@ -89,7 +89,7 @@ def test_every_process_may_die(demo: Demo, url: str) -> None:
             assert all(pages), f"without {name} there are pages that do not come"
         if name == "control":
             assert all(map(whole, pages)), "traffic needs no control plane"
-        program.wait_for(rf"{re.escape(name)} ended \(SIGKILL\); starting it again")
+        program.wait_for(rf"{re.escape(name)} exited \(SIGKILL\); restarting it")
         good = 0
         while good < 6:
             good = good + 1 if whole(look(url)) else 0

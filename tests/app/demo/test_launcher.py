@@ -181,7 +181,7 @@ def test_the_console_is_there(demo: Demo) -> None:
 
 def test_killing_the_demo_kills_its_processes(tmp_path: Path) -> None:
     with running(tmp_path, "demo", "--port", "127.0.0.1:0", "--dir", str(tmp_path / "d")) as program:
-        program.wait_for("Ctrl-C ends the demo")
+        program.wait_for("Ctrl-C stops the demo")
         program.kill()
         until(lambda: not processes_in(tmp_path / "d"))
 

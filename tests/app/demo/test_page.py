@@ -49,7 +49,7 @@ def test_hops_show_certificates() -> None:
     hops = [Hop("reviews", "v3", "spiffe://cluster.local/ns/default/sa/productpage"), Hop("ratings", "v1", "")]
     html = render(ProductPage(PRODUCT, {}, bookinfo.reviews_body("v1", 0, None), hops))
     assert "spiffe://cluster.local/ns/default/sa/productpage" in html
-    assert "none: plain text" in html
+    assert "none: plaintext" in html
 
 
 def test_values_are_escaped() -> None:

@@ -146,10 +146,10 @@ async def test_all_is_seen(tmp_path: Path, autojump_clock: trio.testing.MockCloc
     ("change", "stop", "why"),
     [
         ({"hops": lambda hop: attrs.evolve(hop, caller="")}, "mutual TLS on every hop", "without a certificate"),
-        ({"plain_text_answer": "HTTP/1.1 200 OK"}, "plain text is rejected", "responded: HTTP/1.1 200 OK"),
-        ({"verdict": "failed"}, "a new version is released", "v2: failed"),
-        ({"denied": 200}, "a policy refuses", "reviews 200 (expected 403)"),
-        ({"denies_all": True}, "a policy refuses", "productpage got 403 (expected 200)"),
+        ({"plain_text_answer": "HTTP/1.1 200 OK"}, "plaintext is refused", "responded: HTTP/1.1 200 OK"),
+        ({"verdict": "failed"}, "a canary release", "v2: failed"),
+        ({"denied": 200}, "an authorization policy", "reviews 200 (expected 403)"),
+        ({"denies_all": True}, "an authorization policy", "productpage got 403 (expected 200)"),
         (
             {"fails_while_dead": True},
             "a sidecar is killed under traffic",
@@ -182,7 +182,7 @@ async def test_a_change_that_does_not_come(
     monkeypatch.setattr(tour, "STEP_TIMEOUT", 2.0)
     code, message = await toured(Play(plan(tmp_path), lag=4.0))
     assert code == 1
-    assert "FAIL  a route changes: the change did not come within 2 s" in message
+    assert "FAIL  a route change: timed out after 2 s waiting for the change" in message
 
 
 @pytest.mark.slow

@@ -227,7 +227,7 @@ async def test_a_place_that_cannot_be_had(tmp_path: Path, caplog: pytest.LogCapt
     (tmp_path / "file").write_text("")
     async with open_dependencies() as deps:
         await hot_restart_program.Handover(WHO, deps.resources).run(tmp_path / "file")
-    assert "no successor can take over from this process" in caplog.text
+    assert "hot restart (--takeover) is not available for this process" in caplog.text
 
 
 def test_words_keep_their_meaning() -> None:

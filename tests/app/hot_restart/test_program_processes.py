@@ -80,7 +80,7 @@ def test_a_successor_that_cannot_start_changes_nothing(tmp_path: Path) -> None:
         code, text = finished_forked(tmp_path, *broken, "--takeover")
         assert code == 65, text
         old.wait_for(
-            "(?s)the successor did not start; this process continues.*the successor did not start; this process continues"
+            "(?s)the new process failed to start; this one keeps running.*the new process failed to start; this one keeps running"
         )
         assert get(f"http://{address}/") == "one"
         with gateway(tmp_path, "two", "--takeover") as new:

@@ -119,4 +119,4 @@ def test_the_last_line_is_written_when_a_signal_ends_the_process():
     without_waits = "from meshd.net import writes; writes.MAX_WRITE_WAIT = 0.0"
     program = without_waits + PROGRAM.replace("range(300)", "range(0)").replace("SIGHUP", "SIGTRAP")
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=PATIENCE, check=False)
-    assert b"stopping at once" in result.stderr
+    assert b"stopping immediately" in result.stderr

@@ -56,7 +56,7 @@ def test_an_earlier_release_gets_the_signal(tmp_path):
     with subprocess.Popen(["sleep", "600"], preexec_fn=accept_hangup) as process:  # noqa: PLW1509
         code, text = finished(tmp_path, "reload", str(process.pid))
         assert (code, process.wait()) == (0, -signal.SIGHUP)
-    assert "reports no result" in text
+    assert "reported no result" in text
     assert finished(tmp_path, "reload", str(process.pid))[0] == 1
 
 

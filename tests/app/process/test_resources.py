@@ -65,7 +65,7 @@ def test_workers_of_a_configuration(concurrency: int, workers: int) -> None:
     [
         (0, 1, AUTO, ""),
         (1, 1, AUTO, ""),
-        (2, 1, AUTO, "concurrency of 2 has no effect: it needs the flag --workers auto"),
+        (2, 1, AUTO, "concurrency of 2 has no effect: this proxy runs as one process; start it with --workers auto"),
         (2, 3, AUTO, ""),
         (2, 2, 4, ""),
         (0, 4, 4, ""),

@@ -56,9 +56,9 @@ def test_one_workload_of_a_headless_service() -> None:
 @pytest.mark.parametrize(
     ("name", "port", "reason"),
     [
-        ("db", 5433, "the service db has no port 5433, but the port 5432"),
-        ("db.stock", 80, "the service db.stock has no port 80, but the port 5432"),
-        ("dbs", 5432, "the mesh has no service dbs; similar names are db"),
+        ("db", 5433, "the service db has no port 5433, only 5432"),
+        ("db.stock", 80, "the service db.stock has no port 80, only 5432"),
+        ("dbs", 5432, "the mesh has no service dbs (did you mean db?)"),
         ("cache", 1, "the mesh has no service cache; the services are db, db.stock, web"),
     ],
 )
@@ -90,4 +90,4 @@ def test_a_wrong_port_is_reported_when_the_service_appears(caplog: pytest.LogCap
         role.adapt(snapshot)
     first, second = (record.getMessage() for record in caplog.records)
     assert "the mesh has no service db" in first
-    assert "the service db has no port 80, but the port 5432" in second
+    assert "the service db has no port 80, only 5432" in second

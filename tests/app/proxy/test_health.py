@@ -94,7 +94,7 @@ async def test_an_application_at_the_other_loopback_address(
     await probed.start_app()
     probed.begin()
     await trio.sleep(1)
-    assert "but a program listens at 127.0.0.1:9080" in str([vars(record) for record in caplog.records])
+    assert "but a process listens at 127.0.0.1:9080" in str([vars(record) for record in caplog.records])
 
 
 async def test_where_nobody_can_tell_it_is_asked_now_and_then(probed: ProbedApp, autojump_clock: MockClock) -> None:

@@ -88,7 +88,7 @@ async def test_workers_that_never_start_end_the_proxy(
         await supervisor.run()
     error = expected_error(caught.value)
     assert isinstance(error, StartError)
-    assert "does not start (exit code 3)" in str(error)
+    assert "failed to start (exit code 3)" in str(error)
 
 
 async def test_the_first_configuration_may_say_how_many_there_are(deps: ProcessDependencies) -> None:
@@ -137,7 +137,7 @@ async def test_a_supervisor_is_ready_when_all_serve(deps: ProcessDependencies) -
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "problem"),
-    [("import time; time.sleep(600)", "worker 1 hangs"), ("raise SystemExit(3)", "worker 1 ends again and again")],
+    [("import time; time.sleep(600)", "worker 1 hangs"), ("raise SystemExit(3)", "worker 1 keeps crashing")],
 )
 async def test_a_worker_that_does_not_serve_is_reported(
     code: str, problem: str, mock_clock: Any, monkeypatch: pytest.MonkeyPatch

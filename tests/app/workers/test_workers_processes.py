@@ -110,7 +110,7 @@ def test_a_killed_worker_takes_only_its_own_connections_along(tmp_path: Path) ->
             load.wait_for(100)
             counted = metric(admin, "istio_requests_total")
             os.kill(first, signal.SIGKILL)
-            program.wait_for(r"a worker has ended; a new process replaces it worker=\d reason=SIGKILL")
+            program.wait_for(r"a worker has exited; a new process replaces it worker=\d reason=SIGKILL")
             until(lambda: len(workers_of(program)) == 2, what="a successor")
             assert get(f"http://{admin}/ready") == "LIVE\n", "the other one serves meanwhile"
             assert metric(admin, "istio_requests_total") >= counted, "counters never go back"

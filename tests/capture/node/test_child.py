@@ -29,7 +29,7 @@ def refuse():
         (refuse, "a?b?ccc"),
         (lambda: int("1" * 5000), "ValueError"),
         (lambda: bytearray(2 * MAX_EXTRA_MEMORY), "MemoryError"),
-        (lambda: os.kill(os.getpid(), signal.SIGKILL), "the work ended with the signal 9"),
+        (lambda: os.kill(os.getpid(), signal.SIGKILL), "the child process was killed by signal 9"),
     ],
 )
 def test_a_failure_becomes_a_result(function, text):
@@ -45,7 +45,7 @@ def test_a_child_that_hangs_ends_with_its_programs():
     with os.fdopen(reader, "rb") as output:
         output.readline()
         assert child.poll(CHILD_TIMEOUT - 1) is None
-        assert child.poll(CHILD_TIMEOUT) == ChildResult("the work did not end within 30 s", failed=True)
+        assert child.poll(CHILD_TIMEOUT) == ChildResult("the child process did not finish within 30 s", failed=True)
         assert output.read() == b""
     until(lambda: child.poll(CHILD_TIMEOUT) is None and child.has_ended)
 
@@ -76,5 +76,5 @@ def test_bad_pods_get_one_event_each_and_the_others_their_rules(tmp_path):
         if now != 2 * CHILD_TIMEOUT:
             until(lambda now=now: capture.poll(now) or not (capture._children or capture.events._running))
     assert sorted((tmp_path / "events").read_text().splitlines()) == [
-        f"{pod}: the work did not end within 30 s" for pod in bad
+        f"{pod}: the child process did not finish within 30 s" for pod in bad
     ]

@@ -62,9 +62,9 @@ def test_a_pod_can_ask_for_nothing_else(text):
     ("flags", "message"),
     [
         (["-o", "1" * 5000], "is not a port"),
-        (["-u", "nobody"], "is not the number of a user"),
-        (["-u", "1" * 5000], "is not the number of a user"),
-        (["-x", "fe80::1%example.com/64"], "is no address range"),
+        (["-u", "nobody"], "is not a numeric user"),
+        (["-u", "1" * 5000], "is not a numeric user"),
+        (["-x", "fe80::1%example.com/64"], "is not an address range"),
         (["-c", "e" * 16], "is not the name of a network interface"),
         (["-o", ",".join(["1"] * MAX_POD_VALUES)], "are too many"),
         (["-i", ",".join(["10.0.0.0/8"] * 101), "-k", ",".join(["eth0"] * 101)], "are too many"),

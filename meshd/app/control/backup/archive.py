@@ -105,14 +105,16 @@ def unpack(data: bytes) -> Backup:
     """
     contents = _read_members(data)
     if MANIFEST not in contents:
-        raise ConfigError("`meshd backup` has not written this archive: if you made it with tar, unpack it with tar")
+        raise ConfigError("this archive was not created by `meshd backup`: if you made it with tar, unpack it with tar")
     return _parse(_read_manifest(contents.pop(MANIFEST)), contents)
 
 
 def _read_manifest(data: bytes) -> _Manifest:
     plain = json_object(data) or {}
     if isinstance(number := plain.get("format"), int) and number > FORMAT:
-        raise ConfigError(f"meshd {plain.get('release')} has written this backup in a newer format: use that release")
+        raise ConfigError(
+            f"meshd {plain.get('release')} wrote this backup in a newer format: restore it with that release"
+        )
     try:
         return cast("_Manifest", cached_codec(_Manifest, lenient=True).read(plain, ""))
     except ConfigError as error:

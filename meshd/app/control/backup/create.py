@@ -50,7 +50,7 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
         source = open_state(location, installation.state, deps)
         state, mesh = await source.read()
         if not state:
-            raise ConfigError(f"there is no state in {source.place}: give the same flags as to the control plane")
+            raise ConfigError(f"there is no state in {source.place}: use the same flags as the control plane")
         if location.is_directory:
             check_store(location.store)
         async with open_configuration(location, installation.state, deps) as configuration:

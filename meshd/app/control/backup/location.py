@@ -73,4 +73,6 @@ def read_location(state: Path) -> Location | None:
     try:
         return None if text is None else read_json(text, SavedLocation).to_location()
     except ConfigError as error:
-        raise ConfigError("the file is damaged: give --store", origin=str(state / LOCATION_FILE)) from error
+        raise ConfigError(
+            "the file is damaged: name the store with --store", origin=str(state / LOCATION_FILE)
+        ) from error

@@ -120,7 +120,7 @@ class Restore:
         root, wanted = self.installation.root, select_settings(self.backup, proxies=self.options.proxies)
         if root is None:
             if wanted:
-                self.options.report("the settings of the systemd units are left out: they need sudo, and no --state")
+                self.options.report("skipped the systemd units' settings: to restore them, use sudo and omit --state")
             return {}
         present = read_settings(root)
         self._present = attrs.evolve(self._present, settings=present, permissions=read_permissions(root, present))
@@ -131,7 +131,7 @@ class Restore:
         }
         if names := [f"/{name}" for name in changes if name in present and not is_placeholder(name, present[name])]:
             self._conflicts[SETTINGS] = (
-                f"this machine has other settings in {first_names(sorted(names), MAX_LISTED_NAMES)}"
+                f"this machine has different settings in {first_names(sorted(names), MAX_LISTED_NAMES)}"
             )
         for name, target in _links(root, changes).items():
             self.options.report(f"/{name} is a link to {target}, and restoring it replaces the link with a file")
@@ -152,7 +152,7 @@ class Restore:
                 self.options.report(f"the state in {state.place} stays, because it has the CA of the backup")
                 return False
             self._conflicts[STATE] = (
-                f"{state.place} has a state with another CA ({first_names(sorted(roots), MAX_LISTED_NAMES) or 'unknown'})"
+                f"{state.place} has state with a different CA ({first_names(sorted(roots), MAX_LISTED_NAMES) or 'unknown'})"
             )
         if not present or STATE in self.options.replace:
             await state.check_writable()
@@ -163,13 +163,13 @@ class Restore:
         self._present = attrs.evolve(self._present, store=present)
         changes = store.select(self.backup.store, present)
         if not changes:
-            self.options.report(f"the configuration in {store.place} is complete")
+            self.options.report(f"the configuration in {store.place} already has everything in the backup")
             return {}, []
         for name, target in store.link_targets(changes).items() if isinstance(store, DirectoryConfiguration) else ():
             self.options.report(f"{name} is linked, so restoring it writes {target}")
         if names := [name for name in changes if name in present]:
             self._conflicts[CONFIGURATION] = (
-                f"{store.place} has another configuration in {first_names(sorted(names), MAX_LISTED_NAMES)}"
+                f"{store.place} has different content in {first_names(sorted(names), MAX_LISTED_NAMES)}"
             )
             if CONFIGURATION not in self.options.replace:
                 return changes, []
@@ -181,7 +181,7 @@ class Restore:
         if refused := {part: reason for part, reason in self._conflicts.items() if part not in self.options.replace}:
             flags = " ".join(f"--replace {part}" for part in refused)
             raise ConfigError(
-                f"nothing was restored: {'; '.join(refused.values())}. With {flags}, meshd saves the present data in "
+                f"nothing was restored: {'; '.join(refused.values())}. With {flags}, meshd saves the current data in "
                 "a new backup, and then replaces it"
             )
         if self._conflicts and not self.options.dry_run:

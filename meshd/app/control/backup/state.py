@@ -221,7 +221,7 @@ class RemoteState:
                     raise
                 is_written = change_log.mesh == mesh
             if not is_written:
-                raise ConfigError(f"a control plane has written its own state to {self.place} at the same time")
+                raise ConfigError(f"a control plane wrote its own state to {self.place} at the same time")
         return ""
 
     async def _put_back(self, change_log: ChangeLog | None, keys: Files) -> None:

@@ -42,7 +42,7 @@ class UndoLog:
             while len(self._steps) > start:
                 await self._steps.pop()()
                 if not self._steps:
-                    self._report("the restore has failed, and its changes are reverted")
+                    self._report("the restore failed, and its changes were reverted")
         except (MeshdError, OSError) as error:
             self._steps.clear()
             self._report(f"the restore is incomplete, and cannot be reverted: {error}. Run the command again")

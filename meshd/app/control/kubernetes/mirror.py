@@ -55,7 +55,7 @@ class StateMirror:
 
     async def _follow(self, mirror: Mirror, checkpoint: Checkpoint, pod: str) -> None:
         is_copied = is_last = False
-        problems = ProblemLog(logger, "the state cannot be mirrored; the command retries")
+        problems = ProblemLog(logger, "the state cannot be mirrored; retrying")
         while True:
             try:
                 is_equal = await mirror.synchronize() if is_copied else await self._copy(mirror, checkpoint, pod)

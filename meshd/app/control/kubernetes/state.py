@@ -99,7 +99,7 @@ class ClusterState:
             volume = await self.migration.reconcile() if self.migration is not None else None
             if volume is not None and not await self._is_copied(volume):
                 return (
-                    f"the state of the claim {volume.claim} is not in {self.client.place} yet. If this lasts, read the "
+                    f"the state of the claim {volume.claim} is not in {self.client.place} yet. If this persists, read the "
                     "log of the container that runs `meshd state mirror`; if the volume has no CA, delete the claim"
                 )
             await self.checkpoint.restore()

@@ -1,4 +1,4 @@
-# Whoever opens the address without a path sees the book.
+# Redirect / to the product page.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

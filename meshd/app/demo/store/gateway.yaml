@@ -1,4 +1,4 @@
-# The way in: one door for every host, and the five kinds of address behind it.
+# The ingress gateway: it accepts any host, and routes Bookinfo's five paths to productpage.
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata:

@@ -1,4 +1,4 @@
-# Every sidecar takes mutual TLS and nothing else.
+# All sidecars accept only mutual TLS.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata:

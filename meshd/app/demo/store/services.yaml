@@ -1,4 +1,4 @@
-# Bookinfo's four services. Their workloads register themselves: each sidecar says which service it stands beside.
+# Bookinfo's four services. Each sidecar registers its workload with the control plane.
 apiVersion: v1
 kind: Service
 metadata:

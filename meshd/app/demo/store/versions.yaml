@@ -1,4 +1,4 @@
-# Which versions there are. Without a VirtualService every version of a service takes its turn.
+# One subset for each version. Without a VirtualService, requests are balanced across all versions.
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

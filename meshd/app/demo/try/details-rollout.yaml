@@ -1,4 +1,4 @@
-# Version 2 of details gets more and more requests, and becomes the stable version if it serves them as well as version 1.
+# Version 2 of details gets a growing share of the requests, and is promoted if it performs as well as version 1.
 # The steps are short and the limit is generous, so that one request a second is enough.
 apiVersion: meshd.dev/v1
 kind: Rollout

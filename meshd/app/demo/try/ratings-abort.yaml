@@ -1,4 +1,4 @@
-# Every request to ratings fails, without one reaching it.
+# Fault injection: the caller's sidecar aborts every request to ratings.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -1,4 +1,4 @@
-# Ratings takes its time. Version 3 of reviews waits 2.5 seconds, so the page is slow and whole.
+# Fault injection: delay requests to ratings. Version 3 of reviews has a 2.5 s timeout, so the page is slow but complete.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -1,4 +1,4 @@
-# Eight of ten get version 1 of reviews, two get version 2: a careful beginning.
+# Send 80 % of the requests to version 1 of reviews, and 20 % to version 2.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -1,4 +1,4 @@
-# Everybody gets version 3 of reviews: red stars.
+# Send all requests to version 3 of reviews, which shows red stars.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -92,7 +92,7 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         if name not in self._waiting:
             self._waiting.add(name)
             logger.warning(
-                "the new certificate files cannot be used, so the proxy continues with the previous ones until all files fit: %s",
+                "the new certificate files are invalid or do not match, so the proxy keeps the previous ones: %s",
                 problem,
                 extra={"files": name.partition(":")[2].replace("~", ",")},
             )

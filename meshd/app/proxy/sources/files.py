@@ -265,7 +265,7 @@ class StaticFeed:
         except ConfigError as error:
             if self._merger is not None:
                 self._merger.forget()
-            self._apply_error = f"the new configuration cannot run; the old one continues: {error}"
+            self._apply_error = f"the new configuration is rejected, and the old one stays in use: {error}"
             logger.error("%s", self._apply_error)  # noqa: TRY400 - no bug
 
     def _forget_results(self) -> None:

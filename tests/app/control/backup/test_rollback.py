@@ -139,14 +139,14 @@ def test_only_valid_tokens_and_the_records_of_processes_change():
 
 def test_no_other_file_is_replaced_and_all_backups_are_private(machine, monkeypatch):
     machine.file.write_text("notes")
-    with pytest.raises(StartError, match="so it stays"):
+    with pytest.raises(StartError, match="so it was not overwritten"):
         machine.backup()
     machine.file.write_text("")
     machine.backup()
     (machine.state / "later").write_text("data")
     monkeypatch.setattr(commands, "wall_clock", clock)
     machine.restore(replace=["state"])
-    with pytest.raises(StartError, match="exists already"):
+    with pytest.raises(StartError, match="already exists"):
         machine.restore(replace=["state"])
     (kept,) = machine.file.parent.glob("meshd-before-restore-*")
     assert commands.read_backup(str(kept)).state["later"] == b"data"

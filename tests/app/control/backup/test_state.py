@@ -73,7 +73,7 @@ async def test_a_shared_state_is_replaced_only_on_request(autojump_clock, in_etc
     with refused("there is no state"):
         await create_backup(installation, DEPS)
     await restore(installation, state=other, mesh="other")
-    with refused("another CA"):
+    with refused("a different CA"):
         await restore(installation)
     await restore(installation, "state", state=state, kept=kept)
     backup = unpack(pack(await create_backup(installation, DEPS)))
@@ -139,7 +139,7 @@ async def test_a_restore_deletes_no_object_and_changes_no_namespace(autojump_clo
     paths = (NAMESPACE, f"{ROUTE}-later", POLICY)
     for path in paths:
         cluster.put(path, {"spec": {"of": "cluster"}}, finalizers=["helm"])
-    with refused(r"another configuration in \S+strict.yaml\. With"):
+    with refused(r"different content in \S+strict.yaml\. With"):
         await restore(in_cluster, store=store)
     await restore(in_cluster, "configuration", store=store)
     assert [cluster.objects[path]["spec"]["of"] for path in paths] == ["cluster", "cluster", "backup"]

@@ -171,7 +171,7 @@ async def test_a_cluster_leaves_with_its_secret_and_comes_back(control: EastCont
 @pytest.mark.parametrize(
     ("user", "why"),
     [
-        ({"exec": {"command": "aws"}}, "exec: programs that create credentials are not supported"),
+        ({"exec": {"command": "aws"}}, "exec: exec credential plugins are not supported"),
         ({"auth-provider": {"name": "gcp"}}, "auth-provider: auth-providers are not supported"),
         ({"tokenFile": "/etc/passwd"}, "tokenFile: a kubeconfig of another cluster cannot name files"),
     ],

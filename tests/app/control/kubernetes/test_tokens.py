@@ -121,7 +121,7 @@ def test_a_kubeconfig(tmp_path: Path) -> None:
     [
         ("current-context: here", "current-context: there", "there is no context 'there'"),
         ("cluster: c,", "cluster: d,", "there is no cluster 'd'"),
-        ("tokenFile: /run/token", "exec: {command: x}", "exec: programs that create credentials are not supported"),
+        ("tokenFile: /run/token", "exec: {command: x}", "exec: exec credential plugins are not supported"),
         ("certificate-authority: ca.pem", "insecure-skip-tls-verify: true", "give its certificate-authority"),
         ("https:", "http:", "expected https://HOST:PORT"),
         ("authority: ca.pem", "authority-data: '?'", "is not base64"),

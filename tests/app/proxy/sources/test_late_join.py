@@ -177,7 +177,7 @@ def test_a_store_is_analysed_with_what_has_registered_beside_it(tmp_path: Path) 
                 program.wait_for("INFO ready")
             code, text = finished(tmp_path, "analyze", "store")
             assert code == 0, text
-            assert "and 1 registered with the control plane that serves them" in text
+            assert "and 1 service registered with the control plane" in text
             assert "Error" not in text
             assert finished(tmp_path, "analyze", "elsewhere")[0] == 1
             assert finished(tmp_path, "analyze")[0] == 0
@@ -238,7 +238,7 @@ def test_tokens_are_listed_and_revoked(home: Path, control: Program) -> None:
     assert secret not in text
     assert finished(home, "token", "revoke", identifier)[0] == 0
     code, text = finished(home, "token", "revoke", identifier)
-    assert (code, "no token has the id" in text) == (1, True)
+    assert (code, "no token has the ID" in text) == (1, True)
 
 
 def test_it_serves_from_disk_while_nobody_answers(tmp_path: Path) -> None:
