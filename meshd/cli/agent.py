@@ -125,7 +125,7 @@ class DockerFlags(NamedTuple):
             "--proxy-image",
             metavar="IMAGE",
             help="The image of the sidecars and the gateway.",
-            show_default="that of the agent's container, else meshd with this version",
+            show_default="the agent's own image, else meshd with this version",
         ),
     ] = ""
     advertise: Annotated[
@@ -189,7 +189,8 @@ def agent(
     Example: meshd agent --control https://mesh:15012 --ca-hash sha256:... --token-file token
     """
     require_linux(
-        "the node agent", "which identifies programs and redirects containers; use sidecars, or run it in a container"
+        "the node agent",
+        "which identifies processes and captures container traffic; use sidecars, or run it in a container",
     )
     certificate = join.proof()
     access = shared.ControlFlags(join.control, join.token, join.token_file, join.trust_bundle, join.ca_hash).access()

@@ -50,7 +50,7 @@ class LocationFlags(NamedTuple):
             readable=False,
             help="The control plane's store: a directory, etcd://HOST:PORT[/PREFIX] or kubernetes://[/KUBECONFIG]. For"
             " a cluster, the default of --state-secret is meshd-system/meshd-state.",
-            show_default="that of this machine's control plane",
+            show_default="the store of this machine's control plane",
         ),
     ] = None
     state: StateOption = None
@@ -81,7 +81,7 @@ class LocationFlags(NamedTuple):
         if user is not None:
             return Installation(state, location, Path("/"), partial(acting_as, user))
         if location is None and self.state is None and belongs_to_systemd():
-            raise StartError("systemd runs the control plane of this machine: write `sudo` before this command")
+            raise StartError("systemd runs the control plane of this machine: run this command with `sudo`")
         return Installation(state, location)
 
 
@@ -126,14 +126,14 @@ def backup(
     if installation.location is None and not has_only_proxies:
         raise StartError(
             f"the store of the control plane is unknown ({installation.state} does not name it): give --store, and "
-            "--state, --state-key or --state-secret as to the control plane"
+            "--state, --state-key or --state-secret as for the control plane"
         )
     if installation.root is not None:
         os.environ.update(store_variables(read_settings(installation.root)) | dict(os.environ))
     created = run_command(partial(create_backup, installation))
     if previous is not None and (root := lost_root(previous.state, created.state)) not in ("", abandon_root):
         raise StartError(
-            f"{file} stays, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
+            f"{file} was not overwritten, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
             f"has lost that CA, run `meshd restore {file}`. Otherwise use another name, or add --abandon-root {root}"
         )
     data = pack(created)
@@ -159,7 +159,9 @@ def _check_output(file: str) -> Backup | None:
             if data := Path(file).read_bytes():
                 return unpack(data)
         except ConfigError as error:
-            raise StartError(f"{file} exists and is not an intact backup, so it stays: use another name") from error
+            raise StartError(
+                f"{file} exists and is not an intact backup, so it was not overwritten: use another name"
+            ) from error
     return None
 
 
@@ -245,9 +247,9 @@ def restore(
     def save_present(present: Backup) -> None:
         path = (installation.state.parent if file == STDIN else Path(file).parent) / f"meshd-{suffix}.tar.gz"
         if path.exists():
-            raise StartError(f"{path} exists already: try again", exit_code=1)
+            raise StartError(f"{path} already exists: try again", exit_code=1)
         _write(path, pack(present))
-        print_message(f"saved the present data in {path}")
+        print_message(f"saved the current data in {path}")
 
     print_message(f"the backup has {describe(archive)}")
     options = RestoreOptions(print_message, save_present, suffix, replace or (), not no_proxies, dry_run, keep_tokens)

@@ -38,7 +38,7 @@ def compose(file: FileArgument = Path("-")) -> None:
     try:
         source = standard_input() if str(file) == STDIN else read_file(file)
     except OSError as error:
-        raise ConfigError(f"it cannot be read: {describe_os_error(error)}", origin=str(file)) from error
+        raise ConfigError(f"cannot be read: {describe_os_error(error)}", origin=str(file)) from error
     override = make_override(read_project(source))
     for warning in override.warnings:
         print_message(warning)

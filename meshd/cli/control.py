@@ -125,7 +125,7 @@ class VaultFlags(NamedTuple):
         parsers.file_option(
             "--vault-ca",
             help="Root certificates to verify Vault's own certificate (PEM).",
-            show_default="the roots of the system",
+            show_default="the system's roots",
         ),
     ] = None
     vault_namespace: Annotated[
@@ -149,7 +149,7 @@ class VaultFlags(NamedTuple):
         token = os.environ.get("VAULT_TOKEN", "")
         if self.vault_login is None and not token:
             raise typer.BadParameter(
-                "give a way to log in to Vault: --vault-login HOW, or the environment variable VAULT_TOKEN",
+                "Vault needs a login: set --vault-login HOW, or the environment variable VAULT_TOKEN",
                 param_hint="--vault",
             )
         return attrs.evolve(

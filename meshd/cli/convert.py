@@ -89,4 +89,4 @@ def _read_texts(paths: Sequence[Path]) -> Iterator[Text]:
             try:
                 yield Text(str(file), read_file(file))
             except OSError as error:
-                raise ConfigError(f"it cannot be read: {error.strerror or error}", origin=str(file)) from error
+                raise ConfigError(f"cannot be read: {error.strerror or error}", origin=str(file)) from error

@@ -68,7 +68,7 @@ def forget_name(name: str, namespace: str, control: str = "") -> ForgetResponse:
     from meshd.cli.clients.control import send_operator_request
     from meshd.protocol.messages.proxy import ForgetRequest, ForgetResponse
 
-    fallback_hint = "do nothing: callers of the service then get status 503"
+    fallback_hint = "leave the service as it is, so that its callers get status 503"
     return send_operator_request(
         control, ForgetResponse, "forget", ForgetRequest(name, namespace), fallback_hint=fallback_hint
     )

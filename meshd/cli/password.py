@@ -43,7 +43,7 @@ def _read_password(prompt: str) -> str:
         try:
             text = read_text(sys.stdin.buffer.read(KIB)).rstrip("\r\n")
         except NotText as error:
-            raise typer.BadParameter("the password must be text in UTF-8") from error
+            raise typer.BadParameter("the password must be valid UTF-8") from error
     if not text.isprintable() or not 0 < len(text.encode()) <= MAX_BCRYPT_PASSWORD_SIZE:
         raise typer.BadParameter(f"the password must be one line of 1 to {MAX_BCRYPT_PASSWORD_SIZE} bytes")
     return text

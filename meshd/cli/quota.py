@@ -66,7 +66,7 @@ def quota(
     (row,) = quotas
     _print_consumers(row, output)
     if not consumer and len(row.used) < row.consumers:
-        print_message(f"these are {len(row.used)} of {row.consumers} consumers; --all shows all")
+        print_message(f"showing {len(row.used)} of {row.consumers} consumers; --all shows all")
 
 
 def _print_consumers(quota: QuotaRow, output: str) -> None:

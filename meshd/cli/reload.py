@@ -34,7 +34,9 @@ def reload(
             os.kill(pid, signal.SIGHUP)
         except OSError as error:
             raise StartError(f"the process {pid} cannot be reloaded: {error.strerror}", exit_code=1) from error
-        journal.report(f"meshd: the process {pid} got SIGHUP, but reports no result: read its log", journal.WARNING)
+        journal.report(
+            f"meshd: the process {pid} received SIGHUP, but reported no result: see its log", journal.WARNING
+        )
     for each in errors or ():
         journal.report(f"meshd: {each}", journal.ERROR)
     if errors:

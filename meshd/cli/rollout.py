@@ -42,8 +42,8 @@ def status(
         str, typer.Argument(metavar="[SERVICE]", help="The service, or the name of its Rollout. Without it: all.")
     ] = "",
     *,
-    wait: Annotated[bool, typer.Option("--wait", help="Show the progress until the release has ended.")] = False,
-    version: Annotated[str | None, _version_option("With --wait: the version, also if it has not started yet.")] = None,
+    wait: Annotated[bool, typer.Option("--wait", help="Show the progress until the release finishes.")] = False,
+    version: Annotated[str | None, _version_option("With --wait: the version, even if it has not started yet.")] = None,
     timeout: Annotated[
         float, parsers.duration_option("--timeout", help="How long to wait; 0 means no limit.", show_default="0")
     ] = 0.0,
@@ -54,7 +54,7 @@ def status(
     """Show the state of Rollouts, and the reason for their last verdict.
 
     With --wait, exit code 0 means that the version is the stable one. Exit code 1 means that it was rolled back or
-    replaced, or that the time is over. Without --version, the command follows the release that is in progress or
+    replaced, or that the wait timed out. Without --version, the command follows the release that is in progress or
     begins within 30 seconds. Otherwise it reports the last one.
     """
     if (wait and not name) or (not wait and (version is not None or timeout)):
@@ -111,7 +111,7 @@ def retry(
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Release the version that has failed last again, from the first step. You must be an editor."""
+    """Retry the last failed release from its first step. You must be an editor."""
     _print_row(_send("retry", name, namespace, version, control), output)
 
 
@@ -188,7 +188,7 @@ def wait_for_verdict(
             if (problem := _problem(row, version)) is not None:
                 return row, problem
             if now - started >= timeout:
-                return row, f"the release has not ended within {timeout:g} s: {_progress_text(row, version)}"
+                return row, f"the release did not finish within {timeout:g} s: {_progress_text(row, version)}"
         sleep(POLL_INTERVAL)
 
 

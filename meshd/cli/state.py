@@ -12,6 +12,7 @@ from meshd.cli.control import service_address
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import print_message
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.text import format_count
 
 app = typer.Typer(help="Copy the CA, tokens, bans and operators to or from etcd or Kubernetes.")
 
@@ -45,7 +46,7 @@ def _key_of(store: Path, key: Path | None, secret: ServiceAddress | None) -> Pat
             raise typer.BadParameter("a cluster needs this flag instead of --state-key", param_hint="--state-secret")
         return secret
     if key is None or secret is not None:
-        raise typer.BadParameter("an etcd needs this flag instead of --state-secret", param_hint="--state-key")
+        raise typer.BadParameter("etcd needs this flag instead of --state-secret", param_hint="--state-key")
     return key
 
 
@@ -68,7 +69,7 @@ def load(
 
     files = load_state(directory, store, _key_of(store, state_key, state_secret))
     print_message(
-        f"{files} files are in the {'etcd' if state_key else 'cluster'}; from now on {directory} is only a copy"
+        f"copied {format_count(files, 'file')} to {'etcd' if state_key else 'the cluster'}; from now on {directory} is only a copy"
     )
 
 
@@ -90,7 +91,7 @@ def save(
     from meshd.app.control.replication import save_state
 
     files = save_state(directory, store, _key_of(store, state_key, state_secret))
-    print_message(f"{files} files are in {directory}, including the private key of the CA")
+    print_message(f"copied {format_count(files, 'file')} to {directory}, including the CA's private key")
 
 
 @app.command("mirror")

@@ -122,11 +122,11 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
         ),
         (["capture", "install", "-n", "--inbound-mode", "nat"], "REDIRECT, TPROXY"),
         (["capture", "install", "-n", "-b", "80", "-d", "81"], "needs --inbound-ports '*'"),
-        (["graph", "--since", "2h"], "remembers one hour"),
+        (["graph", "--since", "2h"], "keeps one hour"),
         (["graph", "-o", "svg"], "is not valid: expected table, json, yaml, dot, mermaid"),
         (["graph", "--console", ":1", "--control", "https://h"], "not both"),
         (["top", "--sort", "name"], "is not valid: expected rate, errors, time"),
-        (["top", "--since", "0"], "remembers one hour"),
+        (["top", "--since", "0"], "keeps one hour"),
         (["tap", "--status", "good"], "expected a status such as 503, or a class such as 5xx"),
         (["tap", "--since", "soon"], "is not a duration"),
         (["tap", "-o", "xml"], "is not valid: expected table, json"),
@@ -205,14 +205,14 @@ def test_a_secret_from_a_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", ["apply", "diff"])
 def test_files_need_no_flag(command: str) -> None:
     for arguments in (["/nonexistent/a.yaml"], ["-f", "/nonexistent/a.yaml"]):
-        assert "/nonexistent/a.yaml: it cannot be read" in str(invoke(command, *arguments).exception)
+        assert "/nonexistent/a.yaml: cannot be read" in str(invoke(command, *arguments).exception)
 
 
 def test_what_follows_an_application_is_its_own() -> None:
     """As with ``env`` and ``nohup``, with two dashes before it or without."""
     for dashes in ([], ["--"]):
         result = invoke("run", "--service", "nightly", *dashes, "no-such-program", "-s", "--upstream")
-        assert str(result.exception) == "no-such-program: there is no such program"
+        assert str(result.exception) == "no-such-program: command not found"
     result = invoke("run", "--service", "nightly", "curl -s http://hello/")
     assert "remove the quotes" in str(result.exception)
 
@@ -227,9 +227,7 @@ def test_errors_are_one_line_and_have_their_code(tmp_path: Path) -> None:
     result = run_command([sys.executable, "-m", "meshd", "token", "list", "--state", str(tmp_path)])
     assert result.returncode == 78
     assert result.stdout == ""
-    assert (
-        result.stderr == f"meshd: {tmp_path} is not the state directory of a control plane: give it with --state DIR\n"
-    )
+    assert result.stderr == f"meshd: {tmp_path} is not the state directory of a control plane: check the path\n"
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ def test_omitted_consumers_are_reported(console: Console, consumers: int, hint: 
     console.answers["/debug/quotas"] = (200, write(QuotasResponse((row,))))
     result = quota(console)
     assert result.exit_code == 0
-    assert (f"these are 1 of {consumers} consumers; --all shows all" in result.stderr) is hint
+    assert (f"showing 1 of {consumers} consumers; --all shows all" in result.stderr) is hint
 
 
 def test_an_unknown_field_of_the_request_means_an_older_control_plane(console: Console) -> None:

@@ -51,7 +51,7 @@ def test_the_verdict(states, version, problem):
 
 @pytest.mark.parametrize("state", [OLD, RUNNING])
 def test_the_end_of_the_time_is_no_success(state):
-    assert "has not ended within 5 s" in wait([state], "v2", 5)
+    assert "did not finish within 5 s" in wait([state], "v2", 5)
 
 
 def test_a_version_that_has_not_started_is_named():

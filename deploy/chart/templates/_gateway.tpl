@@ -43,7 +43,7 @@ A request must not be above its limit, so an own value moves the other value of 
 {{- $gateways := dict }}
 {{- range $default, $values := $wanted }}
 {{- $name := .name | default $default }}
-{{- if hasKey $gateways $name }}{{ fail (printf "two gateways have the name %s: change the value name of one" $name) }}{{ end }}
+{{- if hasKey $gateways $name }}{{ fail (printf "two gateways have the name %s: set a different `name` for one of them" $name) }}{{ end }}
 {{- $_ := set $gateways $name $values }}
 {{- end }}
 {{- toJson $gateways }}

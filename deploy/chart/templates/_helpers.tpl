@@ -10,7 +10,7 @@
 {{- if and .Release.IsUpgrade (not .Values.capture) }}
 {{- $level := lookup "v1" "Namespace" "" .Release.Namespace | dig "metadata" "labels" "pod-security.kubernetes.io/enforce" "privileged" }}
 {{- if ne $level "privileged" }}
-{{- fail (printf "the DaemonSet meshd-node cannot run at the Pod Security level %s of the namespace %s: set the value capture to init, or the level to privileged" $level .Release.Namespace) }}
+{{- fail (printf "the DaemonSet meshd-node cannot run at the Pod Security level %s of the namespace %s: set capture=init, or change the level to privileged" $level .Release.Namespace) }}
 {{- end }}
 {{- end }}
 {{- .Values.capture | default "node" }}

@@ -13,6 +13,7 @@ from meshd.cli.options import parsers
 from meshd.cli.options.shared import FilesOption, expand_flag_groups, other_flags
 from meshd.cli.output import emit, emit_data, use_colour
 from meshd.errors import UNUSABLE
+from meshd.text import format_count
 
 if TYPE_CHECKING:
     from meshd.analysis.analyzers.suppression import Suppression
@@ -196,7 +197,7 @@ def _analyze_files(request: Request) -> _Analysis:
     registered = fetch_registered_services(request.paths)
     report = analyse(request, datetime.now(UTC), registered)
     services = sum(document.kind == "Service" for document in registered)
-    suffix = f" and {services} registered with the control plane that serves them" if services else ""
+    suffix = f" and {format_count(services, 'service')} registered with the control plane" if services else ""
     return _Analysis(report, documents_text(report) + suffix)
 
 
@@ -206,7 +207,7 @@ def _fetch_report(control: str, request: Request) -> _Analysis:
 
     if not control and not has_default_control_plane():
         hint = (
-            "To see the findings of the control plane that systemd runs, write `sudo` before this command."
+            "Use `sudo` to see the findings of the control plane that systemd runs."
             if belongs_to_systemd()
             else "(No control plane of yours runs on this machine, and you have not used `meshd login`.)"
         )

@@ -60,6 +60,8 @@ class Style:
 
     colour: bool = False
     width: int = 0
+    show_all: str = "-o json"
+    """How the user gets the findings that the report only counts."""
 
     def paint(self, text: str, colour: str) -> str:
         """Text in a colour of the terminal."""
@@ -141,7 +143,7 @@ def _footer_lines(
 ) -> Iterator[str]:
     """The number of findings that are only counted, and the advice."""
     if counted:
-        yield from wrap_text("", _counted_summary(counted), style)
+        yield from wrap_text("", _counted_summary(counted, style), style)
         yield ""
     hints = [
         (code, known_codes[code].hint)
@@ -161,20 +163,21 @@ def _split_counted(findings: Sequence[Finding]) -> tuple[list[Finding], list[Fin
     return counted, [each for each in findings if each.code not in COUNT_ONLY_CODES or each.level is not Level.INFO]
 
 
-def _counted_summary(findings: Sequence[Finding]) -> str:
+def _counted_summary(findings: Sequence[Finding], style: Style) -> str:
     """One line about all resources that do not configure a mesh."""
     codes = ", ".join(sorted({finding.code for finding in findings}))
-    return f"{_no_effect_text(findings)}, in {_file_names_text(findings)} ({codes}; all with -o json)."
+    return f"{_no_effect_text(findings)}, in {_file_names_text(findings)} ({codes}; all with {style.show_all})."
 
 
 def _no_effect_text(findings: Sequence[Finding]) -> str:
-    return f"{'1 resource configures' if len(findings) == 1 else f'{len(findings)} resources configure'} no proxy"
+    return f"{format_count(len(findings), 'resource is', 'resources are')} not mesh configuration"
 
 
 def _file_names_text(findings: Sequence[Finding]) -> str:
     files = list(dict.fromkeys(finding.origin.file for finding in findings))
+    more = len(files) - MAX_LISTED_FILES
     names = ", ".join(printable(file).rpartition("/")[2] or "(nowhere)" for file in files[:MAX_LISTED_FILES])
-    return f"{names} and {len(files) - MAX_LISTED_FILES} more files" if len(files) > MAX_LISTED_FILES else names
+    return f"{names} and {format_count(more, 'more file')}" if more > 0 else names
 
 
 def _message_key(finding: Finding) -> tuple[Level, str, str]:
@@ -211,7 +214,7 @@ def _file_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], st
         indent = " " * (place_width + 4)
         yield from wrap_text(indent, _finding_text(finding), style)
     for code, number in hidden.items():
-        yield style.paint(f"  {number} more {code} {_code_name(code, known_codes)} (all with -o json)", DIM)
+        yield style.paint(f"  {number} more {code} {_code_name(code, known_codes)} (all with {style.show_all})", DIM)
 
 
 def _position_text(finding: Finding) -> str:

@@ -95,7 +95,7 @@ def skipped_text(findings: Iterable[Finding]) -> str:
 
 def _unchanged_line(unchanged: Collection[str], total: int) -> str:
     if not total:
-        return "No resource of a mesh was analyzed."
+        return "No mesh resources were analyzed."
     kinds = Counter(each.partition(" ")[0] for each in sorted(unchanged)).most_common()
     suffix = f" ({printable_names([f'{number} {kind}' for kind, number in kinds])})" if kinds else ""
     return f"Runs unchanged: {len(unchanged)} of {format_count(total, 'resource')} of the mesh{suffix}"

@@ -71,7 +71,7 @@ class BugReport:
             self.missing[name] = "the report has reached its maximum size"
             return
         if len(data) > MAX_PART_SIZE:
-            self.missing[f"{name}, its end"] = f"it has {len(data)} bytes"
+            self.missing[f"the end of {name}"] = f"it has {len(data)} bytes"
         self.files[name] = data[:MAX_PART_SIZE]
 
 

@@ -44,8 +44,8 @@ def show(
 def _summary(status: dict[str, Any]) -> list[tuple[str, str]]:
     signer = {"own": "meshd's own root", "files": "your own CA"}.get(status["source"], status["source"])
     return [
-        ("signs", f"{signer}, in {status['origin']}, until {format_time(status['not_after'])}"),
-        ("control planes", str(status["running"] or "none runs")),
+        ("signer", f"{signer}, in {status['origin']}, until {format_time(status['not_after'])}"),
+        ("control planes", str(status["running"] or "none running")),
         ("problem", status["problem"]),
         ("these proxies do not trust the next root yet", status["lacking"]),
     ]

@@ -109,7 +109,7 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
         return f"{roots} no longer trusted{keys if force else ''}"
     steps.prepare(by_itself=True)
     is_running = steps.reports.read().are_running
-    actor = "the control plane takes" if is_running else "no control plane runs: as soon as one runs, it takes"
+    actor = "the control plane runs" if is_running else "no control plane is running: as soon as one starts, it runs"
     return f"created a new root; {actor} the other steps over time, and `meshd ca show` shows the progress"
 
 

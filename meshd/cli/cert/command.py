@@ -75,7 +75,7 @@ def fetch(
         print(fetch_token(path, audience, identity))
         return
     rows = fetch(path, identity, IdentityFiles(write, then) if write is not None else None, watch=watch)
-    emit(output, ("identity", "expires"), rows, empty="meshd: there is no identity for this program")
+    emit(output, ("identity", "expires"), rows, empty="meshd: there is no identity for this process")
 
 
 PROBLEMS_FOUND = 1
@@ -190,7 +190,7 @@ ProxyStateOption = Annotated[
     Path | None,
     parsers.state_option(
         help="The state directory of the proxy whose certificate is used.",
-        show_default="that of this user's last proxy",
+        show_default="the directory of your most recent proxy",
     ),
 ]
 
@@ -233,7 +233,7 @@ def explain(
     client = TlsClientOptions(state=state, certificate=cert, key=key, server_name=expected.sni, alpn=offered)
     diagnosis, identity_used = explain(target, expected.requirements(), client)
     if output == "table":
-        print(f"calling {target} as {identity_used or 'nobody: no certificate of a proxy was found'}")
+        print(f"calling {target} as {identity_used or 'an anonymous client: no proxy certificate was found'}")
         _print_steps(diagnosis)
     else:
         steps = [{"step": each.name, "ok": each.ok, "text": each.text} for each in diagnosis.steps]
@@ -372,8 +372,8 @@ def retry(
 ) -> None:
     """Retry failed ACME orders now, and show the result.
 
-    Correct the cause first, because a CA allows only a few failures. A rate limit of the CA must end by itself. Exit
-    code 1: an order has failed again, or has not ended.
+    Correct the cause first, because a CA allows only a few failures. If the CA has rate-limited you, wait until the limit expires. Exit
+    code 1: an order failed again, or has not finished.
 
     Example: meshd cert retry shop.example.com
     """

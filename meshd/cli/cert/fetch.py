@@ -74,7 +74,7 @@ class IdentityFiles:
         except (OSError, ValueError) as error:
             raise StartError(f"--then {self.then!r} cannot be run: {error}") from error
         if process.returncode:
-            raise StartError(f"--then {self.then!r} has failed with exit code {process.returncode}", exit_code=1)
+            raise StartError(f"--then {self.then!r} failed with exit code {process.returncode}", exit_code=1)
 
 
 def agent_socket(flag_value: str) -> str:
@@ -207,4 +207,4 @@ def _select_identity(identities: Sequence[Identity], spiffe_id: str) -> Identity
         if spiffe_id in ("", each.spiffe_id):
             return each
     names = ", ".join(each.spiffe_id for each in identities)
-    raise StartError(f"this process does not have the identity {spiffe_id}, but {names}", exit_code=1)
+    raise StartError(f"this process does not have the identity {spiffe_id}, only {names}", exit_code=1)

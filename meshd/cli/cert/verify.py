@@ -55,7 +55,7 @@ STDIN = "-"
 NO_APPLICATION_PROTOCOL = 120
 """The TLS alert of a server that supports none of the offered protocols (RFC 7301, section 3.2)."""
 NO_CERTIFICATE = (
-    "this directory has no certificate of a proxy. The node agent does not store the certificates of programs in files: "
+    "this directory has no certificate of a proxy. The node agent does not store workload certificates in files: "
     "create files with `meshd cert fetch --write DIR`, and use them with --cert and --key"
 )
 CONNECT_TIMEOUT = 5.0
@@ -126,7 +126,7 @@ def verify(target: str, server_name: str, requirements: CertificateRequirements)
         requirements.bundle, requirements.ca_hash, contents.certificates, web=bool(requirements.host)
     )
     faults = [*faults_of(contents.certificates, _expected_certificate(requirements, trust))]
-    faults += [Fault("other-key", text, "give --cert and --key of the same pair") for text in _key_problems(contents)]
+    faults += [Fault("other-key", text, "give a matching --cert and --key") for text in _key_problems(contents)]
     return VerificationResult(describe_certificate(contents.certificates[0]), tuple(faults), trust.where)
 
 
@@ -212,7 +212,7 @@ def _load_certificates(target: str, server_name: str) -> CertificateFileContents
         result = _run(_attempt_handshake, address, options, None, 0.0)
     if not result.chain:
         fault = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
-        raise StartError(f"{address} shows no certificate: {fault.message}; {fault.hint}", exit_code=1)
+        raise StartError(f"{address} presented no certificate: {fault.message}; {fault.hint}", exit_code=1)
     try:
         return CertificateFileContents(tuple(load_der(each) for each in result.chain))
     except IdentityError as error:

@@ -83,7 +83,7 @@ def runtime_directory(environ: Mapping[str, str], *, announce: bool = False) -> 
 @functools.cache
 def _announce_demo() -> None:
     """Print the message once, also if a command sends several requests."""
-    log.warning("meshd: using the mesh of `meshd demo`, because you run no other one on this machine")
+    log.warning("meshd: using the `meshd demo` mesh, because it is your only one on this machine")
 
 
 def hot_restart_directory(environ: Mapping[str, str], *, announce: bool = False) -> Path:
@@ -181,15 +181,13 @@ def _not_found_message(control: str, fallback_hint: str) -> str:
         )
     if belongs_to_systemd():
         return (
-            "systemd runs the control plane of this machine as another user: write `sudo` before this command. To work without"
+            "systemd runs the control plane of this machine as another user: run this command with `sudo`. To work without"
             " `sudo`, run `sudo meshd operator add $USER --role admin`, and then the `meshd login` command that it prints"
         )
     if runs_as_service_user():
         return NO_SERVICE
     if needs_sudo():
-        return (
-            "systemd runs meshd on this machine as another user: write `sudo` before this command, or use `meshd login`"
-        )
+        return "systemd runs meshd on this machine as another user: run this command with `sudo`, or use `meshd login`"
     note = RUNTIME_DIR_HINT if os.environ.get("MESHD_RUNTIME_DIR") else ""
     return (
         f"you have no running control plane on this machine{note}: start one with `meshd control` or `meshd demo`, log in"

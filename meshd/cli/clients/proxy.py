@@ -6,6 +6,7 @@ the address of its admin interface. Such a request does not start a takeover.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
@@ -151,16 +152,20 @@ def _has_name(proxy: Proxy, name: str, *, by_pod: bool) -> bool:
     return bool(proxy.node) and name.removeprefix(f"{proxy.namespace}/").startswith(f"{proxy.node}.")
 
 
+RUNTIME_DIR_HINT = "; with MESHD_RUNTIME_DIR set, only proxies that were started with it are found"
+
+
 def _not_found_message(name: str, user_proxies: Sequence[Proxy]) -> str:
     if not user_proxies and needs_sudo():
-        return "systemd runs the proxies of this machine as another user: write `sudo` before this command"
+        return "systemd runs the proxies of this machine as another user: run this command with `sudo`"
     if not user_proxies:
+        note = RUNTIME_DIR_HINT if os.environ.get("MESHD_RUNTIME_DIR") else ""
         return (
             "you have no running proxy on this machine (or its admin interface is off): give the address of an admin interface,"
-            " as in 127.0.0.1:15000; with MESHD_RUNTIME_DIR set, only proxies that were started with it are found"
+            f" as in 127.0.0.1:15000{note}"
         )
     names = ", ".join(dict.fromkeys(f"{proxy.namespace}/{proxy.name}" for proxy in user_proxies))
-    return f"you have no proxy {name!r} on this machine; there are: {names}"
+    return f"you have no proxy {name!r} on this machine, only {names}"
 
 
 @asynccontextmanager
@@ -198,7 +203,7 @@ async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str
     except ServiceError as error:
         if error.status == 404:
             raise ServiceError(
-                "the proxy", "does not remember requests, because its release is too old", hint="update it"
+                "the proxy", "does not record requests, because its release is too old", hint="update it"
             ) from error
         raise
 

@@ -106,11 +106,14 @@ def control_state(flag_value: Path | None) -> Path:
     if not (state / SIGNING_ROOT).exists():
         if flag_value is None and belongs_to_systemd():
             raise StartError(
-                "systemd runs the control plane of this machine as another user: write `sudo` before this command"
+                "systemd runs the control plane of this machine as another user: run this command with `sudo`"
             )
         if flag_value is None and runs_as_service_user():
             raise StartError(NO_SERVICE)
-        raise StartError(f"{state} is not the state directory of a control plane: give it with --state DIR")
+        hint = (
+            "check the path" if flag_value else "start one with `meshd control`, or give its directory with --state DIR"
+        )
+        raise StartError(f"{state} is not the state directory of a control plane: {hint}")
     return state
 
 

@@ -90,7 +90,7 @@ LARGE_MIB: Final = 4
 """The size in MiB from which a message says that the request takes time."""
 LONG_POLL_TIMEOUT: Final = 10
 """Seconds for one waiting request to the control plane."""
-FALLBACK_HINT: Final = "change the files of its store"
+FALLBACK_HINT: Final = "use the files in its store directly"
 
 WRITE_REQUESTS: Final = ("apply", "delete", "rollback")
 """Requests that change something."""
@@ -133,7 +133,7 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
     if size_mib >= LARGE_MIB:
         sys.stderr.write(
             f"meshd: sending {size_mib} MiB; the control plane checks all resources before it changes any of"
-            " them, which can take some minutes\n"
+            " them, which can take a few minutes\n"
         )
     try:
         return query_control_plane(service, kind, path, body, fallback_hint=FALLBACK_HINT)
@@ -181,7 +181,7 @@ def _suggestion(control: str, kind: str, name: str) -> str:
 
     others = send_request(control, ObjectsResponse, "objects", ObjectsRequest(kind)).objects
     namespaces = sorted(row.namespace for row in others if row.name == name)
-    return f", but in {', '.join(namespaces)}" if namespaces else suggestion(name, {row.name for row in others})
+    return f"; it exists in {', '.join(namespaces)}" if namespaces else suggestion(name, {row.name for row in others})
 
 
 def _has_labels(row: ObjectRow, requirements: Sequence[LabelRequirement]) -> bool:
@@ -197,14 +197,18 @@ def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:
     """
     rows = find_resources(control, {kind: [name]}, namespace, "", texts=True)
     if len(rows) > 1:
-        raise MeshdError(f"there are {len(rows)} resources {name}: name the kind with its group, as in gateway.GROUP")
+        raise MeshdError(f"{len(rows)} resources are named {name}: name the kind with its group, as in gateway.GROUP")
     (row,) = rows
     if not row.origin.startswith(WRITABLE_ORIGINS):
         is_file = row.origin.rpartition(":")[2].isdigit()
-        where = f"written by hand at {row.origin}" if is_file else f"no text: its origin is {row.origin}"
-        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is {where}{': edit it there' if is_file else ''}")
+        where = (
+            f"is defined in {row.origin}: edit it there" if is_file else f"cannot be edited: it comes from {row.origin}"
+        )
+        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} {where}")
     if row.kind == "Secret" or "resourceVersion" not in json.loads(row.value)["metadata"]:
-        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is not shown completely: change it at its origin")
+        raise MeshdError(
+            f"{row.kind} {row.namespace}/{row.name} cannot be edited here, because meshd does not show all of it: change it at its source"
+        )
     return row.text
 
 
@@ -279,6 +283,6 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
     if process.returncode:
         path.unlink(missing_ok=True)
         raise StartError(
-            f"the editor {editor!r} ended with exit code {process.returncode}: nothing was changed", exit_code=1
+            f"the editor {editor!r} exited with code {process.returncode}: nothing was changed", exit_code=1
         )
     return path, edited

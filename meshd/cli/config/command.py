@@ -89,7 +89,7 @@ def get(
     elif resources:
         print(_resource_table(resources, one_kind=bool(kind) and len({row.kind for row in resources}) == 1))
     else:
-        print_message("there are no such resources")
+        print_message("no resources found")
 
 
 def _resource_table(resources: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
@@ -125,7 +125,7 @@ GuardOption = Annotated[
         parser=parsers.seconds,
         metavar="DURATION",
         show_default=False,
-        help="Watch the affected calls for a time from 10s to 30m, and take the change back if they begin to fail.",
+        help="Watch the affected calls for a time from 10s to 30m, and roll the change back if they start to fail.",
     ),
 ]
 
@@ -157,7 +157,7 @@ def apply(
     calls that would now fail.
 
     Exit code 1: the control plane rejected the resources, --wait found proxies that do not run them, or --guard could
-    not finish; 3: --traffic found calls that would fail, or --guard took the change back; 65: the files have errors.
+    not finish; 3: --traffic found calls that would fail, or --guard rolled the change back; 65: the files have errors.
 
     Example: meshd apply -f routes.yaml --wait
     """
@@ -288,7 +288,7 @@ def delete(
     if by_label:
         targets = [(row.full_kind, row.name) for row in find_resources(control, selection, namespace, selector)]
         if not targets:
-            print_message("there are no such resources")
+            print_message("no resources found")
             return
     request = ChangeRequest(
         read_texts(file or ()),
@@ -351,7 +351,7 @@ def diff(
     for problem in left_out[:MAX_LISTED_PROBLEMS]:
         print_message(f"not compared: {printable(problem)}")
     if len(left_out) > MAX_LISTED_PROBLEMS:
-        print_message(f"{len(left_out) - MAX_LISTED_PROBLEMS} more resources are not compared")
+        print_message(f"not compared: {format_count(len(left_out) - MAX_LISTED_PROBLEMS, 'more resource')}")
     if different:
         print_message(f"compared with version {response.version}")
         raise typer.Exit(DIFF_FOUND)

@@ -86,7 +86,7 @@ def follow_guard(response: ChangeResponse, control: str) -> None:
     if result.state in (GuardState.PASSED, GuardState.UNCERTAIN):
         print_message(f"the change stays: {reason}")
     elif result.state == GuardState.TAKEN_BACK:
-        print_message(f"the change was taken back: {reason}")
+        print_message(f"the change was rolled back: {reason}")
         print_message("if the change is meant to refuse these calls, apply it without --guard")
         raise typer.Exit(WOULD_FAIL)
     else:
@@ -115,6 +115,6 @@ def _wait_for_end(response: ChangeResponse, control: str) -> GuardResponse:
 def _lost_guard(error: StartError, response: ChangeResponse) -> StartError:
     hint = f"run `meshd check`; to undo the change: meshd rollback {response.previous}"
     if isinstance(error, RequestRejected):
-        problem = "the change has no guard any more, because its control plane has stopped or was replaced"
+        problem = "the change is no longer guarded, because its control plane has stopped or was replaced"
         return StartError(f"{problem}; {hint}", exit_code=NOT_DONE)
     return StartError(f"the result of the guard is not known: {error}; {hint}", exit_code=UNREACHABLE)

@@ -15,7 +15,7 @@ import typer
 from meshd.cli.options import parsers
 from meshd.cli.output import print_message, use_colour
 from meshd.errors import StartError
-from meshd.text import printable
+from meshd.text import format_count, printable
 
 if TYPE_CHECKING:
     from meshd.config.model.findings import Finding
@@ -90,7 +90,7 @@ def print_rejection(changes: Sequence[ObjectChange], findings: Sequence[Finding]
         print_message(printable(problem))
     if problems:
         more = len(problems) - MAX_LISTED_PROBLEMS
-        others = f" (and of {more} more resources)" if more > 0 else ""
+        others = f" (and problems in {format_count(more, 'more resource')})" if more > 0 else ""
         print_message(f"`meshd apply` would reject the files because of this{others}")
     elif any(finding.level == "Error" for finding in findings):
         print_message("`meshd apply` would reject the files because of these errors, unless you use --force")
@@ -128,10 +128,10 @@ def wait_for_proxies(control: str, version: str, timeout: float) -> None:
 
     response = wait_for_version(control, version, timeout)
     for error in response.errors:
-        print_message(f"warning: this part of the store is not in force: {printable(error)}")
+        print_message(f"warning: this part of the store is not applied: {printable(error)}")
     if response.done:
         proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
-        subject = proxies if response.proxies else "there is no proxy that could run"
+        subject = proxies if response.proxies else "no proxy is connected to run"
         print_message(f"{subject} version {response.version}")
         return
     for each in response.waiting:
@@ -139,7 +139,8 @@ def wait_for_proxies(control: str, version: str, timeout: float) -> None:
     if response.more:
         print(f"and {response.more} more")
     count = len(response.waiting) + response.more
-    subject = f"{count} of {response.proxies} proxies {'does' if count == 1 else 'do'} not run"
+    total = format_count(response.proxies, "proxy", "proxies")
+    subject = f"{count} of {total} {'does' if count == 1 else 'do'} not run"
     subject = subject if count else "the control plane has not published"
     print_message(f"{subject} version {response.version}")
     raise typer.Exit(NOT_DONE)
@@ -171,7 +172,8 @@ def show_findings(findings: Sequence[Finding]) -> None:
     from meshd.cli.analyze.report import CODES, Style, report_lines
 
     width = shutil.get_terminal_size().columns if sys.stderr.isatty() else 0
-    for line in report_lines(findings, CODES, Style(use_colour(sys.stderr), width)):
+    style = Style(use_colour(sys.stderr), width, show_all="`meshd analyze PATH -o json`")
+    for line in report_lines(findings, CODES, style):
         print(line, file=sys.stderr)
 
 

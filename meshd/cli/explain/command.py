@@ -60,7 +60,7 @@ class SourceFlags(NamedTuple):
         typer.Option(
             "--control",
             metavar="URL",
-            help="Ask a running control plane: https://HOST:15012, or its console at http://HOST:15014.",
+            help="Query a running control plane: https://HOST:15012, or its console at http://HOST:15014.",
             show_default="without --file, your control plane on this machine, else the one of the last `meshd login`",
         ),
     ] = ""

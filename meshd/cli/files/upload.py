@@ -68,7 +68,7 @@ def _read_file(path: Path) -> str:
             raise ConfigError(str(too_large_error(size, MAX_INPUT_SIZE)), origin=as_typed(path))
         return _decode_text(read_file(path), str(path))
     except OSError as error:
-        raise ConfigError(f"it cannot be read: {read_problem(path, error)}", origin=as_typed(path)) from error
+        raise ConfigError(f"cannot be read: {read_problem(path, error)}", origin=as_typed(path)) from error
 
 
 def _decode_text(text: bytes, name: str) -> str:

@@ -87,11 +87,11 @@ def no_calls_message(graph: GraphResponse, names: tuple[str, ...]) -> str:
     if not unknown:
         names_text = f" from or to {', '.join(names)}" if names else ""
         suffix = f"; {note}" if (note := absent_note(graph, names)) else ""
-        return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear after some seconds{suffix}"
+        return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear within a few seconds{suffix}"
     words = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
     similar = dict.fromkeys(each for name in unknown for each in similar_names(name, words))
     hint = f"; did you mean {' or '.join(similar)}?" if similar else ""
-    return f"the requests of the last {graph.seconds:.0f} s have no workload or service with the name {', '.join(unknown)}{hint}"
+    return f"no workload or service named {', '.join(unknown)} had requests in the last {graph.seconds:.0f} s{hint}"
 
 
 def absent_note(graph: GraphResponse, names: tuple[str, ...] = ()) -> str:

@@ -9,6 +9,7 @@ import typer
 
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import emit_data, output_option, print_message, terminal_width
+from meshd.text import format_count
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import GraphResponse
@@ -27,7 +28,7 @@ def since(text: str | float) -> float:
     value = parsers.seconds(text)
     if not 1 <= value <= MAX_WINDOW:
         raise typer.BadParameter(
-            f"{text!r} is not valid: expected 1s to 1h, because the control plane remembers one hour"
+            f"{text!r} is not valid: expected 1s to 1h, because the control plane keeps one hour of data"
         )
     return value
 
@@ -106,4 +107,4 @@ def _print_graph(subgraph: GraphResponse, since: float, empty_message: str) -> N
     if edges and subgraph.seconds < since - WINDOW_TOLERANCE:
         print_message(f"the control plane has data for the last {subgraph.seconds:.0f} s only")
     if subgraph.left_out:
-        print_message(f"{subgraph.left_out} more edges are missing, because there are too many")
+        print_message(f"the graph is too large: {format_count(subgraph.left_out, 'edge is', 'edges are')} not shown")

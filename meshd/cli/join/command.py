@@ -44,7 +44,7 @@ def start_command(namespace: str, account: str) -> str:
         return f"sudo systemctl enable --now {units}" if by_systemd else "meshd gateway"
     if by_systemd:
         return (
-            f"write MESHD_SIDECAR_UPSTREAM=:PORT into /etc/meshd/sidecar-{account}.env, and run"
+            f"set MESHD_SIDECAR_UPSTREAM=:PORT in /etc/meshd/sidecar-{account}.env, and run"
             f" `sudo systemctl enable --now meshd-sidecar@{account}`"
         )
     return "meshd sidecar --upstream :PORT"

@@ -111,7 +111,7 @@ def _start(*units: str) -> int:
     for arguments in (("enable", *units), ("start", *units[:-1]), ("restart", units[-1])):
         if arguments[1:] and (process := _systemctl(*arguments)).returncode:
             raise StartError(
-                f"this machine has joined, but {units[-1]} does not start: read `sudo journalctl --unit {units[-1]}`, "
+                f"this machine has joined, but {units[-1]} failed to start: read `sudo journalctl --unit {units[-1]}`, "
                 f"and then run `sudo systemctl restart {units[-1]}`. {process.stderr.partition('See ')[0].strip()}",
                 exit_code=1,
             )

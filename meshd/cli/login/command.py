@@ -61,7 +61,7 @@ def login(
     else:
         credential = parsers.read_file(credential_file)
     operator = log_in(url, credential, ca_hash=ca_hash, roots=roots)
-    print_message(f"{operator.name} is {operator.role} at {url}")
+    print_message(f"logged in to {url} as {operator.name}, with the role {operator.role}")
 
 
 def _read_credential() -> str:

@@ -70,7 +70,7 @@ class AcmeFlags(NamedTuple):
         parsers.file_option(
             "--acme-ca-file",
             help="The root certificates (PEM) for connections to a private ACME server.",
-            show_default="those of the system",
+            show_default="the system's roots",
         ),
     ] = None
     acme_eab_kid: Annotated[
@@ -133,7 +133,7 @@ class AcmeFlags(NamedTuple):
             "--acme-dns-resolver",
             metavar="IP[:PORT]",
             help="The resolver for zone lookups. With split-horizon DNS, use a public one.",
-            show_default="that of the system",
+            show_default="the system's resolver",
         ),
     ] = ""
     acme_dns_zones: Annotated[
@@ -167,7 +167,7 @@ class AcmeFlags(NamedTuple):
         """The settings of these flags; None without ``--acme``."""
         if not self.acme:
             if self != AcmeFlags():
-                raise typer.BadParameter("the options of ACME need --acme EMAIL", param_hint="--acme")
+                raise typer.BadParameter("the ACME options need --acme EMAIL", param_hint="--acme")
             return None
         if bool(self.acme_eab_kid) != bool(self.acme_eab_key_file):
             raise typer.BadParameter(f"give both --acme-eab-kid and {EAB_KEY_FLAG}", param_hint=EAB_KEY_FLAG)
@@ -181,7 +181,7 @@ class AcmeFlags(NamedTuple):
         sources = sum(map(bool, (self.acme_dns_credentials, file, self.acme_dns_secret)))
         if not self.acme_dns:
             if any(value for name, value in self._asdict().items() if name.startswith("acme_dns_")):
-                raise typer.BadParameter(f"the options of DNS-01 need {DNS_FLAG} PROVIDER", param_hint=DNS_FLAG)
+                raise typer.BadParameter(f"the DNS-01 options need {DNS_FLAG} PROVIDER", param_hint=DNS_FLAG)
             return None
         provider = _dns_provider(self.acme_dns)
         if sources > 1 or not (sources or isinstance(provider, Path)):
@@ -255,7 +255,7 @@ def _domains(text: str, flag: str) -> tuple[str, ...]:
     domains = tuple(each.removeprefix("*").strip(".") for each in text.lower().replace(",", " ").split())
     for domain in domains:
         if re.fullmatch(r"[a-z0-9-]+(\.[a-z0-9-]+)*", domain) is None:
-            problem = f"{domain!r} is not a domain: expected names as example.com, with commas between them"
+            problem = f"{domain!r} is not a domain: expected names such as example.com, separated by commas"
             raise typer.BadParameter(problem, param_hint=flag)
     return domains
 

@@ -148,7 +148,7 @@ def seconds(text: str | float) -> float:
         value = float(number) * units[unit or "s"]
     except (ValueError, KeyError):
         raise typer.BadParameter(
-            f"{text!r} is not a duration: expected seconds, or a value as 250ms, 10m, 24h, 7d"
+            f"{text!r} is not a duration: expected seconds, or a value such as 250ms, 10m, 24h, 7d"
         ) from None
     if not 0 <= value < 10 * 365 * 86400:
         raise typer.BadParameter(f"{text!r} is out of range for a duration")

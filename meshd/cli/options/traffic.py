@@ -86,8 +86,8 @@ def print_notes(notes: Sequence[str], silent: Sequence[str] = (), effect: str = 
         print_message(printable(note))
     if silent:
         print_message(
-            f"some proxies of {first_names(silent)} do not report their calls, because they have"
-            f" an Envoy or an older release: {effect}"
+            f"some proxies of {first_names(silent)} do not report their calls, because they run"
+            f" Envoy or an older release: {effect}"
         )
 
 
@@ -100,7 +100,10 @@ def show_effect_on_traffic(
     record = traffic_source(traffic)
     if isinstance(record, float):
         if current:
-            raise typer.BadParameter("the control plane knows the present configuration", param_hint="--current")
+            raise typer.BadParameter(
+                "this needs --traffic FILE: the control plane already has the current configuration",
+                param_hint="--current",
+            )
         from meshd.cli.clients.traffic import evaluate_traffic
         from meshd.cli.files.upload import read_texts
         from meshd.protocol.messages.evaluation import TrafficRequest
@@ -110,7 +113,7 @@ def show_effect_on_traffic(
         print_comparison(response.text, json.loads(response.data), output, failing=response.failing + response.left_out)
         return
     if not current:
-        raise typer.BadParameter("give the files of the present configuration", param_hint="--current")
+        raise typer.BadParameter("give the files of the current configuration", param_hint="--current")
     from meshd.analysis.traffic.report import comparison_text, comparison_to_json
     from meshd.cli.files.traffic import compare_with_files
 

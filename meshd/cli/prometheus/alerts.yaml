@@ -10,17 +10,17 @@ groups:
       sum by (destination_service) (rate(istio_requests_total{reporter="source", response_code=~"5.."}[5m]))
         / sum by (destination_service) (rate(istio_requests_total{reporter="source"}[5m])) > 0.05
   - alert: SlowRequests
-    annotations: {summary: "1 % of the requests to {{ $labels.destination_service }} need more than a second"}
+    annotations: {summary: "The p99 latency of {{ $labels.destination_service }} is above 1 s"}
     for: 5m
     expr: |
       histogram_quantile(0.99, sum by (destination_service, le) (
         rate(istio_request_duration_milliseconds_bucket{reporter="source"}[5m]))) > 1000
   - alert: ProxyDown
-    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} does not answer"}
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} does not respond"}
     for: 2m
     expr: up == 0 and on (job, instance) (up{job="meshd"} or last_over_time(meshd_build_info[1d]))
   - alert: ServiceDown
-    annotations: {summary: "An instance of {{ or $labels.service $labels.pod $labels.instance }} does not answer"}
+    annotations: {summary: "An instance of {{ or $labels.service $labels.pod $labels.instance }} does not respond"}
     for: 2m
     expr: meshd_application_healthy == 0
   - alert: WebsiteCertificateExpires
@@ -30,17 +30,17 @@ groups:
     annotations: {summary: "The certificate of a proxy of {{ or $labels.service $labels.pod $labels.instance }} expires in less than 6 hours"}
     expr: meshd_cert_expiry_timestamp_seconds - time() < 6 * 3600
   - alert: ConfigurationRejected
-    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} cannot use the current configuration"}
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} has rejected the current configuration"}
     expr: increase(meshd_config_rejected_total[10m]) > 0
   - alert: ProxyOverloaded
-    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} has not enough memory and rejects requests"}
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} is low on memory and refuses requests"}
     expr: meshd_overload_active == 1
   - alert: DependencyDown
     annotations: {summary: "Proxies cannot use {{ $labels.dependency }}"}
     for: 2m
     expr: max by (dependency) (meshd_dependency_down) > 0
   - alert: ControlPlaneDown
-    annotations: {summary: "The control plane does not answer"}
+    annotations: {summary: "The control plane does not respond"}
     for: 5m
     expr: absent(citadel_server_root_cert_expiry_timestamp)
   - alert: ServiceGone
@@ -65,7 +65,7 @@ groups:
     for: 2m
     expr: max(meshd_control_check_state{check="control_planes"}) > 0
   - alert: EtcdMemberDown
-    annotations: {summary: "{{ $labels.member }} does not work"}
+    annotations: {summary: "{{ $labels.member }} is unavailable"}
     for: 2m
     expr: min by (member) (meshd_control_etcd_member_up) == 0
   - alert: ProxiesTrustAnotherRoot
@@ -73,10 +73,10 @@ groups:
     for: 2m
     expr: max(meshd_control_check_state{check="roots"}) > 0
   - alert: CheckError
-    annotations: {summary: "`meshd check` has an error about: {{ $labels.check }}"}
+    annotations: {summary: "`meshd check` reports an error: {{ $labels.check }}"}
     for: 5m
     expr: max by (check) (meshd_control_check_state{check!~"control_planes|etcd_members|roots|requests"}) == 2
   - alert: CheckWarning
-    annotations: {summary: "`meshd check` has a warning about: {{ $labels.check }}"}
+    annotations: {summary: "`meshd check` reports a warning: {{ $labels.check }}"}
     for: 10m
     expr: max by (check) (meshd_control_check_state{check!~"control_planes|etcd_members|roots|requests"}) == 1

@@ -12,6 +12,7 @@ from meshd.cli.options import parsers
 from meshd.cli.output import print_message
 from meshd.errors import StartError
 from meshd.net.address import Address
+from meshd.text import format_count
 
 SYSTEM_DIRECTORY = Path("/etc/prometheus")
 
@@ -27,7 +28,7 @@ def prometheus(
             parser=parsers.address,
             metavar="HOST:PORT",
             help="The address at which Prometheus reaches the control plane's console.",
-            show_default="that of the control plane on this machine",
+            show_default="the console of the control plane on this machine",
         ),
     ] = None,
     credential_file: Annotated[
@@ -53,7 +54,9 @@ def prometheus(
     access = setup.find_access(console, credential_file, directory)
     backup = setup.write_files(directory, access)
     file = directory / setup.CONFIG_FILE
-    print_message(f"{file} has the job meshd and the alert rules; the control plane lists {access.targets} targets")
+    print_message(
+        f"{file} has the job meshd and the alert rules; the control plane lists {format_count(access.targets, 'target')}"
+    )
     if backup is not None:
         print_message(f"the previous file is {backup}")
     if directory == SYSTEM_DIRECTORY and setup.reload_unit():

@@ -56,7 +56,7 @@ def find_access(console: Address | None, credential_file: Path | None, directory
     # A new credential revokes the previous one, so it must not be lost.
     existing = next(each for each in (directory.absolute(), *directory.absolute().parents) if each.exists())
     if not os.access(existing, os.W_OK):
-        raise StartError(f"{existing} is not writable: write `sudo` before this command, or give another directory")
+        raise StartError(f"{existing} is not writable: run this command with `sudo`, or give another directory")
     user = find_systemd_user(os.environ) if os.geteuid() == 0 else None
     if user is not None:
         os.environ.update(user.environment())
@@ -85,7 +85,7 @@ def find_access(console: Address | None, credential_file: Path | None, directory
 
 def _console_of(local: discovery.LocalDescriptor | None) -> Address:
     if local is None:
-        hint = "write `sudo` before this command" if needs_sudo() else "start it"
+        hint = "run this command with `sudo`" if needs_sudo() else "start it"
         raise StartError(
             f"you have no running control plane on this machine: {hint}, or name another one with --console HOST:15014",
             exit_code=UNREACHABLE,

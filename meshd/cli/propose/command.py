@@ -18,7 +18,7 @@ from meshd.cli.options.traffic import (
     traffic_source,
 )
 from meshd.cli.output import OutputOption, print_message
-from meshd.text import printable
+from meshd.text import format_count, printable
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ChangeResponse
@@ -159,7 +159,7 @@ def _print_result(text: str, notes: Sequence[str], outside: int) -> None:
     print(text, end="", flush=True)
     print_notes(notes)
     if outside:
-        print_message(f"{outside} calls went to services without known workloads, and need no policy")
+        print_message(f"no policy is needed for {format_count(outside, 'call')} to services without known workloads")
 
 
 def print_changes(response: ChangeResponse) -> None:
@@ -194,7 +194,8 @@ def record(
     for line in response.lines:
         print(line)
     if response.left_out:
-        print_notes([f"the record was full, so {response.left_out:,} kinds of old calls are missing"])
+        missing = format_count(response.left_out, "kind of old calls is", "kinds of old calls are")
+        print_notes([f"the record was full, so {missing} missing"])
 
 
 @app.command()

@@ -13,6 +13,7 @@ from meshd.analysis.traffic.proposals.registry import Proposal, propose
 from meshd.cli.files.traffic import RecordedTraffic, read_documents
 from meshd.cli.progress import ProgressLine
 from meshd.errors import UNUSABLE, ConfigError, StartError
+from meshd.text import format_count
 
 
 def propose_from_files(kind: str, name: str, paths: Sequence[Path], records: Sequence[Path]) -> Proposal:
@@ -36,5 +37,6 @@ def propose_from_files(kind: str, name: str, paths: Sequence[Path], records: Seq
         except ConfigError as error:
             raise StartError("; ".join((str(error), *traffic.notes)), exit_code=UNUSABLE) from error
     count = sum(each.count for each in traffic.calls if each.kind.gateway)
-    gateways = [f"{count:,} requests came to a gateway from outside the mesh, and need no rule"] if count else []
+    requests = format_count(count, "request")
+    gateways = [f"no rule is needed for {requests} to a gateway from outside the mesh"] if count else []
     return attrs.evolve(proposal, notes=(*traffic.notes, *gateways, *proposal.notes))

@@ -69,11 +69,11 @@ def proxy_config(
     Example: meshd proxy-config routes reviews-v1.default
 
     `meshd pc` is an alias. `all` prints the configuration as JSON, or as YAML with --output yaml. The kinds after it
-    and the table of `secrets` ask the running proxy, and need the editor role. To see how a proxy handles one request,
+    and the table of `secrets` query the running proxy, and need the editor role. To see how a proxy handles one request,
     and which line of which file is the reason, use `meshd explain`.
     """
     from meshd.cli.proxy_config.pages import print_page, print_secrets, scraping_rows
-    from meshd.cli.proxy_config.tables import FILTERS, KINDS, fetch_configuration
+    from meshd.cli.proxy_config.tables import FILTERS, KINDS, fetch_configuration, for_table
 
     # A proxy may have the name of a page, as in `metrics routes`.
     if proxy in _SPELLINGS and (wanted not in _SPELLINGS or (_SPELLINGS[wanted] in PAGES and proxy not in PAGES)):
@@ -95,4 +95,6 @@ def proxy_config(
         rows, columns = KINDS[kind]
         found = [*rows(snapshot), *(scraping_rows(proxy, control) if (kind, output) == ("listeners", "table") else ())]
         shown = [row for row in found if all(FILTERS[kind][flag](row, str(given[flag])) for flag in given)]
-        emit(output, columns, shown, empty=f"meshd: {proxy} has no {'such ' * bool(given)}{kind}")
+        if output == "table":
+            columns, shown = for_table(columns, shown)
+        emit(output, columns, shown, empty=f"meshd: {proxy} has no {'matching ' * bool(given)}{kind}")

@@ -27,9 +27,9 @@ def fetch_page(proxy: str, control: str, page: str, query: dict[str, str]) -> tu
         MeshdError: the control plane or the proxy does not return it.
     """
     if control.startswith("http://"):
-        raise StartError("the console cannot ask a proxy: use `meshd login`", exit_code=WRONG_USAGE)
+        raise StartError("the console cannot query a proxy: use `meshd login`", exit_code=WRONG_USAGE)
     request = PageRequest(proxy, page, urlencode(query))
-    hint = f"ask the proxy itself: its admin address has {page}"
+    hint = f"request {page} from the proxy's admin address"
     response = send_operator_request(control, PageResponse, "page", request, fallback_hint=hint)
     try:
         return response.proxy, zlib.decompress(base64.b64decode(response.packed)).decode()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshd.analysis.explain.labels import action_text, match_text
@@ -29,7 +29,7 @@ def fetch_configuration(proxy: str, control: str) -> tuple[Snapshot, Any]:
         MeshdError: there is no such proxy.
         StartError: no control plane responds (exit code 69).
     """
-    service = resolve_control_plane(control, fallback_hint="ask the proxy itself: its admin address has /config_dump")
+    service = resolve_control_plane(control, fallback_hint="request /config_dump from the proxy's admin address")
     request = ConfigurationRequest(proxy)
     response = query_control_plane(service, ConfigurationResponse, "configuration", request, make_error=MeshdError)
     dump = json.loads(response.snapshot)
@@ -117,6 +117,19 @@ KINDS: Final[Mapping[str, tuple[Callable[[Snapshot], Iterator[Row]], tuple[str, 
     "secrets": (secret_rows, ("name", "version")),
 }
 """The parts of the configuration: their rows, and the columns of the table."""
+
+
+_HEADINGS: Final = {"takes": "protocols", "goes_to": "destination", "because_of": "resource"}
+_TLS_CELLS: Final = {"mesh, where they can": "auto mTLS", "mesh": "mTLS"}
+
+
+def for_table(columns: Sequence[str], rows: Sequence[Row]) -> tuple[tuple[str, ...], list[Row]]:
+    """The columns and rows in the words of the table. JSON and YAML have other names, which scripts rely on."""
+    renamed = [{_HEADINGS.get(key, key): value for key, value in row.items()} for row in rows]
+    for row in renamed:
+        if "tls" in row:
+            row["tls"] = _TLS_CELLS.get(row["tls"], row["tls"])
+    return tuple(_HEADINGS.get(column, column) for column in columns), renamed
 
 
 def _equals(column: str) -> Callable[[Row, str], bool]:

@@ -65,7 +65,7 @@ def _problems_cell(row: dict[str, Any], now: float) -> str:
     """One cell with all problems of a proxy: its service, the services that it calls, and its configuration."""
     count = row["ejected"]
     ejected = f"has ejected {count} endpoint{'s' * (count > 1)} (`meshd explain` shows which)" if count else ""
-    ignored = f"ignores {', '.join(row['left_out'])}: its release does not know it" if row["left_out"] else ""
+    ignored = f"ignores {', '.join(row['left_out'])}: not supported by its release" if row["left_out"] else ""
     held_back = f"keeps its old configuration: {row['held_back']}" if row["held_back"] else ""
     newer = f"{row['published']} is published" if row["published"] else "" if held_back else "nothing is published yet"
     stale = f"runs {row['version']}, {newer}" if newer and row["status"] == "STALE" else ""

@@ -55,7 +55,7 @@ def read_site_password(users: Sequence[str], paths: Sequence[str], site: Site) -
     """Parse the flags, and ask for the passwords of the users without a hash."""
     for path in paths:
         if not path.startswith("/") or "," in path or len(path.split()) > 1:
-            raise typer.BadParameter("write one path, as in /admin", param_hint="--password-path")
+            raise typer.BadParameter("expected one path, as in /admin", param_hint="--password-path")
     if problem := next(filter(None, (entry_problem(each) for each in users if ":" in each)), ""):
         raise typer.BadParameter(f"{problem}; or write only the user", param_hint="--password")
     if sum(":" not in each for each in users) > 1 and not sys.stdin.isatty():

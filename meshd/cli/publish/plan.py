@@ -78,6 +78,8 @@ def find_destination(text: str, namespace: str, rows: Sequence[ObjectRow]) -> De
     if not host:
         names = {min(service_aliases(each, namespace), key=len) for each in ports}
         hint = f"; start its sidecar first: meshd sidecar --service {name or 'NAME'} --upstream :PORT"
+        if "." in name:
+            hint = "; the service comes before the host, and `meshd get services` lists the services"
         raise MeshdError(f"there is no service {name!r} in the namespace {namespace}{suggestion(name, names, hint)}")
     numbers = ports[host]
     if not numbers:
@@ -120,7 +122,7 @@ class Planner:
         old = next((each for each in routes if location(each) == location(site)), None)
         if old is not None:
             if (present := routes.pop(old)).host != destination.host and not self.force:
-                raise MeshdError(f"{location(site)} already leads to {present.host}: replace it with --force")
+                raise MeshdError(f"{location(site)} already routes to {present.host}: replace it with --force")
             site = old if site.https is None else site
         schemes = {each.https for each in (*routes, site) if each.host == site.host} - {None}
         ends_https = site.https is False and routes and site.host in self._stored_https(site)
@@ -149,7 +151,7 @@ class Planner:
         if len(routes) == len(before):
             known = sorted(location(each) for row in self.rows for each in _annotated_routes(row))
             hint = f"it has published {', '.join(known)}" if known else "`meshd get vs` lists all routes"
-            raise MeshdError(f"`meshd publish` has not published {location(site)}; {hint}")
+            raise MeshdError(f"{location(site)} was not published with `meshd publish`; {hint}")
         paths = [each.path for each in routes if each.host == site.host]
         deletions, notes = [] if routes else _names(site), []
         for row, owner in self._passwords(site.host):
@@ -186,7 +188,7 @@ class Planner:
     def _check_unedited(self, row: ObjectRow, is_generated: bool) -> None:
         if not (is_generated or self.force):
             raise MeshdError(
-                f"{_title(row)} has changes that `meshd publish` has not made: continue with "
+                f"{_title(row)} was changed outside `meshd publish`: continue with "
                 f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard them with --force"
             )
 
@@ -265,7 +267,7 @@ class Planner:
             if owner.path == site.path and new:
                 yield f"this replaces the users and paths of the earlier password for {location(site)}"
             elif _includes(owner.path, site.path):
-                yield f"the password for {location(owner)} stays in force; {_delete_hint(row)}"
+                yield f"the password for {location(owner)} still applies; {_delete_hint(row)}"
 
     def _other_host_notes(self, site: Site, destination: Destination, new: Sequence[Resource]) -> Iterator[str]:
         """A password belongs to a host, so a second host of the service is a way around it."""

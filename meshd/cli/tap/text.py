@@ -27,7 +27,7 @@ SHORT_ID_LENGTH: Final = 8
 _INDENT: Final = " " * 13
 _MIN_WIDTH: Final = 60
 _POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
-TABLE_HEADER: Final = f"{'TIME':8} {'ID':{SHORT_ID_LENGTH}} {'PROXY':12} {'WAY':3} {'STATUS':7} {'MS':>5} REQUEST"
+TABLE_HEADER: Final = f"{'TIME':8} {'ID':{SHORT_ID_LENGTH}} {'PROXY':12} {'DIR':3} {'STATUS':7} {'MS':>5} REQUEST"
 _DIRECTIONS: Final = {"inbound": "in", "outbound": "out", "gateway": "gw"}
 
 
@@ -141,8 +141,8 @@ def _details(record: Record) -> Iterator[tuple[str, str]]:
     yield "filter", f"{record['answered_by']} responded instead of the service" if record["answered_by"] else ""
     rule = f" rule {record['rule']}" if record["rule"] >= 0 else ""
     source = f" ({record['document']}{rule})" if record["document"] else ""
-    yield "route", f"{record['route'] or 'without a name'}{source}" if record["virtual_host"] else ""
-    yield "cluster", SPECIAL[record["cluster"]] if record["cluster"] in SPECIAL else record["cluster"]
+    yield "route", f"{record['route'] or 'unnamed'}{source}" if record["virtual_host"] else ""
+    yield "cluster", cluster_text(record["cluster"])
     # The record has only the last attempts.
     for number, attempt in enumerate(record["tries"], max(1, record["attempts"] - len(record["tries"]))):
         yield f"attempt {number}", _attempt_text(attempt)

@@ -112,7 +112,7 @@ async def watch(
             raise StartError("no proxy responds", exit_code=UNREACHABLE)
         if not options.follow:
             if not records:
-                notify("the proxies remember no such request")
+                notify("the proxies have no record of such a request")
             return
         if not overflow_reported and not options.filters and any(tapped.shown.missed for tapped in proxies):
             overflow_reported = True
@@ -271,12 +271,14 @@ class MeshTapOutput:
             self._overflow_reported = True
             self.notify(OVERFLOW_MESSAGE)
         if not live and not records:
-            self.notify("the proxies remember no such request" if response.queried + response.older else NO_PROXIES)
+            self.notify(
+                "the proxies have no record of such a request" if response.queried + response.older else NO_PROXIES
+            )
 
     def report_error(self, problem: str) -> None:
         """Report a missing response, once until there is a response again."""
         if not self._error:
-            self.notify(f"{problem}; asking again")
+            self.notify(f"{problem}; retrying")
         self._error = problem
 
     def _new_records(self, proxy: ProxyTapResult) -> Iterable[Record]:
@@ -290,10 +292,10 @@ def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:
     elif live:
         yield f"watching {format_count(response.queried, 'proxy', 'proxies')}; Ctrl-C stops"
     if response.silent:
-        yield f"{response.silent} of {response.queried} proxies did not respond"
+        yield f"{response.silent} of {format_count(response.queried, 'proxy', 'proxies')} did not respond"
     if response.older:
         older = f"{format_count(response.older, 'proxy', 'proxies')} of an older release"
-        yield f"{older} cannot be asked: update them, or run `meshd tap` on their machines"
+        yield f"{older} cannot be queried: upgrade meshd there, or run `meshd tap` on that machine"
 
 
 def _clamp_seconds(seconds: float) -> int:

@@ -85,7 +85,7 @@ def revoke_token(state: Path | None, token_id: str, control: str = "") -> None:
     directory = control_state(state)
     with state_directory_change(directory):
         if not _store(directory).revoke(token_id):
-            raise StartError(f"no token has the id {token_id!r}: `meshd token list` shows them", exit_code=1)
+            raise StartError(f"no token has the ID {token_id!r}: `meshd token list` shows them", exit_code=1)
     write_audit_entry(directory, "token_revoked", token=token_id)
 
 

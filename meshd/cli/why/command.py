@@ -24,7 +24,8 @@ RequestArgument = Annotated[
     ),
 ]
 WhyMeshOption = Annotated[
-    bool, typer.Option("--mesh", help="Ask all proxies of the mesh, through the control plane. You must be an editor.")
+    bool,
+    typer.Option("--mesh", help="Query all proxies of the mesh, through the control plane. You must be an editor."),
 ]
 
 
@@ -40,7 +41,7 @@ def why(
     request: RequestArgument,
     proxies: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[PROXY|ADMIN-ADDRESS]...", help="The proxies to ask, as for `meshd tap`."),
+        typer.Argument(metavar="[PROXY|ADMIN-ADDRESS]...", help="The proxies to query, as for `meshd tap`."),
     ] = None,
     mesh: WhyMeshOption = False,
     control: shared.ControlOrConsoleOption = "",
@@ -48,7 +49,7 @@ def why(
 ) -> None:
     """Explain what the proxies did with a past request: route, endpoints, retries and policies.
 
-    It asks all your proxies on this machine. With --mesh it also asks those on other machines. Each proxy remembers
+    It queries all your proxies on this machine. With --mesh it also queries those on other machines. Each proxy keeps
     its last few hundred requests. If an application forwards the header x-request-id, its own requests appear, too.
     """
     if not request.strip():

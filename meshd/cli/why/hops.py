@@ -18,6 +18,7 @@ from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.protocol.messages.recorder import RecallRequest, RecallResponse
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
+from meshd.text import format_count
 
 MAX_LISTED_NAMES = 5
 
@@ -50,12 +51,13 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
         recall_request = RecallRequest(request)
     except ConfigError as error:
         raise StartError(f"{request[:80]!r}: {error.message}", exit_code=WRONG_USAGE) from error
-    service = resolve_control_plane(control, fallback_hint="ask the proxies directly: omit --mesh and --control")
+    service = resolve_control_plane(control, fallback_hint="query the proxies directly: omit --mesh and --control")
     response = query_control_plane(
         service, RecallResponse, "recall", recall_request, make_error=partial(StartError, exit_code=WRONG_USAGE)
     )
     if response.silent:
-        notify(f"{response.silent} of {response.queried} proxies did not respond (ended, or of an older release)")
+        queried = format_count(response.queried, "proxy", "proxies")
+        notify(f"{response.silent} of {queried} did not respond (stopped, or running an older release)")
     return _single_request_hops(
         request,
         [
@@ -83,10 +85,10 @@ def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) 
     """The hops in order, if they belong to one request."""
     hops = sort_hops(unsorted)
     if not hops:
-        proxies_text = f"{responses} {'proxy remembers' if responses == 1 else 'proxies remember'}"
+        proxies_text = format_count(responses, "proxy", "proxies")
         raise StartError(
-            f"none of the requests that {proxies_text} is {request!r}. A proxy keeps only its last requests, and at hundreds"
-            " per second not all of them (--limit recorded=...). A gateway replaces the IDs of external requests:"
+            f"no request {request!r} in the records of {proxies_text}. A proxy keeps only recent requests, and only a"
+            " sample at hundreds per second (--limit recorded=...). A gateway replaces the IDs of external requests:"
             " find the new ID with `meshd tap --since 1h`",
             exit_code=1,
         )
@@ -94,6 +96,6 @@ def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) 
     if len(ids) > 1:
         more = ", ..." if len(ids) > MAX_LISTED_NAMES else ""
         raise StartError(
-            f"{len(ids)} requests begin with this text: {', '.join(ids[:MAX_LISTED_NAMES])}{more}", exit_code=1
+            f"{len(ids)} request IDs have this prefix: {', '.join(ids[:MAX_LISTED_NAMES])}{more}", exit_code=1
         )
     return hops

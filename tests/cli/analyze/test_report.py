@@ -78,14 +78,15 @@ def test_what_meshd_cannot_do_hides_no_mistake() -> None:
 def test_what_configures_no_mesh_has_one_line() -> None:
     one = Finding("MD0004", Level.INFO, "m", "Job a/b", Origin("a/f", 1, 1))
     written = list(report_lines([one], {}, Style()))
-    assert written == ["1 resource configures no proxy, in f (MD0004; all with -o json).", ""]
+    assert written == ["1 resource is not mesh configuration, in f (MD0004; all with -o json).", ""]
+    assert next(report_lines([one], {}, Style(show_all="`meshd analyze`"))).endswith("all with `meshd analyze`).")
     others = [Finding("MD0067", Level.INFO, "m", "", Origin(f"a/g{number}", 1, 1)) for number in range(5)]
     [*_, last, _] = report_lines([ERROR, one, *others], {}, Style())
-    assert last.startswith("6 resources configure no proxy, in f, g0, g1 and 3 more files ")
+    assert last.startswith("6 resources are not mesh configuration, in f, g0, g1 and 3 more files ")
     assert list(log_lines([one, ERROR, *others])) == [
         log_line(ERROR),
-        "Info [MD0004] (f) 1 resource configures no proxy (all with -o json)",
-        "Info [MD0067] (g0, g1, g2 and 2 more files) 5 resources configure no proxy (all with -o json)",
+        "Info [MD0004] (f) 1 resource is not mesh configuration (all with -o json)",
+        "Info [MD0067] (g0, g1, g2 and 2 more files) 5 resources are not mesh configuration (all with -o json)",
     ]
     named = Finding("MD0067", Level.ERROR, "m", "", Origin("values.yaml", 1, 1))
     assert next(report_lines([named], {}, Style())) == "values.yaml"

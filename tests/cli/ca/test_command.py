@@ -34,7 +34,7 @@ def run(*arguments: str, state: Path) -> str:
 
 @pytest.mark.slow
 def test_another_root_step_by_step(state: Path) -> None:
-    assert "signs: meshd's own root, in" in run("show", state=state)
+    assert "signer: meshd's own root, in" in run("show", state=state)
     assert "run `meshd ca rotate activate`" in run("rotate", "prepare", state=state)
     shown = json.loads(run("show", "-o", "json", state=state))
     assert [root["state"] for root in shown["roots"]] == ["signs", "next"]
@@ -47,7 +47,7 @@ def test_another_root_step_by_step(state: Path) -> None:
     assert run("show", state=state).count("old  ") == 1
     assert run("show", "--pem", state=state).count("BEGIN CERTIFICATE") == 2
     assert "one old root is no longer trusted" in run("rotate", "forget", state=state)
-    assert "as soon as one runs, it takes the other steps" in run("rotate", "--all", state=state)
+    assert "as soon as one starts, it runs the other steps" in run("rotate", "--all", state=state)
 
 
 def test_one_step_is_named(state: Path) -> None:

@@ -148,7 +148,7 @@ def test_a_server_is_as_good_as_a_file(files: Path, server: str) -> None:
 def test_a_server_without_tls_is_named() -> None:
     with Console() as console:
         result = invoke("cert", "show", console.address)
-        assert "shows no certificate: the server uses plain HTTP at this port" in str(result.exception)
+        assert "presented no certificate: the server uses plain HTTP at this port" in str(result.exception)
 
 
 @pytest.mark.slow

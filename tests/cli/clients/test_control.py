@@ -76,7 +76,7 @@ def test_a_control_plane_of_systemd_needs_a_login(tmp_path: Path, monkeypatch: p
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
     with pytest.raises(StartError, match=r"meshd operator add \$USER --role admin`, and then the `meshd login`"):
         control.resolve_control_plane("", fallback_hint="")
-    with pytest.raises(StartError, match="write `sudo` before this command"):
+    with pytest.raises(StartError, match="run this command with `sudo`"):
         control_state(None)
     # The user of the control plane gets the usual message.
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
@@ -99,7 +99,7 @@ def test_proxies_of_systemd_need_sudo(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(control, "SYSTEMD_MARKER", tmp_path)
     monkeypatch.setattr(control, "RUNTIME", tmp_path)
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
-    with pytest.raises(StartError, match="write `sudo` before this command"):
+    with pytest.raises(StartError, match="run this command with `sudo`"):
         trio.run(proxy.find_proxies, (), tmp_path)
     # The user of the services gets the usual message.
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))

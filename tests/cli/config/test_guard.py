@@ -22,11 +22,11 @@ UNKNOWN, UNREACHABLE = RequestRejected("unknown", (), 1), StartError("no respons
     [
         (["watching", "passed"], 0, "the change stays: reason"),
         (["uncertain"], 0, "the change stays: reason"),
-        ([UNREACHABLE] * 30 + ["watching", UNKNOWN, "taken_back"], 3, "the change was taken back: reason"),
+        ([UNREACHABLE] * 30 + ["watching", UNKNOWN, "taken_back"], 3, "the change was rolled back: reason"),
         (["taken_back"], 3, "apply it without --guard"),
         (["replaced"], 1, "the guard has ended early: reason"),
         (["failed"], 1, "the guard has failed: reason"),
-        ([UNKNOWN] * 31, 1, "the change has no guard any more"),
+        ([UNKNOWN] * 31, 1, "the change is no longer guarded"),
         ([UNREACHABLE] * 31, 69, "the result of the guard is not known: no response; run `meshd check`"),
     ],
 )

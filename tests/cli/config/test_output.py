@@ -65,7 +65,7 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
         for editor, code, expected_output in (
             ("sed -i s/200/404/", 0, "VirtualService default/a configured"),
             ("true", 0, "nothing was changed"),
-            ("false", 1, "the editor 'false' ended with exit code 1"),
+            ("false", 1, "the editor 'false' exited with code 1"),
             ("no-such-editor", 78, "cannot be edited with 'no-such-editor'"),
         ):
             monkeypatch.setenv("EDITOR", editor)
@@ -77,9 +77,11 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
         (kept,) = re.findall(r"your text is in (\S+)", text)
         assert (code, "# fine" in Path(kept).read_text()) == (65, True), text
         Path(kept).unlink()
-        assert "by hand at mine.yaml:1:1: edit it there" in finished(tmp_path, "edit", "vs", "default/mine")[1]
+        assert "is defined in mine.yaml:1:1: edit it there" in finished(tmp_path, "edit", "vs", "default/mine")[1]
         assert finished(tmp_path, "get", "vs", "mien") == (1, 'meshd: there is no vs mien; did you mean "mine"?\n')
-        assert "no vs mine in the namespace shop, but in default" in finished(tmp_path, "get", "vs", "shop/mine")[1]
+        assert (
+            "no vs mine in the namespace shop; it exists in default" in finished(tmp_path, "get", "vs", "shop/mine")[1]
+        )
         (tmp_path / "empty.yaml").write_text("# nothing\n")
         for command, code in (("apply", 1), ("diff", 2)):
             ended = finished(tmp_path, command, "-f", "empty.yaml")

@@ -117,15 +117,19 @@ def test_a_page_has_as_much_as_fits() -> None:
     assert "5.0 requests/s" in header_lines(graph(edge(PAGE, RATINGS, 1.0)), "rate", "12:00:00", "")[0]
     empty = attrs.evolve(SLOW, edges=())
     assert page_lines(empty, Ranking.of(empty, (), "rate"), 80) == [
-        "there were no requests in the last 60 s; new ones appear after some seconds"
+        "there were no requests in the last 60 s; new ones appear within a few seconds"
     ]
 
 
 def test_who_is_misspelt_is_not_taken_for_idle() -> None:
     idle = attrs.evolve(SLOW, edges=())
     assert no_calls_message(idle, ("reviews",)).startswith("there were no requests from or to reviews in the last 60 s")
-    assert no_calls_message(SLOW, ("reviwes", "ratings")).endswith("with the name reviwes; did you mean reviews?")
-    assert page_lines(SLOW, Ranking.of(SLOW, ("zebra",), "rate"), 80)[0].endswith("with the name zebra")
+    assert no_calls_message(SLOW, ("reviwes", "ratings")).endswith(
+        "named reviwes had requests in the last 60 s; did you mean reviews?"
+    )
+    assert page_lines(SLOW, Ranking.of(SLOW, ("zebra",), "rate"), 80)[0].startswith(
+        "no workload or service named zebra"
+    )
 
 
 def test_without_proxies_an_empty_graph_means_nothing() -> None:

@@ -55,7 +55,7 @@ def test_an_unchanged_configuration() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--traffic", "calls.jsonl"], "give the files of the present configuration"),
+        (["--traffic", "calls.jsonl"], "give the files of the current configuration"),
         (["--current", "mesh.yaml"], "need --traffic"),
         (["-o", "json"], "need --traffic"),
     ],

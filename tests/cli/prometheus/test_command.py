@@ -113,7 +113,7 @@ def test_prometheus_follows_the_proxies_and_alerts_name_their_services(tmp_path)
         expected |= {"meshd/default/shop/v1": "down", "meshd/jobs/report/": "up"}
         until(lambda: targets(prometheus) == expected)
         gone = "cart.default.svc.cluster.local has no instance; start one, or run `meshd forget`"
-        until(lambda: application.alerts >= {("firing", "A proxy of shop does not answer"), ("firing", gone)})
+        until(lambda: application.alerts >= {("firing", "A proxy of shop does not respond"), ("firing", gone)})
 
 
 def test_a_credential_is_created_only_when_it_is_needed(tmp_path):
@@ -123,7 +123,7 @@ def test_a_credential_is_created_only_when_it_is_needed(tmp_path):
     credential = tmp_path / "monitoring/meshd-credential"
     assert run()[0] == 69
     with running_control(tmp_path):
-        assert "the control plane lists 1 targets" in run()[1]
+        assert "the control plane lists 1 target\n" in run()[1]
         assert not credential.exists()
     with running_control(tmp_path / "other", "--private-console") as other:
         console = other.wait_for(r"console=http://(\S+)")[1]

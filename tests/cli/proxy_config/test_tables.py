@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.cli.proxy_config.tables import KINDS
+from meshd.cli.proxy_config.tables import KINDS, for_table
 from tests.support.builders.compiled import compiled
 from tests.support.builders.resources import app_service, joined, resource, virtual_service
 
@@ -59,3 +59,11 @@ def test_the_rest() -> None:
         "spiffe://cluster.local/ns/default/sa/shop",
     )
     assert rows("secrets") == []
+
+
+def test_tables_have_other_words_than_json() -> None:
+    assert for_table(KINDS["routes"][1], [])[0] == ("table", "host", "match", "destination", "resource")
+    columns, listeners = for_table(KINDS["listeners"][1], rows("listeners"))
+    assert columns[-1] == "protocols"
+    assert [row["protocols"] for row in listeners] == [row["takes"] for row in rows("listeners")]
+    assert "auto mTLS" in {row["tls"] for row in for_table((), rows("clusters"))[1]}

@@ -128,7 +128,7 @@ def test_a_resource_with_errors_keeps_its_host() -> None:
 def test_another_service_needs_force() -> None:
     store = Store()
     store.publish("shop", "a.com")
-    with pytest.raises(MeshdError, match="already leads to shop"):
+    with pytest.raises(MeshdError, match="already routes to shop"):
         store.publish("blog", "a.com")
     store.publish("blog", "a.com", force=True)
     assert "shop" not in str(store.resources)
@@ -167,7 +167,7 @@ def test_a_password_stays_while_it_covers_a_site() -> None:
     store = Store()
     store.publish("shop", "a.com", "")
     store.publish("blog", "b.com", "")
-    assert "stays in force" in store.publish("shop", "a.com").notes[0]
+    assert "still applies" in store.publish("shop", "a.com").notes[0]
     store.publish("api", "a.com/api")
     assert "stays" in store.unpublish("a.com").notes[0]
     assert len(store.specs("Password")) == 2
@@ -245,6 +245,7 @@ def test_the_service_and_its_port() -> None:
         "api": "api:81 or api:82",
         "shop:80": "shop:9080",
         "shopp": "did you mean",
+        "www.example.org": "the service comes before the host",
         "db": "sidecar",
     }.items():
         with pytest.raises(MeshdError, match=hint):

@@ -127,9 +127,9 @@ async def test_who_remembers_a_request_and_who_does_not_answer(
         told: list[str] = []
         (hop,) = await collect_request_hops(first, {PROXY: console.client}, told.append)
         assert (hop.proxy, hop.record["path"]) == ("gateway default/door", "/b")
-        with pytest.raises(StartError, match="1 proxy remembers is 'zz'"):
+        with pytest.raises(StartError, match="no request 'zz' in the records of 1 proxy"):
             await collect_request_hops("zz", {PROXY: console.client}, told.append)
-        with pytest.raises(StartError, match=f"2 requests begin with this text: {first}, {second}"):
+        with pytest.raises(StartError, match=f"2 request IDs have this prefix: {first}, {second}"):
             await collect_request_hops("", {PROXY: console.client}, told.append)
         nursery.cancel_scope.cancel()
 
@@ -163,7 +163,7 @@ async def test_proxies_of_this_user_are_found(tmp_path: Path, names: tuple[str, 
         proxies = await find_proxies(names, tmp_path)
         assert [proxy.name for proxy in proxies] == found
         assert {proxy.admin.host for proxy in proxies} == {"127.0.0.1"}
-        with pytest.raises(StartError, match=r"'ratings' on this machine; there are: default/door, default/reviews-v1"):
+        with pytest.raises(StartError, match=r"'ratings' on this machine, only default/door, default/reviews-v1"):
             await find_proxies(("ratings",), tmp_path)
         nursery.cancel_scope.cancel()
 

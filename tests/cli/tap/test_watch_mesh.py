@@ -65,8 +65,8 @@ def test_what_cannot_be_shown_is_told_of_once(filtered: bool, messages: list[str
 def test_who_cannot_be_asked_is_told_of() -> None:
     screen = Screen()
     screen.output.show_response(answer(older=3), first=True, live=False, filtered=False)
-    assert screen.messages[0].startswith("3 proxies of an older release cannot be asked")
-    assert screen.messages[1] == "the proxies remember no such request"
+    assert screen.messages[0].startswith("3 proxies of an older release cannot be queried")
+    assert screen.messages[1] == "the proxies have no record of such a request"
 
 
 def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
@@ -75,4 +75,4 @@ def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
         screen.output.report_error("gone")
     screen.output.show_response(answer(), first=False, live=True, filtered=False)
     screen.output.report_error("gone")
-    assert screen.messages == ["gone; asking again"] * 2
+    assert screen.messages == ["gone; retrying"] * 2
