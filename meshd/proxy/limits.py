@@ -90,9 +90,11 @@ class ProxyLimits:
     An eighth more is reserved for other callers and ports."""
     drain_timeout: float = 30 * SECONDS
     """Time in which current requests can finish when the proxy stops or a listener is removed. Then the proxy aborts
-    them. Set it with the flag --drain-timeout, without --limit."""
+    them. Set it with the flag --drain-timeout, without --limit. Otherwise MeshConfig's terminationDrainDuration (stop)
+    and drainDuration (hot restart, removed listener) apply."""
     drain_grace: float = 0.0
-    """How long a draining proxy still accepts connections while it already reports "not ready"."""
+    """How long a draining proxy still accepts connections while it already reports "not ready". In Kubernetes,
+    gateways and non-native sidecars get terminationDrainDuration, or 5 s."""
     tcp_half_close_timeout: float = 60 * SECONDS
     """Maximum time without data in one direction of a TCP connection after the other direction has ended."""
     relay_pipes: int = 64

@@ -60,7 +60,7 @@ def test_an_expired_certificate_is_reported_until_it_is_renewed(tmp_path: Path, 
         stats = f"127.0.0.1:{free_port()}"
         with running(tmp_path, "gateway", "--admin", "off", "--health", "off", "--stats", stats) as proxy:
             proxy.wait_for("INFO ready")
-            assert wait_for_check(tmp_path, "clients outside the mesh refuse 1 of 1 certificate") == 1
+            assert wait_for_check(tmp_path, "1 of 1 server certificate has expired") == 1
             text = finished(tmp_path, "proxy-status")[1]
             assert "".join(place.split()) in "".join(text.split()), "long lines are wrapped"
             assert "it has expired" in text

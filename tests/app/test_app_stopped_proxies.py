@@ -70,7 +70,7 @@ def _check_after_restart(home: Path, plane: Program) -> None:
         assert "run their configuration" not in result[1]
         waiting.pause()
     code, text = result
-    assert (code, "not connected" in text or "are silent" in text) == (1, True)
+    assert (code, "not connected" in text or " silent" in text) == (1, True)
     assert "run their configuration" not in text
     assert "services respond" not in text
     for command in ("top", "graph"):

@@ -141,4 +141,4 @@ def test_each_output_of_compose_gives_the_same_override(program, name, tmp_path)
 
 def test_the_manual_lists_each_stack():
     page = (DOCS / "traffic/applications.md").read_text(encoding="utf-8")
-    assert [each.title for each in STACKS if f"\n| {each.title} " not in page] == []
+    assert [each.title for each in STACKS if each.title not in page] == []

@@ -126,7 +126,7 @@ def test_the_last_hook_uses_the_mesh(engine):
 def test_down_removes_the_rules_also_without_an_agent(engine, is_external, command):
     engine.run("rm -f compose.override.yaml; cat >compose.yaml", SHARED % is_external)
     engine.run(f"! {is_external} || docker network create shared; docker compose up --detach")
-    engine.until(f"! {CHECK}", "STRICT refuses all visitors of its published port 80")
+    engine.until(f"! {CHECK}", "STRICT refuses all external clients at its published port 80")
     engine.run(f"docker compose {command}")
     assert "meshd_" in engine.run("docker top store-mesh-cleaner; nft list tables")
     engine.run("docker compose down")

@@ -91,7 +91,7 @@ def test_proxies_refuse_and_commands_fail(
         assert finished(tmp_path, "apply", "--force", "-f", "guard.yaml")[0] == 0
         until(lambda: call_hello(proxy)[0] == 403)
         assert b" 200 " not in old_http(server.wait_for(r"virtualInbound=(\S+)")[1])
-        until(lambda: "EnvoyFilter default/guard: meshd cannot carry out" in finished(tmp_path, "check")[1])
+        until(lambda: "EnvoyFilter default/guard: meshd cannot enforce" in finished(tmp_path, "check")[1])
         assert finished(tmp_path, "check")[0] == 1
         assert finished(tmp_path, "delete", "-f", "guard.yaml")[0] == 0
 

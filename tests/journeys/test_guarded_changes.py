@@ -74,7 +74,7 @@ def test_a_bad_change_is_taken_back_or_reported(tmp_path: Path) -> None:
         until(is_reported)
         load.failed.clear()
         code, text = apply(rate_limit("requests: 1, per: hour"), "--guard", "10m")
-        assert (code, "the change was taken back: istio-system/" in text) == (3, True), text
+        assert (code, "the change was rolled back: istio-system/" in text) == (3, True), text
         assert {getattr(each, "status", each) for each in load.failed} == {429}
         load.wait_for(3)
         assert finished(other.home, "wait")[0] == 0

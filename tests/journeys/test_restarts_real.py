@@ -237,7 +237,7 @@ def test_programs_get_their_kept_certificates(tmp_path: Path, last_part: LastPar
         def has_identity() -> bool:
             return "/sa/orders" in finished(tmp_path, "cert", "fetch")[1]
 
-        agent.wait_for("programs get their identities")
+        agent.wait_for("serving the Workload API")
         until(has_identity)
         until(lambda: "PRIVATE KEY" in (tmp_path / ".local/state/meshd/agent/keys.json").read_text(), ignoring=OSError)
         disturb(last_part, [control, agent], has_identity)

@@ -79,7 +79,7 @@ def test_an_upgrade_keeps_the_changes_that_the_old_manual_advised(node):
         kubectl label namespace trial pod-security.kubernetes.io/enforce=baseline
     """)
     upgrade = f"helm upgrade trial meshd-chart-{__version__}.tgz {release}"
-    assert "set the value capture to init" in node.attempt(upgrade).stderr
+    assert "set capture=init" in node.attempt(upgrade).stderr
     node.run("kubectl label namespace trial pod-security.kubernetes.io/enforce-")
     for _ in range(2):
         node.run(upgrade)

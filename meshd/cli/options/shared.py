@@ -148,8 +148,8 @@ DrainTimeoutOption = Annotated[
         "--drain-timeout",
         parser=parsers.seconds,
         metavar="SECONDS",
-        help="How long active requests may take to finish during a graceful shutdown.",
-        show_default="the mesh's terminationDrainDuration, or 5",
+        help="How long active requests may take to finish at a shutdown, hot restart or listener removal.",
+        show_default="MeshConfig's terminationDrainDuration (shutdown) or drainDuration, else 5",
     ),
 ]
 TakeoverOption = Annotated[

@@ -315,10 +315,10 @@ CONFIG_CODES: Final = (
         "MD0147",
         "ServerWithoutCertificate",
         Level.INFO,
-        "A server of a Gateway terminates TLS and names no certificate. A control plane or a standalone gateway with "
-        "`--acme` orders a certificate for each of its hosts. Without this flag, they reject the resource. "
-        "An analysis of files cannot know whether you use the flag, so it always reports this.",
-        "Ignore this if you use `--acme EMAIL`. Otherwise add that flag, or set credentialName, or serverCertificate "
-        "and privateKey.",
+        "A Gateway server terminates TLS and names no certificate. This is correct with `meshd control --acme` or a "
+        "standalone `meshd gateway --acme`: they order the certificates, and do not report this finding. Without "
+        "`--acme` they reject the Gateway. The finding appears only for files, which do not show the flag.",
+        "With `--acme`, do nothing. Otherwise add `--acme EMAIL` to the control plane or standalone gateway, or set "
+        "credentialName.",
     ),
 )

@@ -217,7 +217,7 @@ def missing_certificate_warnings(gateway: Gateway) -> Iterator[Problem]:
     """A warning for each server that names no certificate."""
     for index, server in enumerate(gateway.servers):
         if names_no_certificate(server.tls):
-            message = f"the server names no certificate: {_ACME_HINT}, or set credentialName"
+            message = "the server names no certificate, so the control plane or standalone gateway needs --acme EMAIL; without it, set credentialName"
             yield warning(("spec", "servers", index, "tls"), message, at_value=False, code=SERVER_WITHOUT_CERTIFICATE)
 
 

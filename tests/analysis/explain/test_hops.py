@@ -541,4 +541,4 @@ def test_a_caller_without_a_sidecar_uses_no_routes_and_no_mutual_tls(mode: str, 
 def test_a_refusal_names_its_resource(context: str) -> None:
     found = explained(envoy_filter(login(context)), from_="default/web")
     assert (found.verdict, found.status) == (Verdict.DENY, 403)
-    assert "meshd cannot carry out the filter login of EnvoyFilter default/guard" in found.reason
+    assert "meshd cannot enforce the filter login of EnvoyFilter default/guard" in found.reason

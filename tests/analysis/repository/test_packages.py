@@ -15,7 +15,7 @@ def test_packages_are_skipped_with_one_line_for_each_tool(tmp_path: Path) -> Non
     assert code == 0
     assert output.replace(f"{tmp_path}/", "").splitlines() == [
         "Verdict",
-        "  No resource of a mesh was analyzed.",
+        "  No mesh resources were analyzed.",
         "  Not analyzed (MD0190): 1 Helm chart, 2 kustomizations",
         "    dev, prod: add --render to analyze it with kustomize",
         "    chart: add --render to analyze it with helm",

@@ -77,7 +77,7 @@ async def test_it_describes_services_and_says_whom_it_knows() -> None:
     asked = explainer([documents(MESH)])
     found = await ask(asked, {"describe": {"name": "reviews.example"}})
     assert (found["kind"], found["workloads"][0]["address"]) == ("ServiceEntry", "10.0.0.3:80")
-    with pytest.raises(ConfigError, match=r"name 'x' in the namespace default; there are: reviews\.example"):
+    with pytest.raises(ConfigError, match=r"name 'x' in the namespace default; known names: reviews\.example"):
         await ask(asked, {"describe": {"name": "x", "namespace": "default"}})
     for wrong in ("reviews", {}, {"name": ""}, {"name": 1}, {"name": "x" * 513}, {"name": "x", "namespace": None}):
         with pytest.raises(ConfigError, match="expected"):
@@ -155,7 +155,7 @@ async def test_too_much_at_once(autojump_clock: trio.testing.MockClock) -> None:
 async def test_a_bug_in_an_explanation_ends_nothing(caplog: pytest.LogCaptureFixture) -> None:
     present: list[tuple[Document, ...]] = [(None,)]  # type: ignore[list-item]
     asked = explainer(present)
-    with pytest.raises(Refusal, match="a bug of meshd") as raised:
+    with pytest.raises(Refusal, match="a bug in meshd") as raised:
         await ask(asked, {"calls": [CALL]})
     assert raised.value.status == 500
     assert "a bug in meshd" in caplog.text

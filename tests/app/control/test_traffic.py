@@ -50,7 +50,7 @@ def test_the_time_is_limited() -> None:
     asked = TrafficRequest(files=(SentText("new.yaml", policy("[]")),))
     found = answered(asked, calls=(rare, *CALLS), clock=times.__next__)
     assert (found.failing, found.left_out) == (100, 1)
-    assert "The time limit is over: 1 request of 1 kind are not evaluated." in found.text
+    assert "The time limit was reached before 1 request of 1 kind could be evaluated." in found.text
 
 
 def test_a_proposal() -> None:

@@ -75,7 +75,7 @@ def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
     flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     code, text = finished_forked(tmp_path, "sidecar", *flags, "--envoy", str(broken))
     assert code != 0
-    assert "meshd: Envoy does not start (exit code 3): no space left" in text
+    assert "meshd: Envoy failed to start (exit code 3): no space left" in text
 
 
 @pytest.mark.slow

@@ -61,7 +61,7 @@ async def test_each_question_gets_its_own_answer(autojump_clock: MockClock, nurs
 
 
 async def test_a_worker_is_told_why_there_is_no_answer(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    with pytest.raises(LeaseStoreError, match="no control plane that counts for all proxies"):
+    with pytest.raises(LeaseStoreError, match="no control plane to keep the shared count"):
         await connected(NoLeaseStore(), nursery).request_leases(PLANS, [LeaseReport("alice", "1")])
 
 

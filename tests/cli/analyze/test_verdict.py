@@ -28,7 +28,7 @@ def test_the_three_parts(tmp_path: Path, flags: tuple[str, ...]) -> None:
     assert (differs, closed) == ("  Differs: 1 resource", "  Would be closed: 1 resource")
     assert udp.startswith("    UDPRoute default/dns: ")
     assert plugin.startswith("    WasmPlugin default/login: ")
-    assert "replace it by" in plugin
+    assert "use --envoy" in plugin
     assert "could refuse" not in plugin
 
 

@@ -41,7 +41,7 @@ def test_calls_that_would_fail() -> None:
 
 
 def test_calls_that_the_time_limit_left_out_may_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    response = TrafficResponse("The time limit is over", "{}", left_out=1)
+    response = TrafficResponse("The time limit was reached", "{}", left_out=1)
     monkeypatch.setattr("meshd.cli.clients.traffic.evaluate_traffic", lambda *_: response)
     monkeypatch.setattr("meshd.cli.propose.rollout.evaluate_dry_run", lambda _: response)
     assert (run("-f", "new.yaml", "--traffic", "1h").exit_code, invoke("propose", "status").exit_code) == (3, 3)
@@ -55,7 +55,7 @@ def test_an_unchanged_configuration() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--traffic", "calls.jsonl"], "give the files of the present configuration"),
+        (["--traffic", "calls.jsonl"], "give the files of the current configuration"),
         (["--current", "mesh.yaml"], "need --traffic"),
         (["-o", "json"], "need --traffic"),
     ],

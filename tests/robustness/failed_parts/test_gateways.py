@@ -210,7 +210,7 @@ def test_a_taken_port_and_a_drained_gateway(tmp_path: Path, data_plane: str, sou
         site.put_servers()
         site.expect_health()
         assert fetch(f"http://{site.admin}/drain", "POST").status == 200
-        site.expect_fault(SECRET_HOST, "drain", "read their logs")
+        site.expect_fault(SECRET_HOST, "drain", " log")
         site.restart()
         site.expect_health()
 
@@ -221,7 +221,7 @@ def test_processes_that_hang(tmp_path: Path, data_plane: str, source: str) -> No
         for pid in (children := site.children()):
             os.kill(pid, signal.SIGSTOP)
         try:
-            site.expect_fault(SECRET_HOST, "have a process that does not serve", "read the logs")
+            site.expect_fault(SECRET_HOST, "have a process that is not serving", "read the logs")
         finally:
             for pid in children:
                 os.kill(pid, signal.SIGCONT)

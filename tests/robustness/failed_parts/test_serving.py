@@ -244,7 +244,7 @@ async def expired_workload_certificates(site: Site) -> None:
     site.mesh.clocks.leap(2 * DAYS)
 
 
-@breakage("are silent web.")
+@breakage("is silent web.")
 async def clock_of_a_sidecar_that_is_ahead(site: Site) -> None:
     await close_upstream_connections(site)
     site.mesh.clocks.off[site.web.ip] = 2 * DAYS
@@ -260,14 +260,14 @@ async def unreachable_key_set(site: Site) -> None:
     site.put(policy=ingress_policy("RequestAuthentication", "tokens", rules))
 
 
-@breakage("decides about requests", needs_requests=True)
+@breakage("need to check requests", needs_requests=True)
 async def unreachable_authorizer(site: Site) -> None:
     provider = "{name: authorizer, envoyExtAuthzHttp: {service: authorizer.example, port: 80}}"
     policy = ingress_policy("AuthorizationPolicy", "p", "action: CUSTOM, provider: {name: authorizer}, rules: [{}]")
     site.put(policy=mesh_config(f"extensionProviders: [{provider}]") + dns_service("a", "authorizer.example") + policy)
 
 
-@breakage("decides about requests", needs_requests=True)
+@breakage("need to check requests", needs_requests=True)
 async def unreachable_rate_limit_service(site: Site) -> None:
     descriptors = "[{entries: [{key: generic_key, value: all}]}]"
     service = (
@@ -285,7 +285,7 @@ async def unreachable_list(site: Site) -> None:
 # The way to the application.
 
 
-@breakage("have an unhealthy service")
+@breakage("an unhealthy service")
 async def stopped_application(site: Site) -> None:
     await site.web.app.stop()
 
@@ -335,7 +335,7 @@ async def test_a_certificate_that_does_not_fit_into_the_response_is_judged(tmp_p
     async with open_site(tmp_path) as site:
         site.add_blog(site.secret("my-blog", "other.test"))
         await trio.sleep(2)
-        await site.expect("error", "refuse at least 1 of 2 certificates Secret istio-system/my-blog")
+        await site.expect("error", "at least 1 of 2 server certificates causes TLS errors Secret istio-system/my-blog")
 
 
 async def test_renewals_and_restarts_stay_green(tmp_path: Path, autojump_clock) -> None:

@@ -338,7 +338,7 @@ class RemoteService:
 
 @attrs.frozen
 class ProxyConfig:
-    """Settings of the proxy processes; every default is that of Istio, except that both drain times are 5 s.
+    """Settings of the proxy processes; the defaults are Istio's, except that ``drainDuration`` is 5 s.
 
     ``concurrency`` applies to injected proxies, and to others that run with ``--workers auto``.
     """

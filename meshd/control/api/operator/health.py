@@ -349,7 +349,8 @@ class Health:
                 status
                 for proxy in serving_proxies(context, nodes)
                 for status in automatic_statuses(proxy, (proxy.name,), context.ordered.rows(), context.wall_clock())
-            )
+            ),
+            context.wall_clock(),
         )
 
     def _check_ca(self) -> Iterator[Line]:

@@ -89,7 +89,11 @@ spec:
 
 def test_findings_have_the_field_and_its_line() -> None:
     def findings(text: str) -> list[tuple[int, str]]:
-        return [(each.origin.line, each.message) for each in analyze(documents(text)) if "carry out" in each.message]
+        return [
+            (each.origin.line, each.message)
+            for each in analyze(documents(text))
+            if each.message.startswith(("meshd cannot enforce", "meshd does not support"))
+        ]
 
     assert findings(TIMEOUT) == []
     ((line, message),) = findings(TIMEOUT + "          hedge_policy: {}\n")
