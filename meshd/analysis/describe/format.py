@@ -337,9 +337,9 @@ def _format_overridden(description: Description) -> Iterator[str]:
     deciding = {line.resource for line in description.mutual_tls}
     for line in description.authentications:
         if description.mutual_tls and line.resource not in deciding:
-            yield f"without effect here: {_format_policy(line)}"
+            yield f"no effect here: {_format_policy(line)}"
 
 
 def _format_policy(line: PolicyLine) -> str:
-    only = f", at {', '.join(line.only)} alone" if line.only else ""
+    only = f", only at {', '.join(line.only)}" if line.only else ""
     return f"{line.resource}{f' {line.does}' if line.does else ''}{only}{_file_suffix(line.file)}"

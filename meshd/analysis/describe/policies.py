@@ -87,7 +87,7 @@ def _refusal_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ..
     for name, selected_by in affected.items():
         only = () if len(selected_by) == len({each.name for each in workloads}) else tuple(selected_by)
         yield PolicyLine(
-            name, "meshd cannot carry it out, and refuses the traffic that it selects", config.places.of(name), only
+            name, "meshd cannot enforce it, and refuses the traffic that it selects", config.places.of(name), only
         )
 
 
@@ -209,7 +209,7 @@ def _effect_text(policy: NamedResource[Any]) -> str:
         effect = "denies all requests"
     if spec.action is Action.ALLOW and MATCH_ALL_RULE in spec.rules:
         effect = "allows all requests"
-    effect = f"{effect}; it is invalid, so it denies requests in case of doubt" if policy.stands_in else effect
+    effect = f"{effect}; it is invalid, so it fails closed" if policy.stands_in else effect
     return f"{effect}; dry run" if policy.dry_run else effect
 
 

@@ -126,7 +126,7 @@ def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> 
     candidates = [full_name for full_name, short_name in names.items() if short_name in similar]
     candidates.sort(key=lambda full_name: names[full_name] != bare)
     more = ", ..." if len(names) > MAX_LISTED_NAMES else ""
-    hint = f"there are: {', '.join([*names][:MAX_LISTED_NAMES])}{more}" if names else "there is none"
+    hint = f"known names: {', '.join([*names][:MAX_LISTED_NAMES])}{more}" if names else "the configuration has none"
     if candidates:
         hint = f"did you mean {' or '.join(candidates[:MAX_SUGGESTIONS])}?"
     location = "" if "/" in name or "." in name else f" in the namespace {namespace}"
@@ -270,7 +270,7 @@ def _service_warnings(
                 yield f"the subset {subset.name} of {rule.resource} ({labels}) has no workload: calls to it get 503"
     without_sidecar = [each.name for each in description.workloads if not each.sidecar]
     if without_sidecar and not service.external and policies.is_strict(description.mutual_tls):
-        yield f"mutual TLS is required, but {', '.join(without_sidecar)} has no sidecar for it"
+        yield f"mutual TLS is required, but {', '.join(without_sidecar)} {'has' if len(without_sidecar) == 1 else 'have'} no sidecar"
 
 
 def _denial_warnings(config: MeshConfiguration, subjects: Sequence[PolicySubject]) -> Iterator[str]:

@@ -158,7 +158,7 @@ def _ejection_text(config: MeshConfiguration, host: str, port: str) -> str:
     ]
     if not ejections:
         return ""
-    more = f" and {len(ejections) - MAX_LISTED_PROXIES} others" if len(ejections) > MAX_LISTED_PROXIES else ""
+    more = f" and {len(ejections) - MAX_LISTED_PROXIES} more" if len(ejections) > MAX_LISTED_PROXIES else ""
     _, longest = max(ejections, key=lambda pair: pair[1].seconds)
     names = ", ".join(dict.fromkeys(name for name, _ in ejections[:MAX_LISTED_PROXIES]))
     return f"ejected by {names}{more} after {longest.reason}, for {longest.seconds} s more"

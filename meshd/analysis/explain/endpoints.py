@@ -38,6 +38,7 @@ from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_nam
 from meshd.proxy.upstream.hosts import no_endpoints_reason
 from meshd.proxy.upstream.weights import OVERPROVISIONING
 from meshd.request.exchange import ConnectionInfo
+from meshd.text import format_count
 
 MIN_HEALTHY_PERCENT: Final = math.ceil(100 * 100 / OVERPROVISIONING)
 """The percentage of healthy endpoints that is enough for the whole load: 72."""
@@ -105,7 +106,7 @@ def _failover_text(priority: int, difference: str, *, ejects: bool) -> str:
         # Unhealthy endpoints count until they are removed.
         return f"{difference}, used if no earlier endpoint is left"
     if priority > 1:
-        return f"{difference}, used if the earlier endpoints cannot carry the load"
+        return f"{difference}, used if the earlier endpoints cannot handle the load"
     return f"{difference}, used if fewer than {MIN_HEALTHY_PERCENT} % of the preferred endpoints are healthy"
 
 
@@ -241,15 +242,18 @@ def _outlier_detection_text(detection: OutlierDetection, count: int) -> str:
     ``live_state.py`` adds the endpoints that are ejected now.
     """
     thresholds = {
-        "errors": detection.consecutive_5xx,
-        "gateway errors": detection.consecutive_gateway_errors,
-        "failed connections or timeouts": detection.consecutive_local_errors,
+        ("error", "errors"): detection.consecutive_5xx,
+        ("gateway error", "gateway errors"): detection.consecutive_gateway_errors,
+        ("failed connection or timeout", "failed connections or timeouts"): detection.consecutive_local_errors,
     }
-    text = " or ".join(f"{number} {noun}" for noun, number in thresholds.items() if number)
+    text = " or ".join(format_count(number, *nouns) for nouns, number in thresholds.items() if number)
     if not text:
         return "no endpoint is ever ejected, because no errors are counted"
     if 0 < count * detection.max_ejection_percent < 100:
-        return f"none of the {count} endpoints is ever ejected: maxEjectionPercent is {detection.max_ejection_percent}"
+        subject = "the only endpoint is never" if count == 1 else f"none of the {count} endpoints is ever"
+        return f"{subject} ejected: maxEjectionPercent is {detection.max_ejection_percent}"
+    if max(thresholds.values()) == 1:
+        return f"{text} ejects an endpoint"
     return f"{text} in a row eject an endpoint"
 
 
@@ -285,7 +289,7 @@ def upstream_connection_security(
     if tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
         mode, name = ("simple", "TLS") if tls.mode is TlsMode.SIMPLE else ("mutual", "mTLS")
         server_name = _server_name_text(tls, cluster.service, by_requests=by_requests)
-        return ConnectionSecurity(mode, f"{reason or f'a DestinationRule asks for {name}'}; {server_name}")
+        return ConnectionSecurity(mode, f"{reason or f'a DestinationRule sets {name}'}; {server_name}")
     if tls.mode is not TlsMode.AUTO:
         return ConnectionSecurity("mutual", reason or "a DestinationRule sets mTLS")
     if not endpoints:

@@ -207,7 +207,9 @@ def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, f
         if not with_sidecar:
             break
         if len(hops) == MAX_HOPS:
-            hops[-1] = hops[-1].with_note(f"the call goes on after {MAX_HOPS} proxies: the routes probably form a loop")
+            hops[-1] = hops[-1].with_note(
+                f"the call continues after {MAX_HOPS} proxies: the routes probably form a loop"
+            )
             break
         hops.append(_next_hop(config, hops[-1], cluster, service, with_sidecar))
     return tuple(hops)
@@ -262,7 +264,7 @@ def _with_unchecked_policies(config: MeshConfiguration, last: Hop, service: Serv
     if not any(each.namespace in namespaces for each in config.mesh.authorization_policies):
         return last
     note = (
-        f"no workload of {service.host} is known, so its access policies are not checked; "
+        f"no workload of {service.host} is known, so its authorization policies are not checked; "
         "add a file with its Deployment or WorkloadEntry"
     )
     return last.with_note(note)

@@ -18,6 +18,7 @@ from meshd.analysis.explain.request import Call, Tls
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.messages.reports import EjectedHost
 from meshd.protocol.snapshot.matches import Direction
+from meshd.text import format_count
 
 STEPS_BEFORE_HANDSHAKE: Final = frozenset({"listener", "gateway", "chain"})
 """The steps before a proxy checks the client's certificate."""
@@ -76,9 +77,10 @@ def unlisted_ejections_text(config: MeshConfiguration, scope: ProxyAttributes) -
     """The number of ejected endpoints that a proxy does not report by name, as text; "" if there are none."""
     proxies = [each for each in _deciding_proxies(config, scope) if each.ejections.more]
     text = ", ".join(
-        f"{each.name} has ejected {each.ejections.more} more endpoints" for each in proxies[:MAX_LISTED_PROXIES]
+        f"{each.name} has ejected {format_count(each.ejections.more, 'more endpoint')}"
+        for each in proxies[:MAX_LISTED_PROXIES]
     )
-    return f"{text} that are not listed here: see /clusters on its admin port" if text else ""
+    return f"{text}, not listed here: see /clusters on its admin port" if text else ""
 
 
 def _deciding_proxies(config: MeshConfiguration, scope: ProxyAttributes) -> Iterator[RunningProxy]:

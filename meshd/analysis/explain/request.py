@@ -315,7 +315,7 @@ class ExplainRequest:
         unknown = [key for key in values if key not in KEYS]
         if unknown:
             similar = similar_names(str(unknown[0]), KEYS)
-            hint = f"; did you mean {similar[0]!r}?" if similar else f": known are {', '.join(KEYS)}"
+            hint = f"; did you mean {similar[0]!r}?" if similar else f": the options are {', '.join(KEYS)}"
             raise InvalidRequestSpec(f"{unknown[0]!r} is not an option of a call{hint}")
         if not values.get("url"):
             raise InvalidRequestSpec("a call needs a url")

@@ -479,7 +479,7 @@ def _cors_headers(route: Route, exchange: Exchange, reply: Reply | None, record:
     response = ResponseHead(200, Headers.of(reply.headers if reply is not None else ()))
     CrossOrigin(policy).response(exchange, response)
     if reply is None and ALLOW_ORIGIN not in response.headers:
-        reason = f"origin {text(origin)!r} is not allowed, so a browser does not give the response to the page"
+        reason = f"origin {text(origin)!r} is not allowed, so the browser blocks the response"
         record(Step("filter", -1, matched=False, because=reason, name="cors"))
     return HeaderOperations(set=tuple((text(name), text(value)) for name, value in response.headers.items()))
 

@@ -55,7 +55,7 @@ def drop_foreign_documents(entries: Sequence[Entry], text: bytes | str, *, named
             # The key stays, so that references to the resource are valid.
             yield Entry(entry.key, findings=(finding,), file=entry.file, creates=entry.creates)
         elif not named and first.level is Level.ERROR and _is_foreign_document(value):
-            message = "this document is not a resource of Kubernetes"
+            message = "this document is not a Kubernetes resource"
             yield Entry(findings=(Finding(NO_OBJECT, Level.INFO, message, origin=first.origin),), file=entry.file)
         else:
             yield entry
@@ -120,7 +120,7 @@ def without_templates(entries: Iterable[Entry], text: bytes, *, may_be_patch: bo
         errors = [each for each in entry.findings if each.level is Level.ERROR]
         # The loader takes every file with a key such as `components` for a kustomization.
         if (errors and foreign) or any(_is_about_kustomization(each) for each in entry.findings):
-            message = "this file does not configure a mesh"
+            message = "this file is not mesh configuration"
             finding = Finding(NO_OBJECT, Level.INFO, message, origin=entry.findings[0].origin)
             yield Entry(findings=(finding,), file=entry.file)
         elif errors and (for_ytt or all(map(has_placeholder, errors))):

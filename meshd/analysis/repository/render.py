@@ -151,7 +151,7 @@ def _run_program(command: Sequence[str], timeout: float) -> bytes:
             try:
                 output = process.stdout.read(limit + 1)
                 if len(output) > limit:
-                    raise _RenderError(f"{name} writes more than {limit} bytes")
+                    raise _RenderError(f"{name} wrote more than {limit} bytes")
                 status = process.wait()
             finally:
                 timer.cancel()
@@ -178,9 +178,9 @@ def _program_error(name: str, status: int, errors: str) -> _RenderError:
     start = re.search(r"^error: ", errors, re.IGNORECASE | re.MULTILINE)
     text = " ".join(errors[start.end() if start else 0 :].partition("Use --debug")[0].split())
     if not text:
-        return _RenderError(f"{name} exits with {status}")
+        return _RenderError(f"{name} exited with status {status}")
     if len(text) > MAX_ERROR_LENGTH:
         # Both programs write the place first and the cause last.
         text = f"{text[: MAX_ERROR_LENGTH // 3]} ... {text[-MAX_ERROR_LENGTH * 2 // 3 :]}"
     advice = "; if it needs values, use `helm template -f VALUES | meshd analyze -`" if name == Tool.HELM else ""
-    return _RenderError(f"{name} fails: {text}{advice}", f"{name} fails")
+    return _RenderError(f"{name} failed: {text}{advice}", f"{name} failed")

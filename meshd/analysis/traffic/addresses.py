@@ -26,7 +26,7 @@ from meshd.config.model.proxy import spiffe_id
 
 NO_POD: Final = "no pod in the files has the caller's address"
 OTHER_TIME: Final = "the pod with the caller's address did not run at that time, so another pod had the address"
-NODE_ADDRESS: Final = "the caller's address is that of a node, which many programs share"
+NODE_ADDRESS: Final = "the caller's address is that of a node, which many processes share"
 SEVERAL_OWNERS: Final = "workloads with different identities have the caller's address"
 
 FINISHED_PHASES: Final = ("Succeeded", "Failed")

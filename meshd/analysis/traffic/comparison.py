@@ -140,7 +140,7 @@ def compare(
 def _uncertainty_notes(changed: ChangedResources) -> Iterator[str]:
     for each in changed.resources:
         for missing in unrecorded_inputs(each.kind, each.resource):
-            yield f"The result can be wrong: {each.kind} {each.namespace}/{each.name} depends on {missing}, which are not known."
+            yield f"The result may be wrong: {each.kind} {each.namespace}/{each.name} depends on {missing}, which are not known."
 
 
 def group_by_host(calls: Iterable[RecordedCalls]) -> list[tuple[tuple[str, str], list[RecordedCalls]]]:
@@ -196,7 +196,7 @@ def _compare_calls(
         condition = "" if len(assumed) == len(requests) else _condition_text(assumed, possible)
         yield AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), condition)
     if not served and _has_succeeded(calls.kind):
-        raise ConfigError(f"they succeeded, but the present configuration does not serve them: {reason}")
+        raise ConfigError(f"they succeeded, but the current configuration does not serve them: {reason}")
     if len(requests) >= MAX_VARIANTS:
         raise ConfigError(f"the rules compare too many values that are not recorded; {MAX_VARIANTS} are evaluated")
     if calls.kind.path == ANY_PATH and parts.paths:

@@ -16,7 +16,7 @@ WRAPPER_KEYS: Final = ("log", "message", "msg", "json", "jsonPayload", "textPayl
 """The members in which log collectors put the line of a proxy."""
 MAX_WRAPPER_DEPTH: Final = 4
 
-DAMAGED: Final = "they are cut off, or have another format than Istio's"
+DAMAGED: Final = "they are truncated, or not in Istio's format"
 NO_REQUEST: Final = "they have no method or no path"
 NO_TIME: Final = "they have no valid start_time"
 

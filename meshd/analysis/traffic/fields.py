@@ -33,7 +33,7 @@ _UNRECORDED_KINDS: Final = {
     "Adapter": "the decisions of its code",
     "Password": "the passwords of callers",
     "Quota": "the number of requests of each customer",
-    "RateLimit": "the number of requests in each moment",
+    "RateLimit": "the request rates over time",
     "RequestAuthentication": "the signatures and lifetimes of tokens",
     "EnvoyFilter": "the decisions of its filters",
     "WasmPlugin": "the decisions of its code",

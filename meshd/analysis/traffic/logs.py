@@ -21,7 +21,7 @@ import attrs
 from meshd.analysis.explain.config import MeshConfiguration, account_of
 from meshd.analysis.traffic.addresses import AddressOwners, Owner, normalize_address, runs_proxy
 from meshd.analysis.traffic.entries import DAMAGED, LogEntry, UnusableLine, parse_entry
-from meshd.analysis.traffic.names import short_service
+from meshd.analysis.traffic.names import count_text, short_service
 from meshd.analysis.traffic.proposals.paths import MAX_SEGMENT_VALUES, wider_paths
 from meshd.analysis.traffic.proposals.services import target_ports
 from meshd.caches import put_or_reset
@@ -203,13 +203,13 @@ class AccessLogReader:
             self._add(entry)
         except UnusableLine as error:
             reason, *examples = error.args
-            places = self._count_skipped(reason, "calls", f"{file}:{number}").examples
+            places = self._count_skipped(reason, "call", f"{file}:{number}").examples
             if len(places) <= MAX_EXAMPLES:
                 places.update(dict.fromkeys(examples))
 
     def skip(self, reason: str, file: str, number: int) -> None:
         """Count a line that is not used."""
-        self._count_skipped(reason, "lines", f"{file}:{number}")
+        self._count_skipped(reason, "line", f"{file}:{number}")
 
     def _count_skipped(self, reason: str, noun: str, place: str) -> _SkippedLines:
         skipped = self._skipped.get(reason)
@@ -239,10 +239,10 @@ class AccessLogReader:
             examples = [each[:100] for each in skipped.examples]
             more = ", ..." if len(examples) > MAX_EXAMPLES else ""
             suffix = f" ({', '.join(examples[:MAX_EXAMPLES])}{more})" if examples else ""
-            yield f"{skipped.count:,} {skipped.noun} are left out: {reason}{suffix}; the first one is {skipped.place}"
+            yield f"{count_text(skipped.count, skipped.noun)} {'is' if skipped.count == 1 else 'are'} left out: {reason}{suffix}; the first one is {skipped.place}"
         sent = self._sent.kinds.values()
         if duplicates := sum(each.count for each in sent) - sum(each.count for each in self._only_sent(sent)):
-            yield f"{duplicates:,} lines of callers are left out: the log of the service has the same calls"
+            yield f"{count_text(duplicates, 'line')} of callers {'is' if duplicates == 1 else 'are'} left out: the service's log has the same calls"
 
     def unknown_services(self) -> frozenset[str]:
         """The services whose own logs are missing, so that their callers are not known."""

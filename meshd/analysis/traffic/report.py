@@ -18,12 +18,12 @@ MAX_FAILURE_LINES: Final = 5
 def comparison_text(comparison: Comparison) -> Iterator[str]:
     """The lines of the result. Calls that would fail come first."""
     since = f" since {minute_text(comparison.since)}" if comparison.since else ""
-    yield f"{comparison.requests:,} requests of {count_text(comparison.kinds, 'kind')}{since}."
+    yield f"{count_text(comparison.requests, 'request')} of {count_text(comparison.kinds, 'kind')}{since}."
     certain = [each for each in comparison.affected if not each.assumed]
     yield from _limit_lines(_effect_lines(certain))
     assumed = [each for each in comparison.affected if each.assumed]
     if assumed:
-        yield "The record does not have everything that the rules compare. The result of these calls depends on it:"
+        yield "The result of these calls depends on values that were not recorded:"
         yield from _limit_lines(_effect_lines(assumed))
     if comparison.unknown:
         yield "These calls cannot be evaluated:"
@@ -33,7 +33,7 @@ def comparison_text(comparison: Comparison) -> Iterator[str]:
     if comparison.left_out:
         requests, kinds = count_text(comparison.left_out_requests, "request"), count_text(comparison.left_out, "kind")
         yield (
-            f"The time limit is over: {requests} of {kinds} are not evaluated."
+            f"The time limit was reached before {requests} of {kinds} could be evaluated."
             " For a complete result, use a file from `meshd propose record`."
         )
     yield from comparison.uncertainties
@@ -59,7 +59,7 @@ def _limit_lines(lines: Iterable[str]) -> Iterator[str]:
     all_lines = list(lines)
     yield from all_lines[:MAX_SECTION_LINES]
     if len(all_lines) > MAX_SECTION_LINES:
-        yield f"{len(all_lines) - MAX_SECTION_LINES} more lines: use -o json to see them."
+        yield f"{count_text(len(all_lines) - MAX_SECTION_LINES, 'more line')}: use -o json to see all."
 
 
 def _effect_lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:

@@ -107,7 +107,7 @@ def test_a_route_shows_its_timeout_and_retries(settings: str, shown: str) -> Non
     [
         ("review", r"'review' in the namespace other; did you mean reviews\.default or default/reviews-v1 or"),
         ("reviwes.default", r"name 'reviwes\.default'; did you mean reviews\.default"),
-        ("zebra", r"there are: reviews\.default, default/reviews-v1"),
+        ("zebra", r"known names: reviews\.default, default/reviews-v1"),
     ],
 )
 def test_nobody_is_said_with_who_was_meant(name: str, hint: str) -> None:
@@ -198,8 +198,8 @@ def test_who_is_overruled() -> None:
         ("PeerAuthentication istio-system/mesh", "STRICT"),
         ("PeerAuthentication default/own", "PERMISSIVE"),
     ]
-    (line,) = [line for line in description_text(found, 100, 0.0) if "without effect" in line]
-    assert line.startswith("  without effect here: PeerAuthentication istio-system/mesh STRICT")
+    (line,) = [line for line in description_text(found, 100, 0.0) if "no effect" in line]
+    assert line.startswith("  no effect here: PeerAuthentication istio-system/mesh STRICT")
 
 
 @pytest.mark.parametrize("name", ["istio-system/ingress", "ingress.web-1.istio-system", "ingress"])

@@ -37,7 +37,7 @@ spec: {host: shop.example, trafficPolicy: {%s}}
             [
                 "europe/a: preferred",
                 "europe/b: another zone, used if fewer than 72 % of the preferred endpoints are healthy",
-                "america/a: another region, used if the earlier endpoints cannot carry the load",
+                "america/a: another region, used if the earlier endpoints cannot handle the load",
             ],
         ),
         (

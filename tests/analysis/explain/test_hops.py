@@ -105,7 +105,7 @@ WITHOUT_WORKLOADS = app_service("ratings", "{name: http, port: 80}") + authoriza
 def test_policies_that_are_not_checked_are_noted(namespace: str, noted: bool) -> None:
     found = explained(WITHOUT_WORKLOADS % namespace, "http://ratings/", from_="default/web")
     assert found.verdict is Verdict.ALLOW
-    assert ("its access policies are not checked" in explanation_text(found)) is noted
+    assert ("its authorization policies are not checked" in explanation_text(found)) is noted
     assert "not checked" not in explanation_text(explained(WITHOUT_WORKLOADS % namespace, from_="default/web"))
 
 

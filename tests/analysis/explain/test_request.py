@@ -148,7 +148,7 @@ def test_claims_are_a_token() -> None:
     [
         ({}, "a call needs a url"),
         ({"url": "x", "headrs": []}, "did you mean 'headers'"),
-        ({"url": "x", "zzz": 1}, "known are method, url, from"),
+        ({"url": "x", "zzz": 1}, "the options are method, url, from"),
         ({"url": ["x"]}, "url: expected text"),
         ({"url": "x", "headers": {"a": True}}, "put it in quotes"),
         ({"url": "x", "headers": [["a"]]}, "expected text"),

@@ -81,10 +81,10 @@ def test_a_missing_dependency(tmp_path: Path) -> None:
     ("script", "timeout", "message"),
     [
         ("", 600, "install kustomize or kubectl, or add it to PATH"),
-        ("echo Warning: old >&2; echo Error: no such file >&2; exit 1", 600, "kustomize fails: no such file"),
-        ("exit 3", 600, "kustomize exits with 3"),
+        ("echo Warning: old >&2; echo Error: no such file >&2; exit 1", 600, "kustomize failed: no such file"),
+        ("exit 3", 600, "kustomize exited with status 3"),
         (f"{shutil.which('sleep')} 600", 0.05, "kustomize was killed; the time limit is 0.05 s"),
-        (f"{shutil.which('yes')}", 600, "kustomize writes more than 67108864 bytes"),
+        (f"{shutil.which('yes')}", 600, "kustomize wrote more than 67108864 bytes"),
     ],
 )
 def test_a_program_that_gives_no_result(

@@ -112,7 +112,7 @@ def test_a_missing_part_is_named(rule: str, condition: str) -> None:
     found = changed(policy(f"[{{{rule}}}]", "DENY"))
     assert effects(found) == [("would get 403", 100, condition)]
     assert found.failing == 0
-    assert any("The record does not have everything" in line for line in comparison_text(found))
+    assert any("depends on values that were not recorded" in line for line in comparison_text(found))
 
 
 def test_a_change_of_the_last_of_many_values_is_found() -> None:
@@ -221,7 +221,7 @@ def test_addresses_are_not_recorded() -> None:
     [
         (attrs.evolve(GET, service="none.default.svc.cluster.local"), "has no service"),
         (attrs.evolve(GET, path="*"), "paths are not recorded"),
-        (attrs.evolve(GET, method="PUT"), "the present configuration does not serve them"),
+        (attrs.evolve(GET, method="PUT"), "the current configuration does not serve them"),
     ],
 )
 def test_calls_that_the_configuration_does_not_explain(kind: CallKind, reason: str) -> None:
@@ -251,5 +251,5 @@ def test_a_list_or_a_password_closes_only_its_scope(kind: str, fields: str, stat
     found = changed(new, attrs.evolve(GET, path="/books"), attrs.evolve(GET, path="/admin/users"))
     failure, uncertainty = failure_text(found)
     assert failure.startswith(f"100 would get {status}: page → reviews GET /admin/users, {kind} default/")
-    assert uncertainty.startswith("The result can be wrong")
+    assert uncertainty.startswith("The result may be wrong")
     assert list(failure_text(changed(new, attrs.evolve(GET, path="/books")))) == []

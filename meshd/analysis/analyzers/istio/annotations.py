@@ -53,14 +53,14 @@ MISPLACED: Final = Code(
     "IST0107",
     "MisplacedAnnotation",
     Level.WARNING,
-    "An annotation of Istio is on a kind for which it has no effect.",
+    "An Istio annotation is on a kind for which it has no effect.",
     "Move it to the kind that the message names. For pods of a Deployment, use spec.template.metadata.",
 )
 UNKNOWN: Final = Code(
     "IST0108",
     "UnknownAnnotation",
     Level.WARNING,
-    "An annotation has a prefix of Istio, but Istio does not define it.",
+    "An annotation has an Istio prefix, but Istio does not define it.",
     "Correct its name or remove it.",
 )
 INVALID: Final = Code(
@@ -167,7 +167,7 @@ def _check_ranges_or_all(value: str) -> str:
 def _check_interfaces(value: str) -> str:
     names = [name.strip() for name in value.split(",")] if value else []
     return next(
-        (f'"{name}" is not a valid name of a network interface' for name in names if not is_interface_name(name)), ""
+        (f'"{name}" is not a valid network interface name' for name in names if not is_interface_name(name)), ""
     )
 
 
@@ -286,7 +286,7 @@ SET_BY_CNI: Final = frozenset(
 
 @analyzer(
     "annotations.K8sAnalyzer",
-    "annotations of Istio exist, are on the right kind and have a valid value",
+    "Istio annotations exist, are on the right kind and have a valid value",
     MISPLACED,
     UNKNOWN,
     INVALID,

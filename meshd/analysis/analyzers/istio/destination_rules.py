@@ -22,14 +22,14 @@ UNVERIFIED: Final = Code(
     "IST0128",
     "NoServerCertificateVerificationDestinationLevel",
     Level.WARNING,
-    "A DestinationRule configures TLS without the certificates to trust.",
+    "A DestinationRule configures TLS without CA certificates.",
     "Set caCertificates (and subjectAltNames).",
 )
 UNVERIFIED_ON_PORT: Final = Code(
     "IST0129",
     "NoServerCertificateVerificationPortLevel",
     Level.WARNING,
-    "A DestinationRule configures TLS for one port without the certificates to trust.",
+    "A DestinationRule configures TLS for one port without CA certificates.",
     "Set caCertificates (and subjectAltNames) in these portLevelSettings.",
 )
 SUBSET_SELECTS_NOTHING: Final = Code(
@@ -202,8 +202,8 @@ def _lacks_ca_certificates(tls: ClientTLSSettings | None, *, from_secret: bool) 
 
 def _unverified_message(host: str, tls: ClientTLSSettings) -> str:
     if tls.insecureSkipVerify:
-        return f"{tls.mode.value} TLS to {host} uses insecureSkipVerify, so proxies accept any server certificate"
+        return f"{tls.mode.value} TLS to {host} uses insecureSkipVerify, so proxies accept any server certificate: set caCertificates instead"
     return (
-        f"{tls.mode.value} TLS to {host} has no caCertificates, so proxies accept every certificate that "
-        "a CA of the operating system has signed, and no others"
+        f"{tls.mode.value} TLS to {host} has no caCertificates, so proxies accept any certificate "
+        "from a CA in the system trust store, and no others"
     )

@@ -24,7 +24,7 @@ RELATIVE_OPERATION: Final = Code(
     "IST0151",
     "EnvoyFilterUsesRelativeOperation",
     Level.WARNING,
-    "A patch of an EnvoyFilter is relative to other patches, but their order is not defined.",
+    "An EnvoyFilter patch is relative to other patches, but their order is not defined.",
     "Set priority, or use INSERT_FIRST or ADD.",
 )
 INVALID_REPLACE: Final = Code(
@@ -68,7 +68,7 @@ VERSION_IGNORED: Final = Code(
     "MD0168",
     "ProxyVersionIgnored",
     Level.WARNING,
-    "A patch of an EnvoyFilter is only for some releases of Istio. meshd has no such version, and applies the patch "
+    "An EnvoyFilter patch is only for some Istio releases. meshd has no Istio version, and applies the patch "
     "even if your Istio did not.",
     "Delete the patches that your release of Istio does not apply, and remove proxyVersion from the others.",
 )
@@ -76,7 +76,7 @@ TLS_WITHOUT_TLS: Final = Code(
     "MD0172",
     "TlsPatchForPlainText",
     Level.WARNING,
-    "A patch of an EnvoyFilter with tls_params also matches filter chains without TLS. Istio gives them TLS without a "
+    "An EnvoyFilter patch with tls_params also matches filter chains without TLS. Istio gives them TLS without a "
     "certificate, so Envoy rejects their listener. meshd does not change them, and serves plaintext.",
     "Match only the ports with TLS, or set filterChain.transportProtocol to tls.",
 )
@@ -147,12 +147,12 @@ def _check_operation(document: Document, patch: Any, path: Path, *, versioned: b
         case "REMOVE":
             if target in ROUTE_TARGETS:
                 yield INVALID_REMOVE.problem(
-                    path, "REMOVE has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE", at_value=True
+                    path, "REMOVE has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE: use MERGE", at_value=True
                 )
                 return
         case "REPLACE":
             if target not in REPLACEABLE_TARGETS:
-                message = "REPLACE has an effect only for HTTP_FILTER, NETWORK_FILTER and VIRTUAL_HOST"
+                message = "REPLACE has an effect only for HTTP_FILTER, NETWORK_FILTER and VIRTUAL_HOST: use MERGE"
                 yield INVALID_REPLACE.problem(path, message, at_value=True)
                 return
         case "INSERT_BEFORE" | "INSERT_AFTER":
@@ -183,7 +183,7 @@ def check_proxy_versions(_context: AnalyzerContext, document: Document) -> Itera
 
     translation = translate(document)
     message = (
-        "meshd has no version of Istio, so it applies this patch unless a copy for a later release replaces its "
+        "meshd has no Istio version, so it applies this patch unless a copy for a later release replaces its "
         "filter: delete the patch if your Istio does not apply it, or else remove proxyVersion"
     )
     for each in translation.patches:
@@ -210,9 +210,7 @@ def check_tls_patches(context: AnalyzerContext) -> Iterable[Finding]:
             # Istio's gateways listen at 8080 for the port 80. Sidecars have filter chains for plain text at each port.
             is_plain = any(each == port or (each, port) == (80, 8080) or not port for each in ports)
             if is_plain or look_up(patch, "match", "context") != "GATEWAY":
-                message = (
-                    "this patch also matches plain text: Istio breaks such a listener, but meshd serves it without TLS"
-                )
+                message = "this patch also matches plaintext filter chains: Istio breaks such a listener, but meshd serves it without TLS; match only the TLS ports"
                 yield finding_of(document, TLS_WITHOUT_TLS.problem(path, message))
 
 
@@ -227,7 +225,7 @@ def check_route_caches(context: AnalyzerContext) -> Iterable[Finding]:
     if policy is None:
         return
     message = (
-        "this filter may change a request so that it takes another route than the one for which "
+        "this filter may change a request so that it takes a different route from the one for which "
         f"{policy.key} authorized it"
     )
     for document in context.kind("EnvoyFilter", NETWORKING):

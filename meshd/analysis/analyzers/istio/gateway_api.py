@@ -25,9 +25,8 @@ UNSUPPORTED_VERSION: Final = Code(
     "IST0156",
     "UnsupportedGatewayAPIVersion",
     Level.ERROR,
-    "An installed definition of the Gateway API lacks the version that Istio reads. This analysis runs only on "
-    "request (--analyzer).",
-    "Install a newer release of the Gateway API's definitions.",
+    "An installed Gateway API CRD lacks the version that Istio reads. This analysis runs only on request (--analyzer).",
+    "Install a newer release of the Gateway API CRDs.",
 )
 INEFFECTIVE_SELECTOR: Final = Code(
     "IST0166",
@@ -40,16 +39,16 @@ SOON_UNSUPPORTED: Final = Code(
     "IST0172",
     "FutureUnsupportedGatewayAPIVersion",
     Level.WARNING,
-    "An installed definition of the Gateway API lacks the version that later releases of Istio read. This analysis "
+    "An installed Gateway API CRD lacks the version that later releases of Istio read. This analysis "
     "runs only on request (--analyzer).",
-    "Install a newer release of the Gateway API's definitions before you upgrade Istio.",
+    "Install a newer release of the Gateway API CRDs before you upgrade Istio.",
 )
 OLD_DEFINITION: Final = Code(
     "IST0176",
     "GatewayAPICRDVersionBelowMinimum",
     Level.WARNING,
-    "An installed definition of the Gateway API belongs to a release that Istio does not read.",
-    "Install a newer release of the Gateway API's definitions.",
+    "An installed Gateway API CRD belongs to a release that Istio does not read.",
+    "Install a newer release of the Gateway API CRDs.",
 )
 
 
@@ -108,9 +107,7 @@ def _selector(document: Document) -> Mapping[str, str] | None:
     return found
 
 
-@analyzer(
-    "k8sgateway.CRDVersionAnalyzer", "the installed definitions of the Gateway API are new enough", OLD_DEFINITION
-)
+@analyzer("k8sgateway.CRDVersionAnalyzer", "the installed Gateway API CRDs are new enough", OLD_DEFINITION)
 @for_each("CustomResourceDefinition")
 def outdated_crds(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds definitions of the Gateway API that are too old for Istio."""
@@ -126,7 +123,7 @@ def outdated_crds(_context: AnalyzerContext, document: Document) -> Iterator[Pro
 
 @analyzer(
     "precheck.GatewayAPIVersions",
-    "definitions of the Gateway API have the versions that Istio reads",
+    "Gateway API CRDs have the versions that Istio reads",
     UNSUPPORTED_VERSION,
     SOON_UNSUPPORTED,
     on_request=True,

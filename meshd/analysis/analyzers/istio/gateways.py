@@ -249,7 +249,7 @@ def duplicate_certificates(context: AnalyzerContext) -> Iterable[Finding]:
             problem = SAME_CERTIFICATE.problem(
                 ("metadata", "name"),
                 f"{document.qualified_name} and {other.qualified_name} use the same "
-                "certificate: clients that reuse an HTTP/2 connection for both may get 404",
+                "certificate: clients that reuse an HTTP/2 connection for both may get 404; merge the Gateways, or use separate certificates",
             )
             yield finding_of(document, problem)
 
@@ -306,7 +306,7 @@ def _conflict_problems(context: AnalyzerContext, document: Document, claims: Cla
         overlap = f"both have the same workload ({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})"
         servers = (server, *(each for _, each in conflicting))
         if any(each.port.protocol.upper() not in PLAIN_HTTP for each in servers):
-            level, message = Level.ERROR, f"conflicts with {names}: {overlap}"
+            level, message = Level.ERROR, f"conflicts with {names}: {overlap}; merge the servers"
         elif len({each.tls is not None and each.tls.httpsRedirect for each in servers}) > 1:
             level, message = Level.WARNING, f"conflicts with {names}: {overlap}, but only one has httpsRedirect"
         else:

@@ -56,7 +56,7 @@ IMAGE_MISMATCH: Final = Code(
     "IST0158",
     "PodsIstioProxyImageMismatchInNamespace",
     Level.WARNING,
-    "Pods run another proxy image than the one that injection sets now.",
+    "Pods run a different proxy image from the one that injection now sets.",
     "Restart the pods.",
 )
 

@@ -96,11 +96,11 @@ def _check_workloads(context: AnalyzerContext, document: Document) -> Iterator[P
         return
     if context.selects_gateway(selector, None if mesh_wide else document.namespace):
         return
-    scope = "the mesh" if mesh_wide else f"namespace {document.namespace}"
-    condition = f"with the labels {labels_text(selector)}" if selector else "at all"
+    scope = "any namespace" if mesh_wide else f"namespace {document.namespace}"
+    condition = f" with the labels {labels_text(selector)}" if selector else ""
     path = ("spec", "selector") if policy.selector is not None else ("metadata", "namespace")
     yield NO_WORKLOADS.problem(
-        path, f"no workload {condition} in {scope} is part of the mesh, so the policy has no effect"
+        path, f"no workload{condition} in {scope} is part of the mesh, so the policy has no effect"
     )
 
 
@@ -230,7 +230,7 @@ def _documents_by_workload(
 
 def _conflict_findings(documents: Sequence[Document], workload: KnownWorkload, code: Code) -> Iterator[Finding]:
     names = ", ".join(sorted(document.name for document in documents))
-    message = f"{names} in namespace {workload.namespace} all select the workload {workload.name}, but only one of them can apply"
+    message = f"{names} in namespace {workload.namespace} all select the workload {workload.name}, but only one can apply: merge them, or change their selectors"
     for document in documents:
         yield finding_of(document, code.problem(("metadata", "name"), message))
 
@@ -240,8 +240,6 @@ def _duplicate_defaults(documents: Iterable[Document], code: Code) -> Iterator[F
     for namespace, defaults in sorted(by_namespace.items()):
         if len(defaults) > 1:
             names = ", ".join(sorted(document.name for document in defaults))
-            message = (
-                f"{names} in namespace {namespace} have no selector, but only one of them can apply to all workloads"
-            )
+            message = f"{names} in namespace {namespace} have no selector, but only one can apply to all workloads: merge them"
             for document in defaults:
                 yield finding_of(document, code.problem(("metadata", "name"), message))

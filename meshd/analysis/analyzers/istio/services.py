@@ -69,7 +69,7 @@ RESERVED_USER: Final = Code(
     "IST0144",
     "InvalidApplicationUID",
     Level.WARNING,
-    "An application runs as user 1337, the user of the sidecar. The sidecar does not capture its traffic.",
+    "An application runs as user 1337, the sidecar's UID. The sidecar does not capture its traffic.",
     "Set another runAsUser.",
 )
 EXTERNAL_NAME: Final = Code(
@@ -163,7 +163,7 @@ def _check_target_ports(document: Document, services: list[Document]) -> Iterato
             )
 
 
-@analyzer("deployment.ApplicationUIDAnalyzer", "no application runs as the user of the sidecar", RESERVED_USER)
+@analyzer("deployment.ApplicationUIDAnalyzer", "no application runs with the sidecar's UID", RESERVED_USER)
 @for_each("Pod", "Deployment")
 def check_application_user(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds applications that run as the user of the sidecar."""
@@ -177,10 +177,10 @@ def check_application_user(_context: AnalyzerContext, document: Document) -> Ite
     if paths:
         # All containers need the same correction, so they share one finding.
         path, _ = paths[0]
-        names = ", ".join(name for _, name in paths)
+        names = " and ".join(name for _, name in paths)
         yield RESERVED_USER.problem(
             path,
-            f"{names} runs as user {PROXY_USER}, the user of the sidecar, so its traffic would bypass the mesh",
+            f"{names} {'runs' if len(paths) == 1 else 'run'} as user {PROXY_USER}, the sidecar's UID, whose traffic bypasses the mesh: set another runAsUser",
             at_value=True,
         )
 

@@ -95,7 +95,7 @@ NOT_AUTHENTICATED: Final = Code(
     "IST0149",
     "JwtClaimBasedRoutingWithoutRequestAuthN",
     Level.ERROR,
-    "A route matches claims of a token, but the gateway does not verify tokens.",
+    "A route matches JWT claims, but the gateway does not verify tokens.",
     "Create a RequestAuthentication for the gateway's workload.",
 )
 INTERNAL_GATEWAY: Final = Code(
@@ -347,7 +347,7 @@ def hosts_without_gateway(context: AnalyzerContext, document: Document) -> Itera
         return
     for host in unserved:
         path = ("spec", "hosts", service.hosts.index(host))
-        message = f"none of the gateways {', '.join(service.gateways)} serves {host}"
+        message = f"no gateway of this VirtualService ({', '.join(service.gateways)}) serves {host}: add the host to a Gateway, or remove it"
         yield HOST_WITHOUT_GATEWAY.problem(path, message, at_value=True)
 
 
@@ -429,7 +429,7 @@ def conflicting_hosts(context: AnalyzerContext) -> Iterable[Finding]:
         for document, index in sorted((*claimants, *wider), key=_claim_sort_key) if len(conflicting) > 1 else ():
             if document.origin not in reported:
                 reported.add(document.origin)
-                names = ",".join(sorted(each.qualified_name for each in conflicting.values()))
+                names = ", ".join(sorted(each.qualified_name for each in conflicting.values()))
                 message = (
                     f"{names} all define {host} for the same sidecars, which use only the oldest of them: merge them"
                 )

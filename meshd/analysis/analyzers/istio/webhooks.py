@@ -31,14 +31,14 @@ INVALID_WEBHOOK: Final = Code(
     "IST0139",
     "InvalidWebhook",
     Level.ERROR,
-    "A webhook of Istio selects the same pods as another one, or its service does not exist.",
+    "An Istio webhook selects the same pods as another one, or its service does not exist.",
     "Correct its selectors or its service. Remove webhooks of deleted revisions.",
 )
 AUTO_WITHOUT_INJECTION: Final = Code(
     "IST0146",
     "ImageAutoWithoutInjectionWarning",
     Level.WARNING,
-    "A Deployment relies on injection to set the proxy image, but no webhook of Istio selects its pods.",
+    "A Deployment relies on injection to set the proxy image, but no Istio webhook selects its pods.",
     "Label its namespace or its pods for injection.",
 )
 AUTO_IN_POD: Final = Code(
@@ -46,7 +46,7 @@ AUTO_IN_POD: Final = Code(
     "ImageAutoWithoutInjectionError",
     Level.ERROR,
     'A pod still has the image "auto", which injection should have replaced.',
-    "Repair the webhook, then create the pod again.",
+    "Fix the webhook, then recreate the pod.",
 )
 BAD_ADDRESS: Final = Code(
     "IST0163",
@@ -276,15 +276,15 @@ def check_auto_images(context: AnalyzerContext) -> Iterable[Finding]:
         path = (*workload.path, "containers", index, "image")
         if document.kind == "Pod":
             message = (
-                'injection did not replace the image "auto", so the pod cannot run: repair injection, then '
-                "create the pod again"
+                'injection did not replace the image "auto", so the pod cannot run: fix injection, '
+                "then recreate the pod"
             )
             yield finding_of(document, AUTO_IN_POD.problem(path, message, at_value=True))
         elif document.kind == "Deployment":
             namespace = context.namespaces.get(workload.namespace)
             labels = namespace.labels if namespace is not None else {}
             if not any(_selects_pod(hook, labels, workload.labels) for hook in injectors):
-                message = 'injection would replace the image "auto", but no webhook of Istio selects these pods'
+                message = 'injection would replace the image "auto", but no Istio webhook selects these pods'
                 yield finding_of(document, AUTO_WITHOUT_INJECTION.problem(path, message, at_value=True))
 
 

@@ -43,7 +43,7 @@ HTTP_RULES: Final = Code(
     "MD0163",
     "HttpRulesWithoutWaypoint",
     Level.WARNING,
-    "An AuthorizationPolicy without targetRefs has conditions on HTTP for pods in ambient mode. Istio's ztunnel cannot "
+    "An AuthorizationPolicy without targetRefs has HTTP conditions for pods in ambient mode. Istio's ztunnel cannot "
     "check them, so an ALLOW rule never matches, and a DENY rule matches by its other conditions. Sidecars do the same.",
     "Give the policy targetRefs for a Service with a waypoint, or remove these conditions.",
 )
@@ -51,7 +51,7 @@ NO_BYPASS: Final = Code(
     "MD0171",
     "WaypointNotBypassed",
     Level.INFO,
-    "In Istio, some calls do not pass a waypoint, such as those to the address of a pod. With ambientOnSidecars, the "
+    "In Istio, some calls bypass the waypoint, such as those to a pod IP. With ambientOnSidecars, the "
     "policies of the waypoint also apply to them.",
     "Check that the policy allows the callers that need such calls, for example Prometheus.",
 )
@@ -59,7 +59,7 @@ DIFFERENCE: Final = Code(
     "MD0169",
     "DiffersFromAmbient",
     Level.WARNING,
-    "With ambientOnSidecars, a resource has another effect than it has with Istio's ztunnel and waypoints.",
+    "With ambientOnSidecars, a resource behaves differently than with Istio's ztunnel and waypoints.",
     "Check that the effect in the message is acceptable, or change the resource. Then suppress the finding.",
 )
 
@@ -189,7 +189,9 @@ def _bypassed_policies(mesh: Mesh, workload: KnownWorkload) -> Iterator[Differen
     for service, binding in bindings:
         if binding.waypoint is None or not binding.waypoint.account:
             continue
-        calls = ["calls that pass no waypoint (to a pod's address, from gateways or from outside)"] if is_open else []
+        calls = (
+            ["calls that bypass the waypoint (to a pod's address, from gateways or from outside)"] if is_open else []
+        )
         for other, other_binding in bindings[:-1]:
             ports = (
                 [one for one in other.ports if service is None or one.target in {each.target for each in service.ports}]
@@ -227,9 +229,9 @@ def _workload_differences(context: AnalyzerContext, workload: KnownWorkload) -> 
                 yield str(each), message
     name = str(workload.document.key)
     if workload.annotations.get("ambient.istio.io/bypass-inbound-capture") == "true":
-        yield name, "meshd ignores ambient.istio.io/bypass-inbound-capture, so policies also apply to plain text"
+        yield name, "meshd ignores ambient.istio.io/bypass-inbound-capture, so policies also apply to plaintext"
     if workload.annotations.get("meshd.dev/envoy", "false") != "false":
-        message = "with Envoy, calls to the address of a pod have no mutual TLS, so DENY rules for this caller do not match them"
+        message = "with Envoy, calls to a pod IP have no mutual TLS, so DENY rules for this caller do not match them"
         yield name, message
 
 
@@ -359,7 +361,7 @@ def _allow_differences(
     if not any(map(caller.matches, _allowed_sources(authorization))):
         message = f"Istio refuses all calls through the waypoint {waypoint.name}, because no rule allows {caller.principal}; sidecars allow the listed callers"
     elif is_bypassed:
-        message = f"in Istio, gateways and pods with sidecars do not pass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
+        message = f"in Istio, gateways and pods with sidecars bypass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
     else:
         return []
     return [(str(each), message) for each in allowing]

@@ -66,7 +66,7 @@ AUTHORIZER_NOT_CALLED: Final = Code(
     "PassesUnasked",
     Level.WARNING,
     "A policy with action CUSTOM applies to ports without HTTP requests, but its provider only checks HTTP requests.",
-    "Use a provider with gRPC, or another policy for these ports.",
+    "Use a gRPC provider, or another policy for these ports.",
 )
 
 
@@ -287,7 +287,7 @@ def _tcp_problems(
             if policy.action is Action.DENY:
                 yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
-                    f"on {port_text} the proxy sees no requests, so this rule denies there without regard to its request "
+                    f"on {port_text} the proxy sees no requests, so this rule denies there regardless of its request "
                     "attributes: set the HTTP ports in to.operation.ports, or name the port http-... if it uses "
                     "HTTP",
                 )
@@ -332,7 +332,7 @@ def skipped_authorizers(context: AnalyzerContext, document: Document) -> Iterato
             yield AUTHORIZER_NOT_CALLED.problem(
                 ("spec", "provider"),
                 f"connections to port {port.number} of {port.text} "
-                f"pass without a check: {provider} uses HTTP and only checks requests; use a provider with gRPC "
+                f"are not checked: {provider} uses HTTP and only checks requests; use a gRPC provider "
                 "(envoyExtAuthzGrpc), or restrict that port with another policy",
             )
 

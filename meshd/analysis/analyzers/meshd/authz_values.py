@@ -28,8 +28,8 @@ NEVER_MATCHES: Final = Code(
     "PolicyNeverMatches",
     Level.WARNING,
     "A value of an AuthorizationPolicy matches no request, so its rule has no effect.",
-    "Write the value as it appears in requests: methods in capital letters, normalized paths with their first slash "
-    "and without a query.",
+    "Write the value as it appears in requests: methods in uppercase, and normalized paths with a leading slash "
+    "and no query string.",
 )
 PATH_BYPASSED: Final = Code(
     "MD0055",
@@ -37,7 +37,7 @@ PATH_BYPASSED: Final = Code(
     Level.WARNING,
     "Requests can reach a denied path by writing it differently.",
     f'Add the annotation {ALL_SPELLINGS}: "true". With Istio, set a stronger pathNormalization in MeshConfig, and add '
-    "the path with a slash at its end.",
+    "the path with a trailing slash.",
 )
 HOST_WITHOUT_PORT: Final = Code(
     "MD0056",
@@ -103,7 +103,7 @@ UNNORMALIZED_PATTERNS: Final = (
         BASE,
         'proxies resolve dot segments before they check policies: write the path without "."',
     ),
-    (re.compile(r"\\"), BASE, 'proxies replace backslashes by slashes before they check policies: write "/"'),
+    (re.compile(r"\\"), BASE, 'proxies replace backslashes with slashes before they check policies: write "/"'),
     (
         re.compile(r"%(?:2[dDeE]|3[0-9]|4[1-9a-fA-F]|5[0-9aAfF]|6[1-9a-fA-F]|7[0-9aAeE])"),
         BASE,
@@ -188,7 +188,7 @@ def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Pro
     if value[:1] not in {"/", "*", "{"}:
         detail = f'paths begin with a slash; write "/{value}"'
     elif "?" in value or "#" in value:
-        detail = "the compared path has no query; write only the part before it"
+        detail = "paths exclude the query string; write only the part before it"
     elif encoded := encode_for_path(value):
         detail = f'clients encode spaces and other special characters; write "{encoded}"'
     else:
@@ -234,7 +234,7 @@ def _hint(value: str, mode: NormalizationType, *, exact: bool) -> str:
     parts = [] if not exact else [f'add "{value}/*" (and "{value}/")']
     if mode is not DECODE:
         parts.append("set pathNormalization DECODE_AND_MERGE_SLASHES in MeshConfig")
-    parts.append(f"or better add the annotation {ALL_SPELLINGS}")
+    parts.append(f"or preferably add the annotation {ALL_SPELLINGS}")
     return ", ".join(parts)
 
 
@@ -255,9 +255,9 @@ def _bypassed_hosts(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
             continue
         sample = f"x{value[1:]}" if value.startswith("*") else value
         hint = (
-            "a pattern can have only one star, so list the allowed hosts instead"
+            "a pattern can have only one wildcard, so list the allowed hosts instead"
             if value.startswith("*")
-            else f'add "{value}:*" and "{value}.", or better list the allowed hosts'
+            else f'add "{value}:*" and "{value}.", or preferably list the allowed hosts'
         )
         yield HOST_WITHOUT_PORT.problem(
             (*path, index),

@@ -98,7 +98,7 @@ UNUSABLE_ISSUER: Final = Code(
     Level.WARNING,
     "A CA certificate in a chain has expired, or must not sign the certificate below it. Clients refuse the chain, "
     "unless they trust that CA or one below it directly. This is usual for the old cross-signed copy of a root.",
-    "Remove a cross-signed copy that your clients do not need. Otherwise get the present chain from your CA.",
+    "Remove a cross-signed copy that your clients do not need. Otherwise get the current chain from your CA.",
 )
 
 

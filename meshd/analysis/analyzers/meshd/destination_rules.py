@@ -63,7 +63,7 @@ NEVER_EJECTS: Final = Code(
     "MD0094",
     "NobodyEjected",
     Level.INFO,
-    "Outlier detection may eject only a part of all endpoints, by default 10 %. With fewer than ten endpoints, this "
+    "Outlier detection may eject only a percentage of the endpoints, by default 10 %. With fewer than ten endpoints, this "
     "is less than one.",
     "Set maxEjectionPercent, for example to 50, or to 100 if no response is better than a failing server.",
 )
@@ -114,7 +114,7 @@ def ineffective_outlier_detection(context: AnalyzerContext, document: Document) 
         # It is better not to eject the only endpoint.
         count = min((each for each in counts or [len(localities)] if each > 1), default=0)
         if count and count * percent < 100:
-            setting = "maxEjectionPercent is" if settings.maxEjectionPercent else "without maxEjectionPercent, it is"
+            setting = "maxEjectionPercent is" if settings.maxEjectionPercent else "maxEjectionPercent defaults to"
             yield NEVER_EJECTS.problem(
                 path,
                 f"outlier detection can never eject an endpoint of {host}: {setting} {percent}, which is less than "

@@ -81,7 +81,7 @@ def _pod_annotations(workloads: Workloads, context: AnalyzerContext) -> Iterator
 
 
 def _envoy_problems(document: Document) -> Iterator[Problem]:
-    yield NEEDS_ENVOY.problem(("spec",), "only proxies with --envoy carry out this resource")
+    yield NEEDS_ENVOY.problem(("spec",), "only proxies with --envoy support this resource")
     for path in (("spec",), ("spec", "wasm")):
         wasm = document.resource.get(*path)
         if look_up(wasm, "imagePullSecret"):

@@ -66,7 +66,7 @@ def conflicting_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
         if others:
             message = (
                 f"its workloads deny every request that a CUSTOM policy matches: AuthorizationPolicy {', '.join(others)} uses "
-                f'another provider than "{provider}" for them, but a workload can have only one; use the same'
+                f'a provider other than "{provider}" for them, but a workload can have only one; use the same provider'
             )
             yield finding_of(document, SEVERAL_AUTHORIZERS.problem(("spec", "provider"), message))
 

@@ -110,8 +110,7 @@ UNUSED_DEFAULTS: Final = Code(
     "MD0251",
     "ClassDefaultsIgnored",
     Level.WARNING,
-    "A ConfigMap with the label gateway.istio.io/defaults-for-class has no effect, because it is in another namespace "
-    "than istio-system.",
+    "A ConfigMap with the label gateway.istio.io/defaults-for-class has no effect, because it is not in istio-system.",
     "Move it to istio-system, or name it in the parametersRef of a Gateway or GatewayClass and remove the label.",
 )
 
@@ -169,7 +168,9 @@ def _unattached_reason(context: AnalyzerContext, document: Document, parent: Par
         has_others = any(each.namespace == key.namespace for each in context.kind(parent.kind, GATEWAY_API))
         return f"there is no {key}" if has_others and key not in context.unreadable_keys else ""
     if parent.kind == "Gateway" and context.by_key[key].resource.gatewayClassName == WAYPOINT_CLASS:
-        return f"{key} is a waypoint, which takes only routes whose parent is a Service or a ServiceEntry, as in Istio"
+        return (
+            f"{key} is a waypoint, which accepts only routes whose parent is a Service or a ServiceEntry, as in Istio"
+        )
     listeners_of_parent = context.derived(_served_listeners).get(key, ())
     accepting = [listener for listener in listeners_of_parent if listener.takes(document, parent)]
     hostnames = getattr(document.resource, "hostnames", ())

@@ -80,7 +80,7 @@ SERVER_IGNORED: Final = Code(
     "MD0236",
     "GatewayServerIgnored",
     Level.WARNING,
-    "A gateway ignores a server, because an earlier one has its port. Servers can share a port if they use TLS for "
+    "A gateway ignores a server, because an earlier one uses its port. Servers can share a port if they use TLS for "
     "different hosts, or if all use plain HTTP.",
     "Use another port, or merge the two servers.",
 )

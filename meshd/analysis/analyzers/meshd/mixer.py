@@ -70,7 +70,7 @@ def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
                     part = UnsupportedPart(path, f'the check with the missing or unsupported {noun} "{name}"')
                     problems.append(unsupported_problem(document, part))
                 elif name.partition(".")[0] not in defined:
-                    text = f'there is no {noun} "{name}", so this action does not take place and every request passes'
+                    text = f'there is no {noun} "{name}", so this action does not run and every request is allowed'
                     problems.append(MISSING_PART.problem(path, text, at_value=True))
         yield from findings_of(document, problems)
 

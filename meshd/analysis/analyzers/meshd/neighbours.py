@@ -26,7 +26,7 @@ NO_NEIGHBOUR: Final = Code(
     "MD0167",
     "NeighbourFilterNotFound",
     Level.WARNING,
-    "An EnvoyFilter inserts an HTTP filter beside a filter that none of its workloads has. As in Istio, the patch has "
+    "An EnvoyFilter inserts an HTTP filter next to a filter that none of its workloads has. As in Istio, the patch has "
     "no effect, so its filter checks no request.",
     "Insert the filter before envoy.filters.http.router, or create the resource that adds the missing filter.",
 )
@@ -41,7 +41,7 @@ _CREATORS: Final = {
 }
 
 
-@analyzer("meshd.FilterNeighbours", "the filters beside which patches insert exist", NO_NEIGHBOUR)
+@analyzer("meshd.FilterNeighbours", "patches insert filters next to filters that exist", NO_NEIGHBOUR)
 def missing_neighbours(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds patches whose neighbour exists for none of their workloads."""
     if not context.mesh.envoy_filters or context.has_unreadable("AuthorizationPolicy", "RequestAuthentication"):

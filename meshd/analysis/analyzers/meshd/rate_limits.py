@@ -19,7 +19,7 @@ NEVER_COUNTS: Final = Code(
     "MD0110",
     "NobodyCounts",
     Level.WARNING,
-    "The counting service of a RateLimit does not exist. Requests pass without a limit, or all are refused.",
+    "The counting service of a RateLimit does not exist. Requests are allowed without a limit, or all are refused.",
     "Correct its host or port, or create a Service or ServiceEntry for it.",
 )
 WITHOUT_TOKENS: Final = Code(

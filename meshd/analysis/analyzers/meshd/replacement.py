@@ -19,7 +19,7 @@ PROTECTION_LOST: Final = Code(
     "MD0181",
     "GatewayLacksProtection",
     Level.WARNING,
-    "A security policy protects a gateway of Istio, but not the gateway of meshd that serves the same routes.",
+    "A security policy protects an Istio gateway, but not the meshd gateway that serves the same routes.",
     f"Give meshd's gateway the label {REPLACES}, and the other labels and the ports of Istio's.",
 )
 TARGET_PORTS: Final = {"8080": "80", "8443": "443"}
@@ -71,5 +71,5 @@ def _check_ports(
         closed |= {port for each in conditions for port in (each.notValues if allows else each.values)}
         for target, port in TARGET_PORTS.items():
             if target in closed - listening and port in listening - closed:
-                message = f"Istio's gateway listens at port {target}, but {name} at {port}: add this port to the rule"
+                message = f"Istio's gateway listens on port {target}, but {name} on {port}: add this port to the rule"
                 yield PROTECTION_LOST.problem(("spec", "rules", index), message)

@@ -25,7 +25,7 @@ CANNOT_MEASURE: Final = Code(
     "MD0212",
     "RolloutCannotMeasure",
     Level.WARNING,
-    "A Rollout judges only HTTP and gRPC requests, and its service has no port for them.",
+    "A Rollout evaluates only HTTP and gRPC requests, and its service has no port for them.",
     "Declare the protocol of the port, or end each release with `meshd rollout promote` or `meshd rollout abort`.",
 )
 BYPASSED: Final = Code(
@@ -56,9 +56,7 @@ def without_control_plane(documents: Iterable[Document]) -> Iterator[Finding]:
     """The findings of a proxy that reads its own files."""
     for each in documents:
         if isinstance(each.resource, Rollout):
-            reason = (
-                "no version is released, because this proxy has no control plane: give the Rollout to `meshd control`"
-            )
+            reason = "no version is released, because this proxy has no control plane: apply the Rollout to a control plane (`meshd control`)"
             yield problem_finding(CANNOT_SHIFT.problem(("kind",), reason), each)
 
 
@@ -70,7 +68,7 @@ def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Pro
     local = [each for each in services if each.namespace == namespace]
     if first is not None and first.key != document.key:
         if not document.derived:
-            yield CANNOT_SHIFT.problem(path, f"{first} already decides about {host}: remove one of them")
+            yield CANNOT_SHIFT.problem(path, f"{first} already manages {host}: remove one of them")
     elif services and not local:
         yield CANNOT_SHIFT.problem(path, f"{host} is in the namespace {services[0].namespace}: move the Rollout there")
     elif not all(each.is_balanced for each in local):
@@ -89,7 +87,5 @@ def _check_routes(context: AnalyzerContext, document: Document) -> Iterator[Prob
             host, subset = resolve(each.destination.host, document.namespace), each.destination.subset
             rollouts = context.by(_by_host, Rollout).get(host) if subset else ()
             if rollouts and not (rule.match and "version" in (context.hosts.subset_labels(host, subset) or {})):
-                reason = (
-                    f"{rollouts[0]} does not shift these requests, because they go to the subset {subset}: remove it"
-                )
+                reason = f"{rollouts[0]} does not shift these requests, because they go to the subset {subset}: remove the subset from this destination"
                 yield BYPASSED.problem((*path, "destination", "subset"), reason)

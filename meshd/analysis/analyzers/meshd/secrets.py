@@ -57,7 +57,7 @@ def _secret_problem(context: AnalyzerContext, document: Document) -> str:
     if not text:
         return f"there is no {name} with the key {key}: create it"
     if len(text) > MAX_PEM_SIZE:
-        return f"{name} has more than {MAX_PEM_SIZE // KIB} KiB: use a file"
+        return f"{name} is larger than {MAX_PEM_SIZE // KIB} KiB: use a file"
     if isinstance(policy, Password):
         hashes = read_hashes(text)
         if not hashes:

@@ -66,8 +66,8 @@ SERVER_FIRST: Final = Code(
     "MD0058",
     "ServerFirstPortSniffed",
     Level.INFO,
-    "The server of a port sends first. Envoy waits for data of the client to detect the protocol, so each connection "
-    "is delayed. The proxy of meshd notices such a server.",
+    "A port uses a server-first protocol. Envoy waits for data from the client to detect the protocol, so each connection "
+    "is delayed. meshd's own proxy detects such a server.",
     "Declare the port as tcp, by its name or by appProtocol.",
 )
 PORT_MISMATCH: Final = Code(
@@ -75,7 +75,7 @@ PORT_MISMATCH: Final = Code(
     "ApplicationAtAnotherPort",
     Level.WARNING,
     "The sidecar of an application has joined a Service, but the Service does not have the port of the application.",
-    "Start the application at the Service's targetPort (several on one machine: at 127.0.0.1, 127.0.0.2 ...), or set "
+    "Run the application on the Service's targetPort (several on one machine: at 127.0.0.1, 127.0.0.2 ...), or set "
     "its port as targetPort.",
 )
 ROUTED_TWICE: Final = Code(
@@ -332,7 +332,7 @@ def server_first_ports(_context: AnalyzerContext, document: Document) -> Iterato
         if protocol:
             yield SERVER_FIRST.problem(
                 ("spec", "ports", index),
-                f"with Envoy, connections to port {number} are delayed: in {protocol} the server sends first, but Envoy waits for data of the client to detect the protocol; "
+                f"with Envoy, connections to port {number} are delayed: in {protocol} the server sends first, but Envoy waits for data from the client to detect the protocol; "
                 f'name the port "tcp-{name or protocol.lower()}" or set '
                 f"{'appProtocol: tcp' if document.kind == 'Service' else 'protocol: TCP'}",
             )
@@ -366,7 +366,7 @@ def workload_port_mismatches(context: AnalyzerContext, document: Document) -> It
         yield PORT_MISMATCH.problem(
             ("spec", "ports"),
             f"this Service sends no requests to {first.name}{more}: that application listens on port "
-            f"{first.app_port}, but the Service has the target port {' and '.join(map(str, targets))}; start "
+            f"{first.app_port}, but the Service has the target port{'s' if len(targets) > 1 else ''} {' and '.join(map(str, targets))}; start "
             "the application there (several on one machine: at 127.0.0.1, 127.0.0.2 ...), or set its port "
             "as targetPort",
         )

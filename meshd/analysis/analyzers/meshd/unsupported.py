@@ -41,7 +41,7 @@ NOT_ENFORCED: Final = Code(
     Level.ERROR,
     "A resource could deny requests, but meshd cannot enforce it, such as an EnvoyFilter for authentication or an "
     "Ingress with the auth-url annotation. It fails closed: proxies deny all traffic that it selects.",
-    "Replace it by a policy that meshd supports. If the traffic needs no protection, give the resource the annotation "
+    "Replace it with a policy that meshd supports. If the traffic needs no protection, give the resource the annotation "
     '`meshd.dev/accept-unenforced: "true"`.',
 )
 ACCEPTED: Final = Code(
@@ -55,7 +55,7 @@ AMBIENT_MODE: Final = Code(
     "AmbientMode",
     Level.ERROR,
     "A namespace or a pod has the label for Istio's ambient mode, but its pods have no proxy. They accept all "
-    "callers, whatever the policies are.",
+    "callers, regardless of the policies.",
     "Set `ambientOnSidecars`, or give the namespace the label istio-injection=enabled. Then restart the pods. If Istio "
     'still serves them, add the annotation `meshd.dev/accept-unenforced: "true"`.',
 )
@@ -138,18 +138,20 @@ def may_be_unsupported(document: Document) -> Iterable[Hashable]:
 def unsupported_problem(document: Document, part: UnsupportedPart) -> Problem:
     """The finding for an unsupported part."""
     if part.protects and not accepts_unenforced(document):
-        hint = f"replace it by {part.alternative}" if part.alternative else "remove it"
+        hint = f"use {part.alternative} instead" if part.alternative else "remove it"
         message = (
-            f"meshd cannot carry out {part.what}, which could refuse requests, so the proxies refuse all traffic that it "
+            f"meshd cannot enforce {part.what}, which could deny requests, so proxies fail closed and refuse all traffic that it "
             f"selects: {hint}, or {_ACCEPT_HINT} to serve this traffic without it"
         )
         return NOT_ENFORCED.problem(part.path, message, summary=f"{part.what}: {hint}")
     if part.protects:
         code, summary = ACCEPTED, f"{part.what}, and serves the traffic without it, as {ACCEPT_UNENFORCED} allows"
     else:
-        replacement = f"; replace it by {part.alternative}" if part.alternative else ""
+        replacement = f"; use {part.alternative} instead" if part.alternative else ""
         code, summary = NOT_SUPPORTED, f"{part.what}: it has no effect{replacement}"
-    return code.problem(part.path, f"meshd cannot carry out {summary}", summary=summary)
+    return code.problem(
+        part.path, f"meshd {'cannot enforce' if part.protects else 'does not support'} {summary}", summary=summary
+    )
 
 
 def _experimental_conditions(document: Document) -> Iterator[Problem]:
@@ -159,7 +161,7 @@ def _experimental_conditions(document: Document) -> Iterator[Problem]:
             if condition.key.startswith("experimental."):
                 yield (ACCEPTED if accepts_unenforced(document) else NOT_ENFORCED).problem(
                     ("spec", "rules", index, "when", position, "key"),
-                    f"meshd cannot evaluate {condition.key}, so this rule refuses every request that it might refuse",
+                    f"meshd cannot evaluate {condition.key}, so this rule fails closed for every request that the condition could affect",
                 )
 
 

@@ -49,7 +49,7 @@ _HIDDEN: Final = "their caller does not see the service of the mesh with this ho
 _OTHER_SERVICE: Final = "their service gets no policy"
 _NO_PATTERN: Final = "their paths are too many, too long or not valid; add rules for them, or they may be refused"
 _REWRITTEN: Final = "a route changes some paths in an unknown way, so their service gets no policy"
-_NO_REQUEST: Final = "they are connections without a request at a port for HTTP, and a rule would allow every request"
+_NO_REQUEST: Final = "they are connections without a request on an HTTP port, and a rule would allow every request"
 
 Ports = tuple[int, ...]
 

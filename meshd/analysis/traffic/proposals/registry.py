@@ -101,7 +101,11 @@ def propose(
     if kind == POLICIES and opened:
         notes.append(f"with the proposal, no policy refuses some calls that were refused: {calls_text(opened)}")
     if result.unchecked:
-        reason = "the time was over" if simulation.is_expired() else "the configuration has too little data about them"
+        reason = (
+            "the time limit was reached"
+            if simulation.is_expired()
+            else "the configuration has too little data about them"
+        )
         notes.append(f"the proposal is not tested with {calls_text(result.unchecked)}: {reason}")
     return attrs.evolve(draft, notes=tuple(notes))
 

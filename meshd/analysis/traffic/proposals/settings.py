@@ -125,7 +125,7 @@ def propose_outlier_detection(
         share = 100 * failed / sum(each.count for each in requests)
         detection = {"consecutive5xxErrors": 5, "baseEjectionTime": "30s", "maxEjectionPercent": MAX_EJECTION_PERCENT}
         yield _resource_yaml(
-            f"{failed:,} requests failed ({share:.2g} %). Callers stop to use an endpoint after 5 failures in a row."
+            f"{count_text(failed, 'request')} failed ({share:.2g} %). Callers eject an endpoint after 5 failures in a row."
             f" {_basis_comment(requests)}.",
             ("DestinationRule", _unused_name(config, "DestinationRule", service, taken), service.namespace),
             {"host": service.host, "trafficPolicy": {"outlierDetection": detection}},

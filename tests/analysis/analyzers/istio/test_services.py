@@ -91,7 +91,7 @@ def test_the_proxys_user() -> None:
         ("IST0144", "Pod default/q"),
         ("IST0144", "Deployment default/d"),
     ]
-    assert found[1].message.startswith('the container "b", the container "c" runs')
+    assert found[1].message.startswith('the container "b" and the container "c" run as')
 
 
 def test_who_may_be_the_proxys_user() -> None:

@@ -113,7 +113,7 @@ MESSAGES = {
     "are checked after this route has responded": cases.route("reviews", "", REDIRECT)
     + resource("RequestAuthentication", "a", {**TOKENS, **cases.targets("Service/reviews")}, api=SECURITY),
     "meshd ignores ambient.istio.io/bypass": deployment({"ambient.istio.io/bypass-inbound-capture": "true"}),
-    "with Envoy, calls to the address": deployment({"meshd.dev/envoy": "true"}),
+    "with Envoy, calls to a pod IP": deployment({"meshd.dev/envoy": "true"}),
     "Istio ignores DISABLE": deployment(**{"istio.io/dataplane-mode": "ambient"}).replace(
         "name: reviews", "name: reviews, namespace: b"
     )

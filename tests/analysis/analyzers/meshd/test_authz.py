@@ -99,7 +99,7 @@ def test_an_allow_rule_about_requests_on_a_tcp_port() -> None:
 
 def test_a_deny_rule_about_requests_on_a_tcp_port() -> None:
     [line] = lines(requests_on_tcp, authorization(HTTP_RULE, "DENY"), A, BOTH)
-    assert "so this rule denies there without regard to its request attributes" in line
+    assert "so this rule denies there regardless of its request attributes" in line
 
 
 @pytest.mark.parametrize(

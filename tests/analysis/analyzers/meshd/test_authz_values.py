@@ -31,8 +31,8 @@ def mesh(mode: str) -> str:
     [
         ("methods: [get]", 'write "GET"'),
         ("paths: [admin]", 'write "/admin"'),
-        ("paths: ['/a?b=c']", "the compared path has no query"),
-        (r"paths: ['/a\b']", "proxies replace backslashes by slashes"),
+        ("paths: ['/a?b=c']", "paths exclude the query string"),
+        (r"paths: ['/a\b']", "proxies replace backslashes with slashes"),
         ("paths: ['/a/../b']", "proxies resolve dot segments"),
         ("paths: ['/%61']", "proxies decode"),
         ("hosts: ['http://a']", "without a scheme and a path"),

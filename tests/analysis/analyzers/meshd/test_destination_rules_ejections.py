@@ -22,7 +22,7 @@ def of(policy: str, endpoints: int = 3) -> list[str]:
 def test_too_few_for_the_percentage() -> None:
     [line] = of("outlierDetection: {}")
     assert line.startswith("MD0094")
-    assert "without maxEjectionPercent, it is 10, which is less than one of 3 endpoints; set at least 34" in line
+    assert "maxEjectionPercent defaults to 10, which is less than one of 3 endpoints; set at least 34" in line
     [line] = of("portLevelSettings: [{port: {number: 80}, outlierDetection: {maxEjectionPercent: 49}}]", 2)
     assert "maxEjectionPercent is 49, which is less than one of 2 endpoints; set at least 50" in line
 

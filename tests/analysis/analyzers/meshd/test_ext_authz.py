@@ -29,7 +29,7 @@ def custom(name: str, provider: str, *, more: str = "", namespace: str = "defaul
 def test_two_authorizers(other: str) -> None:
     found = lines(conflicting_authorizers, custom("a", "one", more=f", {MATCH}"), other)
     assert {line[:6] for line in found} == {"MD0060"}
-    assert "uses another provider than" in found[0]
+    assert "uses a provider other than" in found[0]
 
 
 @pytest.mark.parametrize(

@@ -130,7 +130,7 @@ def test_an_application_that_no_port_leads_to() -> None:
     )
     assert line.startswith("MD0093 4:")
     assert (
-        "no requests to echo-v1: that application listens on port 9101, but the Service has the target port 9000 and 9001"
+        "no requests to echo-v1: that application listens on port 9101, but the Service has the target ports 9000 and 9001"
         in line
     )
 

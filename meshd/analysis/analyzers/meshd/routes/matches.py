@@ -36,7 +36,7 @@ from meshd.protocol.snapshot.regex import full_match
 _CANNOT_BE_IN_PATH: Final = re.compile(r"[^!-~]|#")
 
 
-@analyzer("meshd.ImpossibleMatches", "at least one request can fulfil each match of a VirtualService", NEVER_MATCHES)
+@analyzer("meshd.ImpossibleMatches", "at least one request can satisfy each match of a VirtualService", NEVER_MATCHES)
 @for_each(VirtualService)
 def impossible_matches(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds matches of VirtualServices that no request and no connection fulfils."""
@@ -126,7 +126,7 @@ def _check_known_value(match: StringMatch, values: tuple[str, ...], path: Path) 
     intended = [each for each in values if _value_matches(form, text.lower(), each.lower())]
     if intended and not (form == "regex" and "\\" in text):
         yield _never_matches_problem(
-            (*path, form), text, f"upper and lower case matter; write {' or '.join(intended[:2])}"
+            (*path, form), text, f"the value is case-sensitive; write {' or '.join(intended[:2])}"
         )
     elif path[-1] == "scheme":
         yield _never_matches_problem((*path, form), text, f"the scheme is {' or '.join(values)}")
@@ -147,12 +147,10 @@ def _check_header(match: StringMatch, path: Path) -> Iterator[Problem]:
             continue
         trimmed = text.strip(" \t") if form == "exact" else text.lstrip(" \t")
         if trimmed != text:
-            reason = f'values of headers have no spaces at their ends; write "{trimmed}"'
+            reason = f'header values have no leading or trailing spaces; write "{trimmed}"'
             yield _never_matches_problem((*path, form), text, reason)
         elif re.search(r"[\x00-\x08\x0a-\x1f\x7f]", text):
-            yield _never_matches_problem(
-                (*path, form), text, "values of headers have no line breaks and control characters"
-            )
+            yield _never_matches_problem((*path, form), text, "header values have no line breaks or control characters")
 
 
 @attrs.frozen
@@ -229,11 +227,11 @@ def _check_host(
     if MESH in entrypoints.gateways and len(entrypoints.gateways) == 1:
         for name in match.headers:
             if name.lower().startswith(CLAIM_PREFIX):
-                reason = "only gateways can use claims of a token for routes, and this VirtualService is for sidecars"
+                reason = "only gateways can route by JWT claims, and this VirtualService is for sidecars"
                 yield _never_matches_problem((*path, "headers", name), name, reason)
 
 
-@analyzer("meshd.ImpossibleHTTPRouteMatches", "requests can fulfil each match of an HTTPRoute", NEVER_MATCHES)
+@analyzer("meshd.ImpossibleHTTPRouteMatches", "requests can satisfy each match of an HTTPRoute", NEVER_MATCHES)
 @for_each(KubernetesHTTPRoute)
 def impossible_http_route_matches(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds matches of HTTPRoutes that no request fulfils."""

@@ -29,9 +29,9 @@ REWRITE_JOINS_BADLY: Final = Code(
     "MD0013",
     "RewriteJoinsBadly",
     Level.WARNING,
-    "A rewrite replaces a prefix with a slash at its end by one without, or the reverse. The resulting paths have two "
+    "A rewrite replaces a prefix that has a trailing slash with one that has none, or the reverse. The resulting paths have two "
     "slashes or lack one.",
-    "Use a slash at the end of both or of neither. If necessary, match the exact path separately.",
+    "Use a trailing slash in both or in neither. If necessary, match the exact path separately.",
 )
 NEVER_MATCHES: Final = Code(
     "MD0014",
@@ -184,7 +184,7 @@ def _check_literal_path(match: HTTPMatchRequest, path: Path) -> Iterator[Problem
         elif "?" in value:
             yield NEVER_MATCHES.problem(
                 uri_path,
-                f'"{value}" matches no request: the compared path ends before the "?"; use queryParams',
+                f'"{value}" matches no request: the path excludes the query string; use queryParams',
                 at_value=True,
             )
 

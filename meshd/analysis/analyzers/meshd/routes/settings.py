@@ -48,7 +48,7 @@ UNSAFE_RETRIES: Final = Code(
     "MD0019",
     "UnsafeRetries",
     Level.WARNING,
-    "Failed POST or PATCH requests are repeated, even if the server may already have processed them.",
+    "Failed POST or PATCH requests are retried, even if the server may already have processed them.",
     "Retry such requests only on connect-failure and refused-stream, or do not retry them.",
 )
 FAULT_FOR_EVERYONE: Final = Code(
@@ -399,7 +399,7 @@ def _check_retries(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     if risky and unsafe:
         yield UNSAFE_RETRIES.problem(
             (*path, "retries", "retryOn"),
-            f"a {' or '.join(sorted(unsafe))} that failed with {', '.join(risky)} may have taken effect, and is repeated: "
+            f"a {' or '.join(sorted(unsafe))} that failed with {', '.join(risky)} may have taken effect, but is retried: "
             'retry only on "connect-failure,refused-stream", or set attempts: 0',
             at_value=True,
         )

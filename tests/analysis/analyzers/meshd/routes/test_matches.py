@@ -47,7 +47,7 @@ def messages(match: str, *, hosts: str = "a", more: str = "", others: tuple[str,
         ('queryParams: {q: {exact: "a b"}}', 'write "a%20b"'),
         ('queryParams: {"a=b": {exact: c}}', 'write "a%3Db"'),
         ("gateways: [other]", "not bound to this gateway"),
-        ('headers: {"@request.auth.claims.sub": {exact: me}}', "only gateways can use claims"),
+        ('headers: {"@request.auth.claims.sub": {exact: me}}', "only gateways can route by JWT claims"),
     ],
 )
 def test_a_match_that_nobody_fulfils(match: str, remedy: str) -> None:
