@@ -9,6 +9,7 @@ import attrs
 
 from meshd.config.kinds.problems import IRRELEVANT_KIND, NO_OBJECT, Level
 from meshd.config.model.findings import Finding
+from meshd.text import format_count
 
 logger = logging.getLogger(__name__)
 
@@ -37,14 +38,16 @@ class FindingLog:
         for text in new[:MAX_LINES_PER_CHANGE]:
             logger.log(LEVELS[levels[text]], "%s", text)
         if len(new) > MAX_LINES_PER_CHANGE:
-            logger.warning("and %d more findings", len(new) - MAX_LINES_PER_CHANGE)
+            logger.warning("and %s", format_count(len(new) - MAX_LINES_PER_CHANGE, "more finding"))
         if not ignored <= self._logged.keys():
             files = sorted({finding.origin.file for finding in skipped})
             logger.info(
-                "%s no proxy, in %s%s",
-                "1 document configures" if len(ignored) == 1 else f"{len(ignored)} documents configure",
+                "%s not proxy configuration, in %s%s",
+                "1 document is" if len(ignored) == 1 else f"{len(ignored)} documents are",
                 ", ".join(files[:MAX_LOGGED_FILES]),
-                f" and {len(files) - MAX_LOGGED_FILES} more files" if len(files) > MAX_LOGGED_FILES else "",
+                f" and {format_count(len(files) - MAX_LOGGED_FILES, 'more file')}"
+                if len(files) > MAX_LOGGED_FILES
+                else "",
             )
         if Level.ERROR in self._logged.values() and Level.ERROR not in levels.values():
             logger.info("the configuration has no errors any more")

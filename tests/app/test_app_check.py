@@ -54,7 +54,7 @@ def test_a_ban_and_a_removed_root(machines: JoinedMachines) -> None:
     assert finished(machines.control, "ca", "rotate", "prepare")[0] == 0
     sidecar.wait_for("the trusted roots or the revocation lists have changed roots=2")
     sidecar.stop()
-    expect(machines.joined, "warning", "no proxy of yours runs", "meshd sidecar")
+    expect(machines.joined, "warning", "none of your proxies is running", "meshd sidecar")
     assert finished(machines.control, "ca", "rotate", "activate", "--force")[0] == 0
     until(lambda: finished(machines.control, "ca", "rotate", "forget", "--force")[0] == 0)
     expect(machines.joined, "error", "does not accept spiffe://", "meshd token create")
@@ -80,7 +80,7 @@ def test_an_application_that_fails_and_a_sidecar_that_crashes(machines: JoinedMa
         expect(home, "error", "no application listens at", "the ")
     sidecar.signal(signal.SIGKILL)
     expect(machines.joined, "error", "have crashed", "start them again")
-    expect(machines.control, "error", "are silent", "start them again")
+    expect(machines.control, "error", " silent", "start the proxy again")
 
 
 def write_ca(directory: Path, root: Any, seconds: float) -> None:

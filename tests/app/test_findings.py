@@ -58,6 +58,6 @@ def test_what_configures_no_proxy_has_one_line(found, caplog):
     jobs = "".join(f"apiVersion: batch/v1\nkind: Job\nmetadata: {{name: a{number}}}\n---\n" for number in range(9))
     log.update(found(jobs + "replicas: 3\n"))
     [line] = [record.getMessage() for record in caplog.records]
-    assert line.startswith("10 documents configure no proxy, in ")
+    assert line.startswith("10 documents are not proxy configuration, in ")
     log.update(found(jobs + "replicas: 3\n"))
     assert len(caplog.records) == 1

@@ -16,9 +16,11 @@ from meshd.protocol.messages.health import (
     WARNING,
     Check,
     Line,
+    Predicate,
     check_served_certificates,
     first_details,
     label,
+    predicate,
     report,
 )
 from meshd.protocol.messages.problems import NOT_PROBED
@@ -31,10 +33,10 @@ Row = Mapping[str, Any]
 _DISCONNECTED: Final = (
     (
         "SILENT",
-        "are silent",
-        "start them again, or remove them with `meshd forget NAME`; if they run, `meshd check` on their machines shows why",
+        predicate("is", "silent"),
+        "start the proxy again, or remove it with `meshd forget NAME`; if it is running, run `meshd check` on its machine",
     ),
-    ("UNKNOWN", "are not connected", "run this check again after 30 seconds: running proxies connect again by then"),
+    ("UNKNOWN", predicate("is", "not connected"), "check again in 30 seconds: running proxies reconnect by then"),
 )
 """The states of proxies that are not connected, with the text and the fix."""
 
@@ -52,7 +54,9 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
     keys = {(each.name, each.namespace, each.service_account) for each in expected}
     others = tuple(each for each in nodes.nodes if (each.name, each.namespace, each.service_account) not in keys)
     if expected:
-        text = f"the control plane has just started, and waits for {format_count(len(expected), 'proxy', 'proxies')}"
+        text = (
+            f"the control plane has just started, and is waiting for {format_count(len(expected), 'proxy', 'proxies')}"
+        )
         yield Line(PROXIES, OK, text, check=Check.PROXIES.value)
     if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not expected):
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
@@ -62,7 +66,11 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
         text = "some Gateways select no running gateway, so their ports are closed"
         hint = "start `meshd gateway` with these labels, or correct the selector"
         yield from label(Check.PROXIES, report(PROXIES, WARNING, text, nodes.unserved, hint))
-    yield from label(Check.SERVED_CERTIFICATES, check_served_certificates(nodes.certificates, nodes.more_certificates))
+    for line in label(
+        Check.SERVED_CERTIFICATES, check_served_certificates(nodes.certificates, now, nodes.more_certificates)
+    ):
+        hint = f"{line.hint}; `meshd proxy-status` shows the affected proxies" if line.state == ERROR else line.hint
+        yield attrs.evolve(line, hint=hint)
 
 
 def is_changing(nodes: NodesResponse) -> bool:
@@ -83,7 +91,7 @@ class _ProxyCheck:
     """The problem of a proxy, "" if there is none."""
     success_texts: tuple[str, str] | None
     """The texts when no proxy has the problem, and when no connected one has it. None prints nothing."""
-    failure_text: str
+    failure_text: Predicate
     """The text after the number of proxies with the problem."""
     hint: str
     state: str = ERROR
@@ -104,7 +112,7 @@ def check_proxies(
     connected = [row for row in rows if not row["absent"]]
     if starting := _startup_waits(connected):
         details = [f"{name}: {reason}" for name, reason in starting.items()]
-        yield Line(PROXIES, OK, f"{len(starting)} of {len(rows)} are starting", first_details(details))
+        yield Line(PROXIES, OK, predicate("is", "starting").about(len(starting), len(rows)), first_details(details))
     running = [row for row in connected if row["name"] not in starting]
     for check in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
         if line := _failure_line(check, running, len(connected), updating):
@@ -114,7 +122,7 @@ def check_proxies(
     if gone:
         text = f"{format_count(len(gone), 'service')} without any proxy: callers get status 503"
         yield Line(
-            PROXIES, WARNING, text, first_details(gone), "start a proxy, or remove them with `meshd forget NAME`"
+            PROXIES, WARNING, text, first_details(gone), "start a proxy, or remove the service with `meshd forget NAME`"
         )
 
 
@@ -125,16 +133,14 @@ def _connection_lines(rows: Sequence[Row]) -> Iterator[Line]:
     for status, description, hint in _DISCONNECTED:
         absent_rows = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
         if absent_rows:
-            yield Line(
-                PROXIES, ERROR, f"{len(absent_rows)} of {len(rows)} {description}", first_details(absent_rows), hint
-            )
+            yield Line(PROXIES, ERROR, description.about(len(absent_rows), len(rows)), first_details(absent_rows), hint)
     if rows and not any(row["absent"] for row in rows):
         yield Line(PROXIES, OK, f"{format_count(len(rows), 'proxy', 'proxies')}, all connected")
 
 
 def _expiry_lines(rows: Sequence[Row], now: float) -> Iterator[Line]:
     if expired := [f"{row['name']}: {when}" for row in rows if row["absent"] and (when := _expiry(row, now))]:
-        text = f"{len(expired)} of {len(rows)} are not connected, and their mesh certificate has expired"
+        text = predicate("is", "not connected, with an expired mesh certificate").about(len(expired), len(rows))
         hint = "a proxy that has joined with a token must join again; `meshd check` on its machine shows how"
         yield Line(PROXIES, ERROR, text, first_details(expired), hint)
 
@@ -146,7 +152,7 @@ def _failure_line(check: _ProxyCheck, rows: Sequence[Row], total: int, updating:
         return None
     lasting = [(name, reason) for name, reason in failed if not (check.follows_changes and name in updating)]
     problems = [f"{name}: {reason}" for name, reason in lasting or failed]
-    text = f"{len(problems)} of {total} {check.failure_text}"
+    text = check.failure_text.about(len(problems), total)
     return Line(PROXIES, check.state if lasting else OK, text, first_details(problems), check.hint)
 
 
@@ -158,13 +164,13 @@ def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
         if not row["starting"] or row["reason"] or row["held_back"] or row["status"] == "REFUSED":
             continue
         if row["status"] == "NEVER":
-            waits[row["name"]] = "it waits for its first configuration"
+            waits[row["name"]] = "it is waiting for its first configuration"
         elif reason := _health_problem(row):
             # Without another instance, the callers of the service get errors now.
             if reason == NOT_PROBED or (row["namespace"], row["service"]) in served:
                 waits[row["name"]] = reason
         elif row["status"] == "STALE":
-            waits[row["name"]] = "it waits for the newest configuration"
+            waits[row["name"]] = "it is waiting for the latest configuration"
     return waits
 
 
@@ -177,7 +183,7 @@ def _refusal_reason(row: Row) -> str:
         return problem
     if row["status"] == "NEVER":
         return row["reason"] or "it has not applied any configuration yet"
-    return row["reason"] or "it gives no reason" if row["status"] == "REFUSED" else ""
+    return row["reason"] or "it reported no reason" if row["status"] == "REFUSED" else ""
 
 
 def _outdated_version(row: Row) -> str:
@@ -196,44 +202,46 @@ def _expiry(row: Row, now: float) -> str:
 
 
 def _certificate_check(now: float) -> _ProxyCheck:
-    hint = "`meshd check` on their machines shows the reason and the solution"
+    hint = "run `meshd check` on the proxy's machine for the cause and the fix"
     success_text = ("all have a valid mesh certificate", "the others have a valid mesh certificate")
-    return _ProxyCheck(lambda row: _expiry(row, now), success_text, "have an expired mesh certificate", hint)
+    return _ProxyCheck(
+        lambda row: _expiry(row, now), success_text, predicate("has", "an expired mesh certificate"), hint
+    )
 
 
 _PROXY_CHECKS: Final = (
     _ProxyCheck(
         _refusal_reason,
         ("all run their configuration", "the others run their configuration"),
-        "could not apply their configuration",
-        "correct the errors in their reasons, and read their logs; until then they keep the old configuration",
+        Predicate("could not apply its configuration", "could not apply their configuration"),
+        "fix the reported error (the proxy's log has details); until then a proxy keeps its last configuration, if it has one",
     ),
     _ProxyCheck(
         _outdated_version,
         None,
-        "do not run the newest configuration yet",
-        "`meshd wait` waits for them",
+        predicate("does", "not have the latest configuration yet"),
+        "`meshd wait` returns when all proxies have it",
         WARNING,
         follows_changes=True,
     ),
     _ProxyCheck(
         _health_problem,
         ("all services respond to their sidecars", "the services of the others respond to their sidecars"),
-        "have an unhealthy service",
-        "check the service; until then callers use other workloads",
+        predicate("has", "an unhealthy service"),
+        "start or fix the application, or correct --upstream or its probe",
     ),
     _ProxyCheck(
-        lambda row: format_count(row["ejected"], "instance") if row["ejected"] else "",
+        lambda row: format_count(row["ejected"], "endpoint") if row["ejected"] else "",
         None,
-        "avoid instances of other services that have failed",
-        "`meshd explain` names the instances: repair them, or the network to them",
+        predicate("has", "ejected failing endpoints of other services"),
+        "`meshd explain` for a request to the service lists them; fix these workloads, or the network path to them",
         WARNING,
     ),
     _ProxyCheck(
         lambda row: str(row["held_back"] or ", ".join(row["left_out"])),
         None,
-        "have an old release that does not support all of their configuration",
-        "update them",
+        predicate("is", "on an old release that does not support the whole configuration"),
+        "upgrade meshd there",
         WARNING,
     ),
 )

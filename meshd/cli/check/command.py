@@ -47,7 +47,7 @@ def check(
         str,
         output_option(
             NAGIOS,
-            help="The output format. With nagios, the command is a plugin for Nagios, Icinga and similar programs: "
+            help="The output format. With nagios, the command is a plugin for Nagios, Icinga and similar tools: "
             "exit code 0 is OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.",
         ),
     ] = "table",

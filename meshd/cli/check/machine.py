@@ -24,10 +24,13 @@ from meshd.protocol.messages.health import (
     SAMPLE_SIZE,
     TRAFFIC,
     WARNING,
+    Check,
     HealthResponse,
     Line,
+    Predicate,
     RecentRequests,
     first_details,
+    predicate,
     report,
 )
 from meshd.protocol.messages.operator import FindingRow
@@ -42,17 +45,17 @@ CONTACT_TIMEOUT: Final = 22.0
 every 10 seconds."""
 
 REJOIN_HINT: Final = (
-    "run `meshd token create` on the control plane's machine, here the `meshd join` that it prints, and restart the"
+    "run `meshd token create` on the control plane's machine, run the printed `meshd join` here, and restart the"
     " proxies; in Kubernetes, delete the pod"
 )
 CLOCK_HINT: Final = "correct the clocks of the machines, for example with `sudo timedatectl set-ntp true`"
 CONNECTIVITY_HINT: Final = (
-    "check whether the control plane runs, its address, and whether a firewall blocks the connection"
+    "check that the control plane is running, that its address is correct, and that no firewall blocks it"
 )
 HINTS: Final = (
     (
         ("is banned",),
-        "`meshd cert banned` on the control plane's machine shows the ban, and `meshd cert unban` ends it",
+        "`meshd cert banned` on the control plane's machine shows the ban, and `meshd cert unban` removes it",
     ),
     (("not yet valid", "not valid at this time", "is not valid before"), CLOCK_HINT),
     (("this proxy's certificate expired", "nor a join token"), REJOIN_HINT),
@@ -217,9 +220,9 @@ def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
         ]
         if details:
             text = f"the configuration has {format_count(len(details), level.lower())}"
-            return Line(
-                part, state, text, first_details(details), "`meshd analyze` shows the places and how to fix them"
-            )
+            # Without a path, the command analyzes the configuration of a control plane.
+            command = "meshd analyze" if part == CONTROL else "meshd analyze PATH"
+            return Line(part, state, text, first_details(details), f"`{command}` shows each location and its fix")
     return Line(part, OK, "the configuration has no errors")
 
 
@@ -234,7 +237,7 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
     """Check the control planes of a machine that has joined their mesh, and repeat the problems that they report."""
     working = [link for link in machine.links if not link.problem]
     for link in working:
-        yield Line(CONTROL, OK, f"the control plane at https://{link.address} answers")
+        yield Line(CONTROL, OK, f"the control plane at https://{link.address} responds")
     for link in machine.links:
         if not link.problem:
             continue
@@ -260,7 +263,12 @@ def _last_contact(machine: Machine, address: str) -> float:
 
 def reported_outages(machine: Machine) -> Iterator[Line]:
     """Yield the control plane's lines about the proxies with this machine's identities."""
-    yield from dict.fromkeys(_reported_lines(machine, PROXIES))
+    for line in dict.fromkeys(_reported_lines(machine, PROXIES)):
+        # Only the control plane has the orders of these certificates.
+        is_for_operator = line.hint and line.check == Check.SERVED_CERTIFICATES
+        yield (
+            attrs.evolve(line, hint=f"for the operator of the control plane: {line.hint}") if is_for_operator else line
+        )
 
 
 def _reported_lines(machine: Machine, part: str) -> Iterator[Line]:
@@ -297,20 +305,30 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
     silent = {name for each in machine.members if each.health for name in each.health.silent}
     stopped = sorted(name for name in silent - running if machine.host in name)
     hint = "start them again, or run `meshd forget NAME` on the control plane's machine"
-    yield from report(HERE, ERROR, "some proxies of this machine have crashed or lost their link", stopped, hint)
+    yield from report(
+        HERE,
+        ERROR,
+        "some proxies of this machine have crashed or lost their connection to the control plane",
+        stopped,
+        hint,
+    )
     yield from check_clock(max((each.clock_offset for each in machine.members), key=abs, default=0.0))
     if machine.members and not (machine.proxies or machine.hanging or machine.unseen or machine.agent):
         hint = "start one with `meshd sidecar --upstream :8080`, or start its systemd unit"
-        yield Line(HERE, WARNING, "this machine has joined the mesh, but no proxy of yours runs", hint=hint)
+        yield Line(HERE, WARNING, "this machine has joined the mesh, but none of your proxies is running", hint=hint)
 
 
 def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:
     """Check whether this user's proxies on this machine accept traffic. ``reasons``: why not, by name; "" if they do."""
     problems = [f"{name}: {reason}" for name, reason in reasons.items() if reason]
     if problems:
-        text = f"{len(problems)} of {format_count(len(reasons), 'proxy', 'proxies')} of yours do not accept traffic"
-        return Line(HERE, ERROR, text, first_details(problems), "read their logs; `meshd bug-report` collects them")
-    return Line(HERE, OK, f"{format_count(len(reasons), 'proxy', 'proxies')} of yours, ready for traffic")
+        text = predicate("does", "not accept traffic").about(
+            len(problems), len(reasons), "local proxy", "local proxies"
+        )
+        return Line(
+            HERE, ERROR, text, first_details(problems), "read the proxy's log; `meshd bug-report` collects the logs"
+        )
+    return Line(HERE, OK, f"{format_count(len(reasons), 'local proxy', 'local proxies')}, ready for traffic")
 
 
 def check_local_proxies(machine: Machine, reported: Container[str], *, reachable: bool) -> Iterator[Line]:
@@ -325,7 +343,7 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
         yield Line(
             HERE,
             OK,
-            f"{format_count(len(starting), 'proxy', 'proxies')} of yours, still starting",
+            f"{format_count(len(starting), 'local proxy', 'local proxies')}, still starting",
             first_details(starting),
         )
     proxies = [each for each in machine.proxies if not each.is_starting]
@@ -333,17 +351,17 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
     reasons = {
         each.name if name_counts[each.name] == 1 else f"{each.name} ({each.node})": each.unready for each in proxies
     }
-    reasons |= {f"process {pid}": "it does not respond: it hangs, or was stopped" for pid in machine.hanging}
+    reasons |= {f"process {pid}": "it does not respond: it is hung or suspended" for pid in machine.hanging}
     if reasons:
         yield check_proxy_readiness(reasons)
     if machine.unseen:
         yield Line(HERE, OK, f"{format_count(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here")
-    problems: dict[tuple[str, str], list[str]] = {}
+    problems: dict[tuple[Predicate, str], list[str]] = {}
     for proxy in proxies:
-        for text, detail, hint in _proxy_problems(proxy, reported=proxy.node in reported, reachable=reachable):
-            problems.setdefault((text, hint), []).append(f"{proxy.name}: {detail}")
-    for (text, hint), details in problems.items():
-        yield Line(HERE, ERROR, f"{len(details)} of {len(proxies)} {text}", first_details(details), hint)
+        for summary, detail, hint in _proxy_problems(proxy, reported=proxy.node in reported, reachable=reachable):
+            problems.setdefault((summary, hint), []).append(f"{proxy.name}: {detail}")
+    for (summary, hint), details in problems.items():
+        yield Line(HERE, ERROR, summary.about(len(details), len(proxies)), first_details(details), hint)
     if findings := tuple(dict.fromkeys(finding for each in proxies for finding in each.findings or ())):
         for origin, (_, state, text, hint) in OUTAGES.items():
             outages = (each.message for each in findings if each.origin == origin)
@@ -351,14 +369,13 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
         yield check_findings([each for each in findings if each.origin not in OUTAGES], HERE)
     if machine.agent_problem:
         hint = "start it again; if it is no longer needed, remove its socket"
-        yield Line(HERE, ERROR, "the node agent does not run", (machine.agent_problem,), hint)
+        yield Line(HERE, ERROR, "the node agent is not running", (machine.agent_problem,), hint)
     elif machine.agent:
         yield Line(HERE, OK, f"the node agent listens at {machine.agent}")
 
 
 class _Problem(NamedTuple):
-    text: str
-    """It continues a sentence such as "2 of 5 ..."."""
+    text: Predicate
     reason: str
     hint: str
 
@@ -367,25 +384,31 @@ def _proxy_problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> It
     agent = proxy.agent or AgentState()
     if agent.certificate == Freshness.EXPIRED:
         reason = agent.renewal_problem or "it was not renewed"
-        yield _Problem("have an expired mesh certificate", reason, f"if the clock is right, {REJOIN_HINT}")
+        yield _Problem(predicate("has", "an expired mesh certificate"), reason, f"if the clock is right, {REJOIN_HINT}")
     elif agent.certificate == Freshness.NOT_YET:
-        yield _Problem("have a mesh certificate that is not valid yet", "the clock is behind", CLOCK_HINT)
+        yield _Problem(predicate("has", "a mesh certificate that is not valid yet"), "the clock is behind", CLOCK_HINT)
     elif agent.problem and reachable:
-        yield _Problem("have no working link to the control plane", agent.problem, hint_for(agent.problem))
+        yield _Problem(
+            predicate("has", "no working connection to the control plane"), agent.problem, hint_for(agent.problem)
+        )
     if reported:
         return
     if agent.certificate == Freshness.ALARM:
         reason = agent.renewal_problem or "the node agent provides no new one"
-        yield _Problem("cannot renew their mesh certificate, which expires soon", reason, hint_for(reason))
+        yield _Problem(predicate("cannot", "renew a mesh certificate that expires soon"), reason, hint_for(reason))
     if agent.refused_reason:
-        hint = "correct the errors in their reasons"
-        yield _Problem("could not apply their configuration", agent.refused_reason, hint)
+        hint = "fix the reported error; the proxy's log has details"
+        yield _Problem(
+            Predicate("could not apply its configuration", "could not apply their configuration"),
+            agent.refused_reason,
+            hint,
+        )
     if agent.state_problem:
         hint = "free space on its disk, or correct its permissions"
-        yield _Problem("cannot write their state directory", agent.state_problem, hint)
+        yield _Problem(predicate("cannot", "write to the state directory"), agent.state_problem, hint)
     if proxy.application and not (proxy.is_new and proxy.application == NOT_PROBED):
-        hint = "start the application, or correct --upstream or its probe"
-        yield _Problem("have an unhealthy service", proxy.application, hint)
+        hint = "start or fix the application, or correct --upstream or its probe"
+        yield _Problem(predicate("has", "an unhealthy service"), proxy.application, hint)
 
 
 def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ...]:
@@ -416,6 +439,4 @@ def _failure_reason(record: Mapping[str, Any]) -> str:
         failed = record["status"] >= 500
     else:
         failed = not {"UF", "UH", "UO", "NC", "URX"}.isdisjoint(record["flags"])
-    return (
-        (record["reason"] or record["failure"] or f"the response had the status {record['status']}") if failed else ""
-    )
+    return (record["reason"] or record["failure"] or f"the response had status {record['status']}") if failed else ""

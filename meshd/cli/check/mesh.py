@@ -116,7 +116,7 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
         machine = _fetch_until_stable(fetch, lambda machine: machine.is_changing(reported.proxies))
         if not is_operator:
             lines += _check_as_member(machine, now)
-        lines += _check_machine(machine, lines, reported)
+        lines += _check_machine(machine, lines, reported, now)
     parts = (CONTROL, PROXIES, TRAFFIC, HERE)
     return iter(sorted(lines, key=lambda line: parts.index(line.part) if line.part in parts else len(parts)))
 
@@ -143,7 +143,7 @@ def _check_as_operator(control: str, now: float, reported: _ReportedState) -> It
         yield from _outage_lines(str(error), now, is_local=not control)
         return
     reported.proxies |= {row["name"] for row in status_rows(nodes) if not row["absent"]}
-    yield Line(CONTROL, OK, f"{service.name} answers")
+    yield Line(CONTROL, OK, f"{service.name} responds")
     control_lines: list[Line] = []
     try:
         control_lines += _check_control_plane(service, now, reported)
@@ -180,11 +180,11 @@ def _check_control_plane(service: Service, now: float, reported: _ReportedState)
         if _status_of(error) != HTTPStatus.SERVICE_UNAVAILABLE or not (health.covered or health.restarted):
             raise
         if not health.covered:
-            yield Line(CONTROL, OK, "the control plane has just started, and still reads the configuration")
+            yield Line(CONTROL, OK, "the control plane has just started, and is still reading the configuration")
             return
         # The control plane waits for a source that has its own line.
         text = "the control plane has no configuration yet, so new proxies cannot start"
-        yield Line(CONTROL, ERROR, text, hint="repair the source of the configuration that another line names")
+        yield Line(CONTROL, ERROR, text, hint="fix the configuration source that another line reports")
         return
     yield from label(
         Check.CONFIGURATION, [check_findings([each for each in findings if each.message not in health.covered])]
@@ -223,7 +223,7 @@ def _check_as_member(machine: Machine, now: float) -> Iterator[Line]:
     yield from reported_requests(machine)
 
 
-def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _ReportedState) -> list[Line]:
+def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _ReportedState, now: float) -> list[Line]:
     """The lines about this machine's programs, without the problems that the control plane has reported."""
     reachable = not earlier or any(line.part == CONTROL and line.state == OK for line in earlier)
     restarted = reported.restarted or any(each.health.restarted for each in machine.members if each.health)
@@ -231,10 +231,7 @@ def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _Reporte
     unreported = [proxy for proxy in machine.proxies if proxy.node not in reported.proxies]
     served = merge_statuses(each for proxy in unreported for each in proxy.served)
     more = sum(proxy.status.certificates.more for proxy in unreported if proxy.status.certificates is not None)
-    hint = "renew or correct them; running proxies read changed files"
-    lines += (
-        attrs.evolve(line, part=HERE, hint=line.hint and hint) for line in check_served_certificates(served, more)
-    )
+    lines += (attrs.evolve(line, part=HERE) for line in check_served_certificates(served, now, more))
     # The proxies know the exact reasons, and know them seconds before the control plane does.
     reported_states = {line.state for line in earlier if line.part == TRAFFIC}
     for line in check_requests(recorded_requests(machine.proxies), "meshd tap"):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -22,6 +22,7 @@ from meshd.protocol.messages.problems import (
 )
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
+from meshd.units import DAYS
 
 OK, WARNING, ERROR = "ok", "warning", "error"
 CONTROL, PROXIES, TRAFFIC, HERE = "control plane", "proxies", "requests", "this machine"
@@ -33,6 +34,11 @@ OWN_CERTIFICATE, OWN_STATE = "the mesh certificate", "the state directory"
 
 RESTART_PERIOD: Final = 15.0
 """Seconds for which a part may be missing before this is a problem. A restart takes less time."""
+
+EXPIRES_SOON: Final = 14 * DAYS
+"""As ``EXPIRY_WARNING_PERIOD`` in ``certs/tls/served.py``, which loads ``cryptography``."""
+
+_PLURAL_VERBS: Final = {"is": "are", "has": "have", "does": "do"}
 
 
 class Check(StrEnum):
@@ -61,7 +67,7 @@ class Check(StrEnum):
     ROLLOUTS = "rollouts"
 
 
-REPAIR_SERVICE: Final = "check that it runs, its address, and the network between it and the proxies"
+REPAIR_SERVICE: Final = "check that the service is running, and that the proxies can reach its address"
 REPORT_BUG: Final = "their logs have the traceback; please report it with `meshd bug-report`"
 OUTAGES: Final = {
     BUG: (Check.PROCESSES, WARNING, "hit a bug in meshd in the last 10 minutes", REPORT_BUG),
@@ -71,12 +77,12 @@ OUTAGES: Final = {
         "have a job that keeps failing, so policies or certificates may be out of date",
         f"restart them; {REPORT_BUG}",
     ),
-    LOST_OUTPUT: (Check.PROCESSES, WARNING, "drop log lines", "check the program or the disk that gets their output"),
+    LOST_OUTPUT: (Check.PROCESSES, WARNING, "drop log lines", "check the process or disk that receives their output"),
     OVERLOAD: (
         Check.PROCESSES,
         WARNING,
         "were overloaded in the last minute",
-        "repair the named destination, or add memory, CPU or instances",
+        "fix the named destination, or add memory, CPU or instances",
     ),
     STALLING_ADAPTER: (
         Check.PROCESSES,
@@ -88,11 +94,16 @@ OUTAGES: Final = {
         Check.REQUESTS,
         WARNING,
         "refuse callers without a certificate, because mutual TLS is STRICT",
-        "give these callers a sidecar, or set the mode PERMISSIVE for this port",
+        "give these callers a sidecar, or set this port to PERMISSIVE",
     ),
-    NEEDED_SERVICE: (Check.DEPENDENCIES, ERROR, "cannot use a service that decides about requests", REPAIR_SERVICE),
+    NEEDED_SERVICE: (
+        Check.DEPENDENCIES,
+        ERROR,
+        "cannot use a service that they need to check requests",
+        REPAIR_SERVICE,
+    ),
     OPTIONAL_SERVICE: (Check.DEPENDENCIES, WARNING, "cannot use a service, and continue without it", REPAIR_SERVICE),
-    OWN_PROCESS: (Check.PROXIES, ERROR, "have a process that does not serve", "read the logs of the proxies"),
+    OWN_PROCESS: (Check.PROXIES, ERROR, "have a process that is not serving traffic", "read the logs of the proxies"),
     OWN_LISTENER: (Check.PROXIES, ERROR, "have a closed listener", "read their logs, and restart them"),
 }
 """The line for each kind of outage that processes report. These problems are not about the configuration."""
@@ -147,24 +158,77 @@ def report(part: str, state: str, text: str, problems: Iterable[str], hint: str)
         yield Line(part, state, text, first_details(details), hint)
 
 
-def check_served_certificates(certificates: Sequence[CertificateStatus], more: int = 0) -> Iterator[Line]:
+class Predicate(NamedTuple):
+    """The end of a sentence such as "2 of 5 proxies ...", in the singular and in the plural."""
+
+    one: str
+    many: str
+
+    def about(self, count: int, total: int, noun: str = "proxy", plural: str = "proxies") -> str:
+        """The whole sentence."""
+        return f"{count} of {format_count(total, noun, plural)} {self.one if count == 1 else self.many}"
+
+
+def predicate(verb: str, rest: str) -> Predicate:
+    """A predicate in which only the verb depends on the number. ``verb``: its singular."""
+    return Predicate(f"{verb} {rest}", f"{_PLURAL_VERBS.get(verb, verb)} {rest}")
+
+
+class _CertificateGroup(NamedTuple):
+    """Certificates that share a line. The details have the exact problem and the fix of each one."""
+
+    text: Predicate
+    hint: str
+
+
+_ORDER_HINT: Final = "`meshd cert list` shows the ACME orders; fix the cause, then run `meshd cert retry`"
+_RENEW_HINT: Final = "put a renewed certificate into the Secret or file; proxies load it without a restart"
+_DETAILS_HINT: Final = "apply the fix that is shown for each certificate"
+_ORDER_PENDING: Final = _CertificateGroup(
+    predicate("has", "not been issued yet"), "wait for the ACME order; `meshd cert list` shows its state"
+)
+_ORDER_FAILED: Final = _CertificateGroup(predicate("could", "not be issued"), _ORDER_HINT)
+_NOT_RENEWED: Final = _CertificateGroup(predicate("has", "not been renewed"), _ORDER_HINT)
+_EXPIRED_ORDER: Final = _CertificateGroup(predicate("has", "expired without a renewal"), _ORDER_HINT)
+_NOT_LOADED: Final = _CertificateGroup(predicate("is", "missing or cannot be loaded"), _DETAILS_HINT)
+_EXPIRED: Final = _CertificateGroup(predicate("has", "expired"), _RENEW_HINT)
+_EXPIRING: Final = _CertificateGroup(Predicate("expires soon", "expire soon"), _RENEW_HINT)
+_FAILING: Final = _CertificateGroup(Predicate("causes TLS errors", "cause TLS errors"), _DETAILS_HINT)
+_AT_RISK: Final = _CertificateGroup(predicate("may", "cause TLS errors"), _DETAILS_HINT)
+
+
+def _group_of(status: CertificateStatus, now: float) -> _CertificateGroup:
+    """Uses only fields that older control planes also send."""
+    is_automatic, is_error = not status.name.startswith(("Secret ", "file ")), status.state == ERROR
+    if not status.expiry:
+        if is_automatic:
+            return _ORDER_FAILED if is_error else _ORDER_PENDING
+        return _NOT_LOADED if is_error else _AT_RISK
+    if is_error:
+        if status.expiry >= now:
+            return _FAILING
+        return _EXPIRED_ORDER if is_automatic else _EXPIRED
+    if is_automatic:
+        return _NOT_RENEWED
+    return _EXPIRING if now <= status.expiry < now + EXPIRES_SOON else _AT_RISK
+
+
+def check_served_certificates(certificates: Sequence[CertificateStatus], now: float, more: int = 0) -> Iterator[Line]:
     """Check the certificates for clients outside the mesh. ``more``: the number of others, of which none is worse."""
-    total = format_count(len(certificates) + more, "certificate")
-    for state, subject in (
-        (ERROR, "clients outside the mesh refuse"),
-        (WARNING, "some clients outside the mesh refuse, now or soon,"),
-    ):
-        in_state = [each for each in certificates if each.state == state]
-        count = (
-            f"at least {len(in_state)}" if more and certificates and certificates[-1].state == state else len(in_state)
-        )
-        details = (": ".join(filter(None, (each.name, each.problem, each.fix))) for each in in_state)
-        yield from report(
-            PROXIES, state, f"{subject} {count} of {total}", details, "`meshd proxy-status` shows the proxies"
-        )
+    total = len(certificates) + more
+    for state in (ERROR, WARNING):
+        groups: dict[_CertificateGroup, list[str]] = {}
+        for each in certificates:
+            if each.state == state:
+                detail = f"{each.name}: {'; '.join(filter(None, (each.problem, each.fix)))}"
+                groups.setdefault(_group_of(each, now), []).append(detail)
+        for group, details in groups.items():
+            text = group.text.about(len(details), total, "server certificate", "server certificates")
+            is_partial = more and certificates[-1].state == state
+            yield from report(PROXIES, state, f"at least {text}" if is_partial else text, details, group.hint)
     if certificates and all(each.state == OK for each in certificates):
-        success_text = "is valid" if len(certificates) + more == 1 else "are all valid"
-        yield Line(PROXIES, OK, f"{total} for clients outside the mesh {success_text}")
+        success_text = "is valid" if total == 1 else "are all valid"
+        yield Line(PROXIES, OK, f"{format_count(total, 'certificate')} for clients outside the mesh {success_text}")
 
 
 RECENT_PERIOD: Final = 60.0

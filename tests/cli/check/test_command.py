@@ -23,7 +23,7 @@ def test_no_mesh_is_not_well() -> None:
     assert (line["part"], line["state"]) == ("control plane", "error")
 
 
-SOON = "some clients outside the mesh refuse, now or soon, 1 of 1 certificate"
+SOON = "1 of 1 server certificate expires soon"
 WARNED = (
     Line("control plane", "ok", "the configuration has no errors"),
     Line("proxies", "warning", SOON, ("file shop.crt | it expires soon",), "renew it"),

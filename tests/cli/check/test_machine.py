@@ -15,12 +15,14 @@ from meshd.cli.check.machine import (
     Machine,
     Membership,
     ProxyStatus,
+    check_findings,
     check_identities,
     check_links,
     check_local_proxies,
     recorded_requests,
+    reported_outages,
 )
-from meshd.protocol.messages.health import HealthResponse, Line
+from meshd.protocol.messages.health import HERE, PROXIES, Check, HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.problems import OPTIONAL_SERVICE
 from meshd.units import DAYS
@@ -74,11 +76,11 @@ def failing(why: str) -> tuple[Link]:
         ({"proxies": (proxy(certificate="not-yet-valid"),)}, "error", "not valid yet", "timedatectl"),
         ({"proxies": (proxy(certificate="alarm"),)}, "error", "cannot renew", "start the node agent"),
         ({"proxies": (proxy(certificate="alarm", renewal_problem="the audit log cannot be written"),)}, "error", "audit log", "control plane's machine"),
-        ({"proxies": (proxy(refused_reason="port 80 is in use"),)}, "error", "port 80", "correct"),
+        ({"proxies": (proxy(refused_reason="port 80 is in use"),)}, "error", "port 80", "fix the reported error"),
         ({"proxies": (proxy(state_problem="No space left"),)}, "error", "No space left", "free space"),
         ({"proxies": (proxy("no configuration yet"),)}, "error", "no configuration yet", "logs"),
         ({"hanging": (7,)}, "error", "process 7: it does not respond", "logs"),
-        ({"agent": "/a.sock", "agent_problem": "refused"}, "error", "node agent does not run", "start it again"),
+        ({"agent": "/a.sock", "agent_problem": "refused"}, "error", "node agent is not running", "start it again"),
     ],
 )  # fmt: skip
 def test_cause_and_cure(change: dict[str, Any], state: str, cause: str, cure: str) -> None:
@@ -122,3 +124,13 @@ def test_an_application_that_the_control_plane_has_reported_causes_no_wait() -> 
     new = attrs.evolve(proxy(uptime=2), application="no application listens at 127.0.0.1:8080")
     assert Machine((new,)).is_changing(reported=())
     assert not Machine((new,)).is_changing(reported={new.node})
+
+
+def test_hints_name_commands_that_work_on_this_machine() -> None:
+    findings = [FindingRow("IST0101", "Error", "no such host")]
+    assert "`meshd analyze`" in check_findings(findings).hint
+    assert "`meshd analyze PATH`" in check_findings(findings, HERE).hint
+    order = Line(PROXIES, "error", "not issued", hint="run `meshd cert retry`", check=Check.SERVED_CERTIFICATES.value)
+    member = attrs.evolve(MEMBER, health=HealthResponse(NOW, (order,)))
+    (line,) = reported_outages(Machine(members=(member,)))
+    assert line.hint == "for the operator of the control plane: run `meshd cert retry`"

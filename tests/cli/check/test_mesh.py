@@ -48,7 +48,7 @@ def test_a_mesh_that_is_well() -> None:
     ]
     assert {line.state for line in lines} == {OK}
     assert (check_findings(()).state, check_root_certificates([NOW - 1, NOW + 31 * DAYS], NOW).state) == (OK, OK)
-    assert check_proxy_readiness({"sidecar shop/web": ""}).text == "1 proxy of yours, ready for traffic"
+    assert check_proxy_readiness({"sidecar shop/web": ""}).text == "1 local proxy, ready for traffic"
 
 
 KEY = ("db.one.80", "shop", "web")
@@ -57,12 +57,12 @@ KEY = ("db.one.80", "shop", "web")
 @pytest.mark.parametrize(
     ("change", "more", "text", "state", "detail"),
     [
-        ({"status": "REFUSED", "reason": "no port"}, {}, "1 of 2 could not apply their configuration", ERROR, "no port"),
-        ({"status": "NEVER"}, {}, "1 of 2 could not apply their configuration", ERROR, "it has not applied any configuration yet"),
-        ({"status": "STALE", "published": "b"}, {}, "1 of 2 do not run the newest configuration yet", WARNING, "runs a, not b"),
-        ({"healthy": False}, {"unhealthy": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 have an unhealthy service", ERROR, "refused"),
-        ({"certificate_expiry": NOW - 1}, {}, "1 of 2 have an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
-        ({}, {"behind": (LaggingNode(*KEY, ("quotas",)),)}, "1 of 2 have an old release that does not support all of their configuration", WARNING, "quotas"),
+        ({"status": "REFUSED", "reason": "no port"}, {}, "1 of 2 proxies could not apply its configuration", ERROR, "no port"),
+        ({"status": "NEVER"}, {}, "1 of 2 proxies could not apply its configuration", ERROR, "it has not applied any configuration yet"),
+        ({"status": "STALE", "published": "b"}, {}, "1 of 2 proxies does not have the latest configuration yet", WARNING, "runs a, not b"),
+        ({"healthy": False}, {"unhealthy": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 proxies has an unhealthy service", ERROR, "refused"),
+        ({"certificate_expiry": NOW - 1}, {}, "1 of 2 proxies has an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
+        ({}, {"behind": (LaggingNode(*KEY, ("quotas",)),)}, "1 of 2 proxies is on an old release that does not support the whole configuration", WARNING, "quotas"),
     ],
 )  # fmt: skip
 def test_what_is_wrong_with_a_proxy(
@@ -88,7 +88,7 @@ def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], pr
     nodes, unhealthy = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, problem),)
     assert problems(*nodes, unhealthy=unhealthy, starting=NEW) == {}
     assert good(*nodes, unhealthy=unhealthy, starting=NEW)[1:3] == [
-        "1 of 2 are starting",
+        "1 of 2 proxies is starting",
         "the others run their configuration",
     ]
     assert problems(*nodes, unhealthy=unhealthy), "after the start period, it is a problem"
@@ -102,7 +102,7 @@ def test_the_start_period_hides_no_failure(change: dict[str, Any]) -> None:
 def test_who_is_not_there() -> None:
     found = problems(WELL, silent=(SilentNode(OTHER, NOW - 60),), gone=("a", "b", "c", "d"))
     assert found == {
-        "1 of 2 are silent": (ERROR, ("db.one.80.shop: no request since 2027-01-15T07:59:00Z",)),
+        "1 of 2 proxies is silent": (ERROR, ("db.one.80.shop: no request since 2027-01-15T07:59:00Z",)),
         "4 services without any proxy: callers get status 503": (WARNING, ("a", "b", "c", "and 1 more")),
     }
     assert problems() == {"no proxy is connected": (WARNING, ())}
@@ -121,7 +121,7 @@ RESTORED = attrs.evolve(OTHER, last_seen=0.0, status="NEVER", applied="", health
 
 def test_after_a_restart_of_the_control_plane_nothing_is_claimed_about_absent_proxies() -> None:
     back = "it has not connected since the control plane started"
-    text, lines = "1 of 1 are not connected", (f"db.one.80.shop: {back}",)
+    text, lines = "1 of 1 proxy is not connected", (f"db.one.80.shop: {back}",)
     assert problems(RESTORED, absent=(AbsentNode(*KEY, back),)) == {text: (ERROR, lines)}
     assert problems(RESTORED) == {text: (ERROR, lines)}, "an older control plane does not report absent proxies"
     assert good(RESTORED) == []
@@ -129,7 +129,7 @@ def test_after_a_restart_of_the_control_plane_nothing_is_claimed_about_absent_pr
 
 def test_a_killed_proxy_does_not_run_its_configuration() -> None:
     killed = (AbsentNode(*KEY, "its connection to the control plane ended at 2027-01-15T08:00:00Z"),)
-    assert list(problems(WELL, OTHER, absent=killed)) == ["1 of 2 are not connected"]
+    assert list(problems(WELL, OTHER, absent=killed)) == ["1 of 2 proxies is not connected"]
     assert good(WELL, OTHER, absent=killed) == [
         "the others run their configuration",
         "the services of the others respond to their sidecars",
@@ -170,21 +170,27 @@ def test_configuration_and_authority() -> None:
 
 def test_certificates_for_clients_outside_the_mesh() -> None:
     good = CertificateStatus("Secret edge/good", "ok", ("gw.edge",))
-    bad = CertificateStatus("Secret edge/old", "error", ("gw.edge",), problem="it has expired", fix="renew it")
-    soon = CertificateStatus("Secret edge/soon", "warning", ("gw.edge",), problem="it expires soon")
-    assert list(check_served_certificates(())) == []
-    (line,) = check_served_certificates((good, good))
+    bad = CertificateStatus(
+        "Secret edge/old", "error", ("gw.edge",), expiry=NOW - 1, problem="it has expired", fix="renew it"
+    )
+    soon = CertificateStatus("Secret edge/soon", "warning", ("gw.edge",), expiry=NOW + DAYS, problem="it expires soon")
+    assert list(check_served_certificates((), NOW)) == []
+    (line,) = check_served_certificates((good, good), NOW)
     assert (line.state, line.text) == (OK, "2 certificates for clients outside the mesh are all valid")
-    found = [(line.state, line.text, line.details) for line in check_served_certificates((bad, soon, good))]
+    found = [(line.state, line.text, line.details) for line in check_served_certificates((bad, soon, good), NOW)]
     assert found == [
-        (ERROR, "clients outside the mesh refuse 1 of 3 certificates", ("Secret edge/old: it has expired: renew it",)),
-        (
-            WARNING,
-            "some clients outside the mesh refuse, now or soon, 1 of 3 certificates",
-            ("Secret edge/soon: it expires soon",),
-        ),
+        (ERROR, "1 of 3 server certificates has expired", ("Secret edge/old: it has expired; renew it",)),
+        (WARNING, "1 of 3 server certificates expires soon", ("Secret edge/soon: it expires soon",)),
     ]
-    assert [line.text[32:] for line in check_served_certificates((bad, bad), 5)] == ["at least 2 of 7 certificates"]
+    (line,) = check_served_certificates((bad, bad), NOW, 5)
+    assert line.text == "at least 2 of 7 server certificates have expired"
     gateway = attrs.evolve(WELL, name="gw", namespace="edge")
     rows = status_rows(NodesResponse((gateway, OTHER), certificates=(bad, soon, good)))
     assert [row["served_certificates"] for row in rows] == [["Secret edge/old: it has expired"], []]
+
+
+def test_the_verb_follows_the_number() -> None:
+    failed = (attrs.evolve(each, status="REFUSED", reason="no port") for each in (WELL, OTHER))
+    assert list(problems(*failed)) == ["2 of 2 proxies could not apply their configuration"]
+    assert check_proxy_readiness({"a": "no certificate"}).text == "1 of 1 local proxy does not accept traffic"
+    assert check_proxy_readiness({"a": "drained", "b": "drained"}).text == "2 of 2 local proxies do not accept traffic"

@@ -1,0 +1,77 @@
+"""Each cause of a problem with a server certificate gets a line that is true for it, and a hint that helps."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.app.check.proxies import check_nodes
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.tls.served import EXPIRY_WARNING_PERIOD, ServedCertificate
+from meshd.control.api.served_certs import NamedCertificate, name_of_file, status_of_certificate, status_of_order
+from meshd.protocol.messages.health import EXPIRES_SOON, check_served_certificates
+from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse
+from meshd.units import DAYS
+from tests.support.builders.pki import make_ca
+
+NOW = 1_800_000_000.0
+HOST = "shop.example.com"
+CA = make_ca("Example Root", not_before=NOW - 300 * DAYS, not_after=NOW + 3000 * DAYS)
+
+
+def order(*, end: float | None = None, error: str = "", host: str = HOST) -> CertificateStatus:
+    expires = "" if end is None else utc_text(NOW + end * DAYS)
+    return status_of_order({"host": host, "expires": expires, "error": error}, ("gw",), NOW)
+
+
+def served(name: str, *, begin: float = -30, end: float = 60, host: str = HOST, warning: str = "") -> CertificateStatus:
+    chain = CA.issue(dns=(host,), not_before=NOW + begin * DAYS, not_after=NOW + end * DAYS).chain_pem
+    certificate = ServedCertificate(chain=chain, hosts=(HOST,))
+    return status_of_certificate(NamedCertificate(name, certificate, warning=warning), ("gw",), NOW)
+
+
+@pytest.mark.parametrize(
+    ("end", "error", "state", "text", "hint"),
+    [
+        (None, "", "warning", "has not been issued yet", "wait for the ACME order"),
+        (None, "no DNS entry", "error", "could not be issued", "meshd cert retry"),
+        (20, "no DNS entry", "warning", "has not been renewed", "meshd cert retry"),
+        (-1, "no DNS entry", "error", "has expired without a renewal", "meshd cert retry"),
+    ],
+)
+def test_automatic_certificates(end: float | None, error: str, state: str, text: str, hint: str) -> None:
+    (line,) = check_served_certificates([order(end=end, error=error)], NOW)
+    assert (line.state, line.text) == (state, f"1 of 1 server certificate {text}")
+    assert hint in line.hint
+    assert error in line.details[0]
+
+
+@pytest.mark.parametrize("name", ["Secret edge/shop", name_of_file("shop.crt", "gw")])
+@pytest.mark.parametrize(
+    ("change", "state", "text", "fix"),
+    [
+        ({"end": -1}, "error", "has expired", "put a renewed certificate"),
+        ({"end": 3}, "warning", "expires soon", "put a renewed certificate"),
+        ({"begin": 1}, "error", "causes TLS errors", "correct the clock"),
+        ({"host": "other.example.com"}, "error", "causes TLS errors", "subjectAltName"),
+        ({"warning": "the key is empty"}, "warning", "may cause TLS errors", "correct the files"),
+    ],
+)
+def test_secrets_and_files(name: str, change: dict, state: str, text: str, fix: str) -> None:
+    (line,) = check_served_certificates([served(name, **change)], NOW)
+    assert (line.state, line.text) == (state, f"1 of 1 server certificate {text}")
+    assert fix in f"{line.details} {line.hint}"
+    assert "meshd cert" not in line.hint
+
+
+def test_each_cause_has_its_own_line() -> None:
+    missing = status_of_certificate(NamedCertificate("Secret edge/shop", ServedCertificate(chain="")), ("gw",), NOW)
+    nodes = NodesResponse((), certificates=(missing, order(error="refused"), order(), order(host="b.example.com")))
+    assert [(line.text, "proxy-status" in line.hint) for line in check_nodes(nodes, NOW, complete=False)] == [
+        ("1 of 4 server certificates is missing or cannot be loaded", True),
+        ("1 of 4 server certificates could not be issued", True),
+        ("2 of 4 server certificates have not been issued yet", False),
+    ]
+
+
+def test_the_period_is_that_of_the_analysis() -> None:
+    assert EXPIRES_SOON == EXPIRY_WARNING_PERIOD
