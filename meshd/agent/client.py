@@ -327,7 +327,7 @@ class Channel:
         except UpstreamError as error:
             if isinstance(error.__cause__, TlsAlert):
                 raise self._refused_certificate_error(error.__cause__) from error
-            raise Unreachable(f"{self._address} broke off: {error}") from error
+            raise Unreachable(f"the connection to {self._address} failed: {error}") from error
         except ProtocolError as error:
             raise Unreachable(
                 f"the server at {self._address} does not use the control plane's protocol: {error}"
@@ -451,7 +451,7 @@ class Channel:
 
 EXPECTED_ERRORS = (Unreachable, ControlError, IdentityError, ConfigError)
 """The errors that the loops of an agent handle."""
-REJOIN_ACTIVITY = "joining anew"
+REJOIN_ACTIVITY = "rejoining"
 FAILOVER_DELAY = 0.05
 """Seconds until the next control plane is tried."""
 

@@ -343,7 +343,7 @@ class Enrolment:
         freshness = config.rotation.freshness(certificate.not_before, certificate.not_after, self._deps.wall_clock())
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
             raise IdentityError(
-                "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
+                "the certificate is not valid at this time: compare the clocks of this host and the control plane"
             )
 
     async def refresh_bundle(self, channel: Channel, version: str) -> None:
@@ -557,4 +557,4 @@ def no_response_message(address: Address, error: Exception) -> str:
             reason = f"no control plane responds at {address}: {cause}"
         case _:
             reason = f"no control plane responds at {address}: {error}"
-    return f"{reason}; check the address, whether the control plane runs there, and whether a firewall blocks the connection"
+    return f"{reason}; check the address, that the control plane is running there, and that no firewall blocks the connection"

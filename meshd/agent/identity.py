@@ -30,4 +30,8 @@ def identity_problem(
         has_name = config.namespace in ("", spiffe.namespace) and config.service_account in ("", spiffe.service_account)
     if not (any_name or has_name):
         return f"it is {spiffe}"
-    return "" if set(roots) & set(configured_roots) else "the certificate belongs to another mesh than the trust bundle"
+    return (
+        ""
+        if set(roots) & set(configured_roots)
+        else "the certificate is from another mesh: it does not match the trust bundle"
+    )

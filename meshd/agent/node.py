@@ -129,7 +129,7 @@ class NodeAgent:
 
     async def token(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
         if entry not in self.snapshot.entries:
-            raise IdentityError(f"the WorkloadIdentity {entry.name} does not exist any more")
+            raise IdentityError(f"the WorkloadIdentity {entry.name} no longer exists")
         if not self.node:
             raise TokenUnavailable(self.waiting_for())
         return await self._tokens.get(entry, audiences)
@@ -296,7 +296,7 @@ class NodeAgent:
     def _drop_identities(self) -> None:
         """This machine is banned, so its programs lose their identities."""
         if self._version:
-            log.error("this machine is banned from the mesh: its programs have no identity any more")
+            log.error("this machine is banned from the mesh: its workloads have lost their identities")
             self._version = b""
             self._keys.set_entries((), "")
 

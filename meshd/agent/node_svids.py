@@ -276,7 +276,7 @@ class NodeKeys:
         now = self._deps.wall_clock()
         if not certificate.not_before <= now < certificate.not_after:
             raise IdentityError(
-                "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
+                "the certificate is not valid at this time: compare the clocks of this host and the control plane"
             )
         return self._with_node_trust(certificate.identity(response.chain, key.key_pem))
 

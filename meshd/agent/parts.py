@@ -11,6 +11,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, SecretResponse, SecretsRequest, read
 from meshd.protocol.snapshot import merkle
 from meshd.protocol.snapshot.root import SecretRef
+from meshd.text import format_count
 
 
 async def fetch_parts(channel: Channel, digests: tuple[str, ...]) -> dict[str, bytes]:
@@ -21,7 +22,9 @@ async def fetch_parts(channel: Channel, digests: tuple[str, ...]) -> dict[str, b
     """
     lines = (await channel.fetch_digests("/v1/parts", digests)).split(b"\n")
     if len(lines) != len(digests) + 1 or lines[-1]:
-        raise ConfigError(f"the response has {len(lines) - 1} parts, the request was for {len(digests)}")
+        raise ConfigError(
+            f"the response has {format_count(len(lines) - 1, 'part')}, but the request was for {len(digests)}"
+        )
     parts = dict(zip(digests, lines, strict=False))
     for digest, part in parts.items():
         if merkle.digest(part) != digest:

@@ -189,7 +189,7 @@ class ProxyRegistrar:
             self.registered = False
         except EXPECTED_ERRORS as error:
             log.info(
-                "the proxy stopped without unregistering at the control plane",
+                "the proxy stopped without deregistering from the control plane",
                 extra={"control": str(self._address), "error": str(error)},
             )
         finally:

@@ -151,7 +151,7 @@ class Agent:
         """Why the proxy may lack its newest configuration; "" if no reason is known."""
         seconds = trio.current_time() - self._poller.downloading_since
         return self._contact.problem or (
-            f"the download has not ended after {seconds:.0f} s" if seconds > SLOW_DOWNLOAD else ""
+            f"the download has not finished after {seconds:.0f} s" if seconds > SLOW_DOWNLOAD else ""
         )
 
     @property
@@ -517,7 +517,8 @@ class Agent:
         if not self._poller.applied:
             return f"the proxy has not received a configuration from {self._failover.current} yet{problem}"
         return (
-            self._cut_off_reason and f"the proxy gets no more configuration and must join again: {self._cut_off_reason}"
+            self._cut_off_reason
+            and f"the proxy no longer receives configuration and must rejoin: {self._cut_off_reason}"
         )
 
     def _save_identity(self, identity: Identity) -> None:

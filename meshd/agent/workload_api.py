@@ -68,8 +68,8 @@ async def watch_identities(socket: NodeAgentSocket, take: OnIdentities) -> None:
     except MeshdError as error:
         if isinstance(error, CallFailed) and error.code is Code.PERMISSION_DENIED:
             raise Unreachable(
-                f"the node agent at {socket.path} has no identity for this program: see its log for the details of "
-                "the program"
+                f"the node agent at {socket.path} has no identity for this process: the agent's log shows "
+                "the process's attributes"
             ) from error
         raise Unreachable(f"the connection to the node agent at {socket.path} failed: {error}") from error
 
@@ -157,7 +157,7 @@ class WorkloadApiClient:
                     return identity
                 problems.append(problem)
         raise IdentityError(
-            f"the node agent at {self._socket.path} has a different identity for this program: {problems[0]}"
+            f"the node agent at {self._socket.path} has a different identity for this process: {problems[0]}"
         )
 
     def _mesh_problem(self, identity: Identity) -> str:
@@ -165,11 +165,11 @@ class WorkloadApiClient:
         present, pin = self._holder.current, self._config.ca_hash.strip().lower().removeprefix("sha256:")
         roots = split_pem(identity.bundle_pem)
         if pin and pin not in [read_leaf(der(root)).key_hash for root in roots]:
-            return "it belongs to another mesh than the CA hash"
+            return "it is from another mesh: its root does not match the CA hash"
         if present is not None and present.spiffe_id != identity.spiffe_id:
             return f"it is {identity.spiffe_id}, but this proxy has joined as {present.spiffe_id}"
         if present is not None and set(roots).isdisjoint(split_pem(present.bundle_pem)):
-            return "it belongs to another mesh than the one that this proxy has joined"
+            return "it is from another mesh, not the one that this proxy has joined"
         return ""
 
     async def run(self) -> NoReturn:
@@ -220,7 +220,7 @@ class WorkloadApiClient:
                 logging.ERROR if urgent else logging.WARNING,
                 "the certificate has expired, and the node agent of this machine provides no new one"
                 if freshness is Freshness.EXPIRED
-                else "the node agent of this machine provides no renewals; the present certificate is valid until it expires",
+                else "the node agent of this machine is not renewing the certificate; the current one stays valid until it expires",
                 extra={"error": reason, "not_after": utc_text(identity.not_after)},
             )
         return identity.not_after - now

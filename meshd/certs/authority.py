@@ -133,7 +133,7 @@ class CertificateAuthority:
         if begin > self._wall_clock():
             raise IdentityError(
                 f"the CA's certificate, or one above it, is not valid before {utc_text(begin)}: check the clocks "
-                "of the machines"
+                "of the hosts"
             )
         if end <= self._wall_clock():
             raise IdentityError("the CA's certificate, or one above it, has expired: replace it")

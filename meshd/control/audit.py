@@ -99,7 +99,7 @@ class AuditLog:
         try:
             self.share(line)
         except (OSError, ConfigError) as error:
-            raise AuditWriteError(f"the line for the audit log cannot be stored: {error}") from error
+            raise AuditWriteError(f"the audit log entry cannot be stored: {error}") from error
 
     def append(self, line: bytes) -> None:
         """Append whole lines.

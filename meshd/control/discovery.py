@@ -175,7 +175,7 @@ def remove(directory: Path, descriptor: LocalDescriptor) -> None:
             files.remove(directory / FILE)
     except OSError as error:
         log.warning(
-            "the descriptor of the control plane cannot be removed",
+            "the control plane's discovery file cannot be removed",
             extra={"file": str(directory / FILE), "error": error.strerror},
         )
 

@@ -76,7 +76,7 @@ class LibraryFinder:
         try:
             # The system does not check a library: a damaged one would end the process with a signal.
             if checksum(self._library, self.modules) != self._checksum:
-                return f"{self._library} is damaged; install meshd again"
+                return f"{self._library} is damaged; reinstall meshd"
             library = loader.create_module(ModuleSpec(LIBRARY, loader, origin=self._library))
             loader.exec_module(library)
         except OSError as error:
@@ -90,7 +90,7 @@ class LibraryFinder:
 
     def _no_index_reason(self) -> str:
         if os.path.exists(self._library):
-            return f"{self._library}{INDEX_SUFFIX} is missing or damaged; install meshd again"
+            return f"{self._library}{INDEX_SUFFIX} is missing or damaged; reinstall meshd"
         names = os.listdir(self._directory) if os.access(self._directory, os.R_OK) else []
         others = sorted(name.split(".")[1] for name in names if name.startswith(f"{LIBRARY}.") and name.endswith(".so"))
         if not others:

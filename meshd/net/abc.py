@@ -23,6 +23,7 @@ from typing import Protocol, TypeVar, runtime_checkable
 
 import attrs
 
+from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 
 T = TypeVar("T")
@@ -244,6 +245,10 @@ class Network(Protocol):
         ...
 
 
+class DnsUnavailable(ConnectionLost):
+    """DNS did not respond, or failed. The name may be correct."""
+
+
 class Resolver(Protocol):
     """Converts names to addresses."""
 
@@ -251,7 +256,7 @@ class Resolver(Protocol):
         """The IP addresses of a host name (or the host itself, if it is an address), in order of preference.
 
         Raises:
-            ConnectionLost: the name does not exist, or DNS did not answer.
+            ConnectionLost: the name does not exist, or DNS did not answer (``DnsUnavailable``).
         """
         ...
 

@@ -41,9 +41,9 @@ class Address:
         if host.startswith("[") and host.endswith("]"):
             host = host[1:-1]
         elif ":" in host:
-            raise ConfigError(f"{text!r} is no address: put IPv6 in brackets, such as [::1]:8080")
+            raise ConfigError(f"{text!r} is not an address: put IPv6 in brackets, such as [::1]:8080")
         if not (port.isascii() and port.isdigit()) or int(port) > 65535:
-            raise ConfigError(f"{text!r} is no address: expected [HOST]:PORT, such as :8080 or 127.0.0.1:8080")
+            raise ConfigError(f"{text!r} is not an address: expected [HOST]:PORT, such as :8080 or 127.0.0.1:8080")
         return cls(host or default_host, int(port))
 
     def __str__(self) -> str:

@@ -17,6 +17,7 @@ MACOS_OPEN_MAX: Final = 10_240
 MAX_RESERVED_FILES: Final = 512
 """For listeners, pipes, logs, the state directory and the control plane. A low limit reserves an eighth."""
 HINT: Final = "raise it with LimitNOFILE (systemd), --ulimit nofile (Docker) or /etc/security/limits.conf"
+EXHAUSTED_HINT: Final = f"the proxy has reached its limit of open files; {HINT}"
 
 _ORIGINAL_LIMIT: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 

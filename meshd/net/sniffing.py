@@ -341,6 +341,8 @@ async def relay_first_line(source: Connection, sink: Connection, count_bytes: Ca
         data += piece
         found = _classify_http(data)
         if (found is not None and found is not OPAQUE) or _is_request(data):
-            raise ConnectionLost("the client paused inside of an unusual HTTP request line: declare the port as http")
+            raise ConnectionLost(
+                "the client paused in the middle of an unusual HTTP request line: declare the port as http"
+            )
         count_bytes(len(piece))
         await sink.send(piece)

@@ -67,7 +67,7 @@ def _remove_stale_socket(path: Path) -> None:
     """Remove a socket without a listening program."""
     try:
         if not stat.S_ISSOCK(path.lstat().st_mode):
-            raise ConfigError("the file exists and is no socket: use another path", origin=str(path))
+            raise ConfigError("the file exists and is not a socket: use another path", origin=str(path))
     except FileNotFoundError:
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
@@ -83,7 +83,9 @@ def _remove_stale_socket(path: Path) -> None:
 
 def _describe_error(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
-        return "another program listens here already: stop it, or use another path"
+        return "another process is already listening here: stop it, or use another path"
     if error.errno == errno.ENOENT:
-        return "its directory does not exist"
+        return "its directory does not exist: create it, or use another path"
+    if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
+        return f"{describe_os_error(error)}: use a path in a directory that this user can write to"
     return describe_os_error(error)

@@ -84,7 +84,7 @@ class Bindings:
             if other == listener.name:
                 bindings[listener.name] = binding
                 continue
-            message = f"listener {other} uses {binding.address} too: give one of them another address"
+            message = f"listener {other} also uses {binding.address}: give one of them another address"
             error = ConfigError(message, origin=f"listener {listener.name}")
             if failures is None or self.is_required(listener.name):
                 raise error

@@ -40,11 +40,11 @@ class ProxyCounters:
         )
         self.overloaded = registry.counter(
             "meshd_overload_requests_refused_total",
-            "Requests refused because the proxy had not enough memory (status 503, flag OM).",
+            "Requests refused because the proxy was low on memory (status 503, flag OM).",
             ("listener",),
         )
         self.overload = registry.gauge(
-            "meshd_overload_active", "Whether the proxy refuses requests because it has not enough memory: 1 or 0."
+            "meshd_overload_active", "Whether the proxy refuses requests because it is low on memory: 1 or 0."
         ).labels()
         self.aged = registry.counter(
             "meshd_downstream_connections_aged_total",

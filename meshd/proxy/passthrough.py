@@ -14,6 +14,7 @@ from contextlib import contextmanager
 import trio
 
 from meshd.errors import ConfigError, ConnectionLost, ResponseFlag, UpstreamError, no_healthy_upstream_error
+from meshd.net.abc import DnsUnavailable
 from meshd.net.address import Address, is_loopback
 from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.protocol.snapshot.cluster import Cluster
@@ -63,10 +64,10 @@ def host_at(
     inbound = upstream.cluster.captured_port or (connection.captured and connection.direction is Direction.INBOUND)
     # The kernel redirects a packet before it checks the destination, so another machine can name a loopback address.
     if inbound and is_loopback(address.host) and not is_loopback(connection.peer.host):
-        raise no_healthy_upstream_error(f"only programs on this machine may connect to {address}")
+        raise no_healthy_upstream_error(f"only local processes may connect to {address}")
     # A wildcard listener of this proxy receives connections to all addresses of this machine.
     if config.is_own(address) or (inbound and config.is_own(Address("127.0.0.1", address.port))):
-        hint = "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
+        hint = "" if connection.captured else "; without capture, the proxy does not know the client's destination"
         raise no_healthy_upstream_error(f"{address} is this proxy itself{hint}")
     if reason := config.virtual_address_reason(address):
         raise no_healthy_upstream_error(reason)
@@ -149,20 +150,26 @@ def _external_name(connection: ConnectionInfo, destination: Address, config: Com
     return config.external_name(destination) if connection.direction is Direction.OUTBOUND else ""
 
 
+def dns_error(cause: str, *, is_unavailable: bool) -> UpstreamError:
+    """The error for a name without an address. ``is_unavailable``: DNS did not say that the name does not exist."""
+    hint = "check the name, and the DNS servers in /etc/resolv.conf" if is_unavailable else None
+    return UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause, hint=hint)
+
+
 async def _host_for_name(
     connection: ConnectionInfo, upstream: PassthroughUpstream, target: Address, config: CompiledSnapshot
 ) -> Host:
-    name, cause = target.host, "the name has no address"
+    name, cause, is_unavailable = target.host, "the name has no address", False
     timeout = upstream.cluster.limits.connect_timeout
     with trio.move_on_after(timeout) as scope:
         try:
             if addresses := await config.resolver.resolve(name):
                 return resolved_host(upstream, connection, addresses, target.port, config)
         except ConnectionLost as error:
-            cause = str(error)
+            cause, is_unavailable = str(error), isinstance(error, DnsUnavailable)
     if scope.cancelled_caught:
-        cause = f"DNS did not answer within {timeout:g} s"
-    raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=f"{name}: {cause}")
+        cause, is_unavailable = f"DNS did not answer within {timeout:g} s", True
+    raise dns_error(f"{name}: {cause}", is_unavailable=is_unavailable)
 
 
 async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstream) -> Host:
@@ -208,17 +215,17 @@ async def wait_for_dns_resolution(exchange: ProxyExchange, upstream: Upstream) -
 async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpstream) -> tuple[str, ...]:
     timeout = upstream.cluster.limits.connect_timeout
     addresses: tuple[str, ...] = ()
-    cause = f"DNS did not answer within {timeout:g} s"
+    cause, is_unavailable = f"DNS did not answer within {timeout:g} s", True
     with cancelled_with(exchange, timeout):
         try:
             addresses = await exchange.config.resolver.resolve(name)
-            cause = "the name has no address"
+            cause, is_unavailable = "the name has no address", False
         except ConnectionLost as error:
-            cause = str(error)
+            cause, is_unavailable = str(error), isinstance(error, DnsUnavailable)
     if not addresses:
         # Loaded here because only requests to unknown hosts need it.
         from meshd.proxy.dns.records import similar_services_hint
 
         cause = f"{name}: {cause}{similar_services_hint(exchange.config.clusters_like(name), name)}"
-        raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause)
+        raise dns_error(cause, is_unavailable=is_unavailable)
     return addresses

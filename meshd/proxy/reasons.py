@@ -82,7 +82,7 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
     if host := bound_host(info.listener):
         return _bind_reason(clusters, host, int(info.listener.rpartition("_")[2]), namespace)
     if info.direction is Direction.INBOUND:
-        return f"port {info.destination_port} is a port of this proxy itself: connect to the port of the application"
+        return f"port {info.destination_port} is a port of this proxy itself: connect to the application's port"
     if info.chain.startswith(OUTBOUND_BLACK_HOLE):
         return (
             "the outbound port of this proxy is an HTTP proxy, and the client did not send HTTP: for other protocols,"

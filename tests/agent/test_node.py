@@ -183,7 +183,7 @@ async def test_tokens(control: RunningControl, nursery: trio.Nursery) -> None:
     control.publish_identities(workload_identity("payments"))
     agent = make_agent(control, control.tokens.create("", "", node="web-1")[1])
     entry = Entry("shop/payments", PAYMENTS, Selectors(users=("payments",)))
-    with pytest.raises(IdentityError, match="does not exist any more"):
+    with pytest.raises(IdentityError, match="no longer exists"):
         await agent.token(entry, ("db",))
     nursery.start_soon(agent.run)
     held = await until(agent, has("shop/payments"))

@@ -652,7 +652,7 @@ async def test_a_proxy_that_cannot_follow_a_new_trust_domain_is_not_ready(
     await trio.sleep(15)
     status = sidecar.agent.status
     assert not status.ready
-    assert "must join again: the control plane has the trust domain new.test" in status.reason
+    assert "must rejoin: the control plane has the trust domain new.test" in status.reason
     assert "meshd join" in hint_for(status.problem)
     await control.restart(nursery, trust_domain="cluster.local")
     control.publish(reviews=snapshot("two"))

@@ -81,7 +81,9 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     machine.go()
     await trio.sleep(600)
     assert sidecar.agent.status.ready
-    warning = "the node agent of this machine provides no renewals; the present certificate is valid until it expires"
+    warning = (
+        "the node agent of this machine is not renewing the certificate; the current one stays valid until it expires"
+    )
     assert logged(caplog) == [(logging.WARNING, warning)] * 2
     assert machine.calls < 30
     await trio.sleep(600)
@@ -101,7 +103,10 @@ async def test_an_agent_without_an_identity_for_us_is_asked_again(launch: Launch
     machine.ring.change(entries=())
     sidecar = launch(lender=machine.lender)
     await trio.sleep(60)
-    assert "has no identity for this program: see its log for the details of the program" in sidecar.agent.status.reason
+    assert (
+        "has no identity for this process: the agent's log shows the process's attributes"
+        in sidecar.agent.status.reason
+    )
     machine.lend(REVIEWS)
     await trio.sleep(60)
     assert sidecar.agent.status.ready
@@ -136,8 +141,8 @@ async def test_another_name_will_do_unless_one_was_asked_for(launch: Launch, mac
     pinned = launch(lender=machine.lender, ca_hash="sha256:" + "0" * 64, node="reviews-3")
     await trio.sleep(5)
     assert easy.agent.status.spiffe_id == RATINGS
-    assert f"has a different identity for this program: it is {RATINGS}" in strict.agent.status.reason
-    assert "another mesh than the CA hash" in pinned.agent.status.reason
+    assert f"has a different identity for this process: it is {RATINGS}" in strict.agent.status.reason
+    assert "does not match the CA hash" in pinned.agent.status.reason
 
 
 @pytest.mark.slow

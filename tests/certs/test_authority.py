@@ -157,7 +157,7 @@ def test_names_come_from_the_server_never_from_the_request(ca: CertificateAuthor
 )
 def test_a_request_for_another_identity_is_refused(ca: CertificateAuthority, uris: list[str]) -> None:
     asked = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri) for uri in uris])
-    with pytest.raises(IdentityError, match="is for another identity than its sender's"):
+    with pytest.raises(IdentityError, match="does not match its sender's identity"):
         ca.issue(csr(None, asked), Subject(REVIEWS))
 
 

@@ -63,12 +63,12 @@ def test_a_directory_with_noexec_is_named(library: Path, monkeypatch: pytest.Mon
 @pytest.mark.parametrize("end", [b"", b"M", b"mm"])
 def test_a_changed_library_is_not_loaded(library: Path, end: bytes) -> None:
     library.write_bytes(library.read_bytes()[:-1] + end)
-    assert problem(library) == f"{library} is damaged; install meshd again"
+    assert problem(library) == f"{library} is damaged; reinstall meshd"
 
 
 def test_an_index_that_lacks_a_module_gives_no_mixture(library: Path) -> None:
     index(library).write_text(index(library).read_text().removesuffix(NAMES[-1]))
-    assert problem(library) == f"{library} is damaged; install meshd again"
+    assert problem(library) == f"{library} is damaged; reinstall meshd"
 
 
 @pytest.mark.parametrize("data", [None, b"", b"\xff\0"])
@@ -76,7 +76,7 @@ def test_a_library_needs_its_index(library: Path, data: bytes | None) -> None:
     index(library).unlink()
     if data is not None:
         index(library).write_bytes(data)
-    assert problem(library) == f"{index(library)} is missing or damaged; install meshd again"
+    assert problem(library) == f"{index(library)} is missing or damaged; reinstall meshd"
 
 
 def test_a_missing_library_is_named(library: Path) -> None:

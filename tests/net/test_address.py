@@ -31,7 +31,7 @@ def test_a_default_host():
     "text", ["", "host", "host:", "host:x", "host:-1", "host:65536", "::1:80", "host:\uff18\uff10"]
 )
 def test_what_is_no_address_says_how_to_write_one(text):
-    with pytest.raises(ConfigError, match=r"is no address"):
+    with pytest.raises(ConfigError, match=r"is not an address"):
         Address.parse(text)
 
 

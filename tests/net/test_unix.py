@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 from pathlib import Path
@@ -47,15 +48,24 @@ def test_only_what_nobody_uses_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "door"
     listen_unix(path, mode=0o666).close()
     with listen_unix(path, mode=0o666):
-        with pytest.raises(ConfigError, match="another program listens here already"):
+        with pytest.raises(ConfigError, match="another process is already listening here"):
             listen_unix(path, mode=0o666)
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(path))
     (tmp_path / "file").write_text("mine")
-    with pytest.raises(ConfigError, match="no socket"):
+    with pytest.raises(ConfigError, match="not a socket"):
         listen_unix(tmp_path / "file", mode=0o666)
     with pytest.raises(ConfigError, match="its directory does not exist"):
         listen_unix(tmp_path / "nowhere" / "door", mode=0o666)
     with pytest.raises(ConfigError, match="too long"):
         listen_unix(tmp_path / ("x" * 200), mode=0o666)
     assert os.umask(0o022) == 0o022
+
+
+def test_a_directory_that_cannot_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def bind(*_arguments: object) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    with pytest.raises(ConfigError, match="permission denied: use a path in a directory"):
+        listen_unix(tmp_path / "door", mode=0o666)

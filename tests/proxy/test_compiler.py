@@ -101,7 +101,13 @@ async def test_everything_is_let_go_with_the_engine(nursery, autojump_clock, let
 
 @pytest.mark.parametrize(
     ("number", "hint"),
-    [(errno.EACCES, "CAP_NET_BIND_SERVICE.*--port 81=:8081"), (errno.EADDRNOTAVAIL, "address of this machine")],
+    [
+        (errno.EADDRINUSE, "stop the process that uses this address"),
+        (errno.EACCES, "ports below 1024 need root or CAP_NET_BIND_SERVICE.*--port 81=:8081"),
+        (errno.EADDRNOTAVAIL, "this host does not have that address"),
+        (errno.EMFILE, "the proxy has reached its limit of open files"),
+        (errno.EPERM, "check the limits and permissions"),
+    ],
 )
 async def test_only_a_used_port_blames_another_program(nursery, autojump_clock, monkeypatch, number, hint):
     def listen(*_arguments, **_options):
@@ -109,5 +115,5 @@ async def test_only_a_used_port_blames_another_program(nursery, autojump_clock, 
 
     proxy = await RunningProxy.start(nursery, gateway(route(forward("a")), **BACKEND))
     monkeypatch.setattr(type(proxy.network), "listen", listen)
-    with pytest.raises(ConfigError, match=f"refused; (?!stop the program).*{hint}"):
+    with pytest.raises(ConfigError, match=f"refused; {hint}"):
         proxy.engine.prepare(of_chain("3", port=81))

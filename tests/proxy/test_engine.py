@@ -202,7 +202,7 @@ async def test_two_listeners_cannot_have_one_address(nursery, autojump_clock):
     chain = FilterChain("c", http=HttpManager(route_table="t"))
     listeners = [Listener(name, 80, Direction.GATEWAY, (chain,)) for name in ("a", "b")]
     proxy = await RunningProxy.start(nursery)
-    with pytest.raises(ConfigError, match="listener a uses"):
+    with pytest.raises(ConfigError, match="listener a also uses"):
         proxy.engine.prepare(assemble(listeners, (table(name="t"),), (), None))
 
 

@@ -144,7 +144,7 @@ async def test_a_client_that_proves_nothing_does_not_get_in(nursery, autojump_cl
     got = await mesh.call()
     assert got.status == 503
     reason = got.header("x-meshd-reason") or ""
-    assert reason.startswith("UF; ") or "refused the certificate" in reason
+    assert reason.startswith("UF; ") or "a refused certificate" in reason
     assert mesh.app.requests == []
     await trio.testing.wait_all_tasks_blocked()
     assert 'reason="tls_handshake"}' in mesh.server_side.metrics()

@@ -12,6 +12,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.abc import DnsUnavailable
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver, Wire
 from meshd.net.tls.connection import wrap_client
@@ -167,3 +168,17 @@ async def test_the_other_ports_of_a_service_entry(
     with suppress(MeshdError):
         await proxy.client.get(proxy.address("virtualOutbound"), host=host)
     assert len(backend.requests) == is_open
+
+
+class FailingResolver(StaticResolver):
+    async def resolve(self, host: str) -> tuple[str, ...]:
+        raise DnsUnavailable(f"cannot resolve {host!r}: temporary failure")
+
+
+@pytest.mark.parametrize(
+    ("kind", "hint"), [(StaticResolver, "or add a ServiceEntry"), (FailingResolver, "DNS servers in /etc/resolv.conf")]
+)
+async def test_the_hint_tells_an_unknown_name_from_a_failure_of_dns(nursery, autojump_clock, kind, hint) -> None:
+    proxy = await RunningProxy.start(nursery, snapshot(), resolver=kind(NAMES))
+    reply = await proxy.client.get(proxy.address("virtualOutbound"), host="nowhere.example.test")
+    assert (reply.header("x-meshd-reason") or "").endswith(hint)

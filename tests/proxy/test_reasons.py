@@ -26,9 +26,9 @@ def bound(host: str, port: int) -> ConnectionInfo:
 @pytest.mark.parametrize(
     ("info", "parts"),
     [
-        (bound("redis", 6379), ("without a port 6379; its ports are 6380", "correct --bind redis:6379")),
+        (bound("redis", 6379), ("has no port 6379; its ports are 6380", "correct --bind redis:6379")),
         (bound("redis.default", 6379), ("its ports are 6380",)),
-        (bound("rediz", 6380), ("names a service that does not exist", "like it: redis.default")),
+        (bound("rediz", 6380), ("names a service that does not exist", "similar mesh services: redis.default")),
         (INFO, ("10.9.9.9:5432 is not a service of the mesh", "REGISTRY_ONLY", "add a ServiceEntry")),
         (attrs.evolve(INFO, server_name="api.example.com"), ("api.example.com is not a service",)),
         (

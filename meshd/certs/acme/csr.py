@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ObjectIdentifier
 
-from meshd.certs.acme.problems import INVALID, AcmeError
+from meshd.certs.acme.problems import CLOCK, INVALID, AcmeError
 from meshd.certs.acme.records import IssuedCertificate
 from meshd.certs.acme.schedule import Lifetime, renewal_time
 from meshd.certs.tls.contexts import Credential
@@ -64,15 +64,13 @@ def check_issued(host: str, chain_pem: str, key_pem: str, now: float, draw: floa
         leaf = load_certificates(chain_pem)[0]
         summary, covered = summarize(leaf), leaf_of(chain_pem).covers(host)
     except (IdentityError, ValueError) as error:
-        raise AcmeError(INVALID, f"the authority sent no readable certificate: {error}") from error
+        raise AcmeError(INVALID, f"the CA sent an unreadable certificate: {error}") from error
     if spki(leaf) != spki(_read_key(key_pem)):
-        raise AcmeError(INVALID, "the certificate of the authority has another key than the request")
+        raise AcmeError(INVALID, "the issued certificate does not match the key of the request")
     if not covered:
-        raise AcmeError(INVALID, f"the certificate of the authority is not valid for {host}")
+        raise AcmeError(INVALID, f"the issued certificate is not valid for {host}")
     if now >= summary.not_after:
-        raise AcmeError(
-            INVALID, "the certificate of the authority has already expired: check the clock of this machine"
-        )
+        raise AcmeError(CLOCK, "the issued certificate has already expired")
     lifetime = Lifetime(summary.not_before, summary.not_after)
     return IssuedCertificate(
         chain_pem=chain_pem,

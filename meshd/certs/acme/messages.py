@@ -126,7 +126,7 @@ def read_order(body: bytes) -> Order:
     data = _object(body, "order")
     listed = data.get("authorizations")
     if not isinstance(listed, list) or len(listed) > MAX_AUTHORIZATIONS:
-        raise AcmeError(INVALID, "the order of the authority has no valid list of authorizations")
+        raise AcmeError(INVALID, "the CA's order has no valid list of authorizations")
     return Order(
         status=_text(data, "status"),
         authorizations=tuple(_url({"authorizations": each}, "authorizations") for each in listed),
@@ -141,7 +141,7 @@ def read_authorization(body: bytes) -> Authorization:
     data = _object(body, "authorization")
     identifier, listed = data.get("identifier"), data.get("challenges")
     if not isinstance(identifier, dict) or not isinstance(listed, list):
-        raise AcmeError(INVALID, "the authorization of the authority has no host or no challenges")
+        raise AcmeError(INVALID, "the CA's authorization has no host or no challenges")
     known = (each for each in listed if isinstance(each, dict) and each.get("type") in {HTTP, TLS_ALPN, DNS})
     return Authorization(_text(data, "status"), _text(identifier, "value").lower(), tuple(map(_challenge, known)))
 
@@ -149,7 +149,7 @@ def read_authorization(body: bytes) -> Authorization:
 def _challenge(data: Mapping[str, Any]) -> Challenge:
     token = _text(data, "token")
     if not _TOKEN.fullmatch(token):
-        raise AcmeError(INVALID, "the challenge of the authority has no valid token")
+        raise AcmeError(INVALID, "the CA's challenge has no valid token")
     status = data.get("status", PENDING)
     return Challenge(_text(data, "type"), _url(data, "url"), str(status), token, _error(data, validation=True))
 
@@ -161,9 +161,9 @@ def read_renewal_window(body: bytes) -> RenewalWindow:
     try:
         start, end = (datetime.fromisoformat(window[name]).timestamp() for name in ("start", "end"))  # type: ignore[index]
     except (KeyError, TypeError, ValueError, OverflowError) as error:
-        raise AcmeError(INVALID, "the authority sent no valid window for the renewal") from error
+        raise AcmeError(INVALID, "the CA sent no valid renewal window") from error
     if end <= start:
-        raise AcmeError(INVALID, "the window for the renewal ends before it starts")
+        raise AcmeError(INVALID, "the renewal window ends before it starts")
     shown = explanation if isinstance(explanation, str) and _URL.fullmatch(explanation) else ""
     return RenewalWindow(start, end, shown)
 
@@ -171,21 +171,21 @@ def read_renewal_window(body: bytes) -> RenewalWindow:
 def _object(body: bytes, name: str) -> dict[str, Any]:
     data = json_object(body)
     if data is None:
-        raise AcmeError(INVALID, f"the authority sent no valid {name}")
+        raise AcmeError(INVALID, f"the CA sent no valid {name}")
     return data
 
 
 def _text(data: Mapping[str, Any], name: str) -> str:
     value = data.get(name)
     if not isinstance(value, str) or not value:
-        raise AcmeError(INVALID, f"the response of the authority has no field {name!r}")
+        raise AcmeError(INVALID, f"the CA's response has no field {name!r}")
     return value
 
 
 def _url(data: Mapping[str, Any], name: str) -> str:
     value = _text(data, name)
     if not _URL.fullmatch(value):
-        raise AcmeError(INVALID, f"the field {name!r} in the response of the authority is not a URL")
+        raise AcmeError(INVALID, f"the field {name!r} in the CA's response is not a URL")
     return value
 
 

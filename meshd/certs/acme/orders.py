@@ -30,6 +30,7 @@ from meshd.certs.acme.problems import (
     UNAUTHORIZED,
     UNREACHABLE,
     UNSUPPORTED,
+    UNTRUSTED,
     AcmeError,
     read_problem,
 )
@@ -38,7 +39,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext, ServiceClient
-from meshd.net.clients.service import Limits, Service, ServiceError, Trust, origin_of
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust, UntrustedServerError, origin_of
 from meshd.net.http.client import ClientResponse, Origin
 from meshd.net.http.retry_after import retry_after
 from meshd.text import json_object
@@ -156,16 +157,16 @@ class Authority:
         response = await self._send("HEAD", (await self.directory()).new_nonce)
         nonce = _header(response, b"replay-nonce")
         if not nonce:
-            raise AcmeError(INVALID, "the authority sent no nonce")
+            raise AcmeError(INVALID, "the CA sent no nonce")
         return nonce
 
     async def _send(self, method: str, url: str, body: bytes = b"") -> ClientResponse:
         try:
             origin = origin_of(url)
         except ConfigError as error:
-            raise AcmeError(INVALID, f"the authority sent an unusable URL: {error}") from error
+            raise AcmeError(INVALID, f"the CA sent an unusable URL: {error}") from error
         if origin.scheme != origin_of(self.url).scheme:
-            raise AcmeError(INVALID, "the authority uses both http and https")
+            raise AcmeError(INVALID, "the CA uses both http and https")
         client = self._clients.get(origin)
         if client is None:
             client = self._clients[origin] = self._client(origin)
@@ -176,12 +177,14 @@ class Authority:
         except ServiceError as error:
             if error.status:
                 raise read_problem(error.body, error.status, error.retry_after) from error
-            raise AcmeError(UNREACHABLE, str(error)) from error
+            raise AcmeError(
+                UNTRUSTED if isinstance(error, UntrustedServerError) else UNREACHABLE, str(error)
+            ) from error
 
     def _client(self, origin: Origin) -> ServiceClient:
         # The requests for a certificate have their own pauses, so the client does not repeat refused requests.
         service = Service(
-            f"the authority {origin.host}",
+            f"the CA {origin.host}",
             f"{origin.scheme}://{Address(origin.host, origin.port)}",
             trust=self._trust,
             limits=LIMITS,
@@ -207,7 +210,7 @@ def _location(response: ClientResponse, url: str, name: str) -> str:
             return urljoin(url, location)
     except ValueError:
         pass
-    raise AcmeError(INVALID, f"the authority sent no URL for the new {name}")
+    raise AcmeError(INVALID, f"the CA sent no URL for the new {name}")
 
 
 async def register(
@@ -287,7 +290,7 @@ class OrderRequests:
         if order.status == PROCESSING:
             order = await self._wait_while(pending.url, {PROCESSING})
         if order.status != VALID or not order.certificate:
-            raise order.error or AcmeError(INVALID, f"the order of the authority is {order.status}")
+            raise order.error or AcmeError(INVALID, f"the CA's order is {order.status}")
         chain = (await self._post(order.certificate, None)).body.decode("ascii", "replace")
         return Credential(chain, pending.key_pem)
 
@@ -341,7 +344,7 @@ class OrderRequests:
         except AcmeError as error:
             # The renewal was already ordered, another account ordered the old certificate, or the authority does not
             # know it any more. Each authority has its own errors for these cases, and the field is optional.
-            if not replaces or error.retry_after or error.kind in {UNREACHABLE, RATE_LIMITED}:
+            if not replaces or error.retry_after or error.kind in {UNREACHABLE, UNTRUSTED, RATE_LIMITED}:
                 raise
             response = await self._post(url, payload)
         order = messages.read_order(response.body)
@@ -357,7 +360,7 @@ class OrderRequests:
         if authorization.status != PENDING:
             raise authorization.error
         if authorization.host != self.host.removeprefix("*."):
-            raise AcmeError(INVALID, f"the authority asks for a proof for another host: {authorization.host}")
+            raise AcmeError(INVALID, f"the CA requests validation of another host: {authorization.host}")
         challenge = self._choose(authorization)
         proof = self.account.key.authorize(challenge.token)
         async with self.publish(Proof(challenge.kind, challenge.token, proof)):
@@ -380,7 +383,7 @@ class OrderRequests:
                     raise error or authorization.error
                 polls += 1
                 pause = self.authority.poll_delay(response, polls)
-        detail = f"the authority did not finish the validation of {self.host}"
+        detail = f"the CA did not finish the validation of {self.host}"
         # Without a response, the result of the validation is unknown.
         raise error or AcmeError(UNREACHABLE, detail, validation=polls > 0)
 
@@ -402,7 +405,7 @@ class OrderRequests:
             else:
                 return
         # step-ca responds only after the validation, which takes too long if a firewall drops the connection.
-        raise AcmeError(UNREACHABLE, f"the authority did not respond to the challenge for {self.host}", validation=True)
+        raise AcmeError(UNREACHABLE, f"the CA did not respond to the challenge for {self.host}", validation=True)
 
     def _choose(self, authorization: Authorization) -> Challenge:
         # A challenge that is already in progress must continue, because the authority accepts no other one.
@@ -411,9 +414,7 @@ class OrderRequests:
         offered = [each for kind in self.kinds if (each := authorization.challenge(kind)) is not None]
         chosen = started or min(offered, key=lambda each: each.failed, default=None)
         if chosen is None:
-            raise AcmeError(
-                UNSUPPORTED, f"the authority offers no challenge for {self.host} that this gateway can answer"
-            )
+            raise AcmeError(UNSUPPORTED, f"the CA offers no challenge for {self.host} that this gateway can answer")
         return chosen
 
     async def _wait_while(self, url: str, states: set[str]) -> Order:

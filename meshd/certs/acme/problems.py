@@ -25,6 +25,10 @@ UNAUTHORIZED: Final = "unauthorized"
 
 UNREACHABLE: Final = "unreachable"
 """The authority does not respond. This type and the next ones do not come from the authority."""
+UNTRUSTED: Final = "untrusted"
+"""The TLS certificate of the authority's server is not accepted."""
+CLOCK: Final = "clock"
+"""A new certificate has already expired by the local clock."""
 UNSUPPORTED: Final = "unsupported"
 """The authority offers no challenge that a gateway can answer."""
 INVALID: Final = "invalid"
@@ -42,39 +46,41 @@ PRIVATE_ZONE_HINT: Final = (
 )
 PRIVATE_VIEW_HINT: Final = (
     "If your network has a private copy of the zone, set a public --acme-dns-resolver and --acme-dns-check resolver. "
-    "If it lets no DNS queries out, set --acme-dns-wait"
+    "If it blocks outbound DNS, set --acme-dns-wait"
 )
 
 CAUSES: Final[Mapping[str, str]] = {
-    "dns": "the authority cannot resolve the name: create a DNS entry with the address of this gateway",
-    "connection": "the authority cannot connect to this gateway: open port 443 or port 80 in the firewall, and check "
-    "that the DNS entry has the address of this gateway",
-    "unauthorized": "another server answered the request of the authority: the DNS entry of the host has another "
-    "address than this gateway, or a proxy in front of the gateway answers",
-    "incorrectResponse": "another server answered the request of the authority: check that every address in the DNS "
-    "entry of the host belongs to this gateway",
-    "tls": "the TLS connection of the authority failed: check that no other proxy terminates TLS for this host",
-    "caa": "a CAA record of the domain forbids this authority: change this record in DNS",
-    "rateLimited": "the authority allows no more requests for now",
-    "rejectedIdentifier": "the authority issues no certificate for this name: use a public domain name",
-    "unsupportedIdentifier": "the authority issues no certificates for this type of name",
-    "externalAccountRequired": "the authority needs an existing account: set --acme-eab-kid and --acme-eab-key-file",
-    "userActionRequired": "the authority needs an action of its customer, for example new terms of service",
-    "invalidContact": "the authority does not accept the address of --acme",
-    "unsupportedContact": "the authority does not accept the address of --acme",
-    "accountDoesNotExist": "the authority does not know the account",
-    "badCSR": "the authority does not accept the certificate request",
-    "serverInternal": "the authority has an internal error",
-    UNREACHABLE: "the authority does not respond: check the address of --acme-directory and the network",
-    UNSUPPORTED: "use another authority, or a certificate from files",
-    INVALID: "check that --acme-directory is the address of an ACME directory",
-    STORAGE: "free space on the disk, or choose another directory with --state",
+    "dns": "the CA cannot resolve the name: create a DNS record that points to this gateway",
+    "connection": "the CA cannot connect to this gateway: open port 443 or port 80 in the firewall, and check "
+    "that the DNS record points to this gateway",
+    "unauthorized": "another server responded to the CA's challenge: the host's DNS record does not point to "
+    "this gateway, or a proxy in front of the gateway intercepts the request",
+    "incorrectResponse": "another server responded to the CA's challenge: check that every address in the DNS "
+    "record of the host belongs to this gateway",
+    "tls": "the CA's TLS connection failed: check that no other proxy terminates TLS for this host",
+    "caa": "a CAA record of the domain forbids this CA: change this record in DNS",
+    "rateLimited": "the CA's rate limit has been reached",
+    "rejectedIdentifier": "the CA issues no certificate for this name: use a public domain name",
+    "unsupportedIdentifier": "the CA issues no certificates for this type of name",
+    "externalAccountRequired": "the CA needs an existing account: set --acme-eab-kid and --acme-eab-key-file",
+    "userActionRequired": "the CA requires an action from the account owner, such as accepting new terms of service",
+    "invalidContact": "the CA does not accept the email address in --acme",
+    "unsupportedContact": "the CA does not accept the email address in --acme",
+    "accountDoesNotExist": "the CA does not know the account",
+    "badCSR": "the CA does not accept the certificate request",
+    "serverInternal": "the CA has an internal error",
+    UNREACHABLE: "the CA is unavailable: check the URL in --acme-directory and the network",
+    UNTRUSTED: "for a private CA, set --acme-ca-file to its root certificate",
+    CLOCK: "check the clock of this host",
+    UNSUPPORTED: "use another CA, or a certificate from files",
+    INVALID: "check that --acme-directory is the URL of an ACME directory",
+    STORAGE: "check the state directory's free space and permissions, or choose another one with --state",
     DNS_PROVIDER: "the TXT record cannot be created: check --acme-dns and its credentials",
     DNS_LOOKUP: "the zone of the host cannot be found: check that the domain exists, or set a public "
-    "--acme-dns-resolver. If your network lets no DNS queries out, set --acme-dns-zones and --acme-dns-wait",
+    "--acme-dns-resolver. If your network blocks outbound DNS, set --acme-dns-zones and --acme-dns-wait",
     DNS_DELAY: "the TXT record does not reach the servers of the zone: check that --acme-dns changes the zone that they "
     f"serve. {PRIVATE_VIEW_HINT}",
-    DNS_RECORD: "the authority does not find the TXT record: check that the domain is delegated to the servers that "
+    DNS_RECORD: "the CA does not find the TXT record: check that the domain is delegated to the servers that "
     "--acme-dns changes, and that its DNSSEC signatures are valid. If the provider is slow, increase --acme-dns-wait",
 }
 """The cause of each type of error, with its solution."""
@@ -109,13 +115,15 @@ class AcmeError(MeshdError):
     @property
     def outage(self) -> bool:
         """Whether the authority, the disk or DNS failed. Nothing was refused, so the attempt counts for no rate limit."""
-        failed = self.kind in {UNREACHABLE, STORAGE, DNS_PROVIDER, DNS_LOOKUP, DNS_DELAY} or self.status >= 500
+        failed = (
+            self.kind in {UNREACHABLE, UNTRUSTED, STORAGE, DNS_PROVIDER, DNS_LOOKUP, DNS_DELAY} or self.status >= 500
+        )
         return failed and not self.validation and self.kind != RATE_LIMITED
 
     @property
     def lost(self) -> bool:
         """Whether the response did not arrive. The authority may have carried out the request."""
-        return self.kind == UNREACHABLE and not self.retry_after
+        return self.kind in {UNREACHABLE, UNTRUSTED} and not self.retry_after
 
 
 def as_dns_error(error: AcmeError) -> AcmeError:
@@ -131,7 +139,7 @@ def read_problem(body: bytes, status: int, retry_after: float = 0.0) -> AcmeErro
     if "type" not in data:
         # A load balancer responds with 502, 503 or 504 if it gets no response from the authority.
         kind = {429: RATE_LIMITED, 500: SERVER_ERROR}.get(status, UNREACHABLE if status > 500 else INVALID)
-        return AcmeError(kind, f"the authority responded with status {status}", retry_after=retry_after, status=status)
+        return AcmeError(kind, f"the CA responded with status {status}", retry_after=retry_after, status=status)
     return error_from_document(data, status=status, retry_after=retry_after)
 
 

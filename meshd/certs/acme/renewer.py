@@ -446,7 +446,7 @@ class AutomaticCertificates:
             if account is not None and self._needs_check(account, record):
                 account = await fetch_account(self._authority, account, self._account_settings.external)
                 if account is None:
-                    logger.warning("the authority no longer accepts the account, so a new one is created")
+                    logger.warning("the CA no longer accepts the account, so a new one is created")
             account = account or await self._register(old, record)
             if old is None or account.url != old.url or account.key is not old.key:
                 await run_write(partial(self._files.write_account, account))
@@ -507,7 +507,7 @@ class AutomaticCertificates:
                 planned = recommended_time(window, certificate.lifetime, planned, self._context.rng.random())
                 if planned < certificate.renew_at:
                     logger.info(
-                        "the authority recommends an earlier renewal",
+                        "the CA recommends an earlier renewal",
                         extra={"host": record.host, "renewal": utc_text(planned), "reason": window.explanation},
                     )
         except AcmeError as error:

@@ -98,7 +98,7 @@ def problem_of_host(host: str, *, uses_dns: bool = False) -> str:
         return "a wildcard needs a domain: write each host name under hosts, or use a certificate from files"
     if "*" in host and not uses_dns:
         return (
-            "an authority verifies a wildcard only through DNS: set --acme-dns for this domain, write each host name "
+            "a CA validates a wildcard only through DNS: set --acme-dns for this domain, write each host name "
             "under hosts, or use a certificate from files"
         )
     host = host.removeprefix("*.")

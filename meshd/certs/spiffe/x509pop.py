@@ -84,10 +84,10 @@ def verify(chain_pem: str, roots_pem: str, challenge: str, signature: str, now: 
     except (VerificationError, ValueError) as error:
         raise IdentityError(f"the machine's certificate is not trusted here: {error}") from error
     if not all(map(is_ca, chain[1:])):
-        raise IdentityError("the issuer of the machine's certificate is not an authority")
+        raise IdentityError("the issuer of the machine's certificate is not a CA")
     if is_ca(leaf) or not _may_sign(leaf):
         raise IdentityError(
-            "the machine's certificate must not be used for signatures: use a server's or client's certificate"
+            "the machine's certificate is not valid for signatures: use a server's or client's certificate"
         )
     _check_signature(leaf, signature, SIGNED_PREFIX + challenge.encode())
     return ProvenCertificateNames(

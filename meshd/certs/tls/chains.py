@@ -28,7 +28,7 @@ def rebuild_chain(leaf: bytes, roots_pem: str, intermediates_pem: str) -> tuple[
         issuer = next((each for each in issuers if each not in chain and issued_by(chain[-1], each)), None)
         if issuer is None or len(chain) > MAX_CHAIN_LENGTH:
             raise IdentityError(
-                f"the peer's certificate is refused: the authority {chain[-1].issuer.rfc4514_string()!r} cannot be "
+                f"the peer's certificate is refused: the CA {chain[-1].issuer.rfc4514_string()!r} cannot be "
                 "checked, because the internal tls_chain is off (see `meshd version`): turn it on, or use Python 3.13"
             )
         chain.append(issuer)

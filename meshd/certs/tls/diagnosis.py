@@ -41,8 +41,8 @@ from meshd.net.address import is_ip_literal
 MIN_RSA_BITS = 2048
 MAX_ROOTS_SHOWN = 3
 """The number of trusted roots in one message. An operating system has about a hundred."""
-CLOCK_HINT = "renew it. If it is new, compare the clock of this machine with the authority's"
-BUNDLE_HINT = "the two belong to different meshes: let both join the same mesh, or trust the other mesh's roots, too"
+CLOCK_HINT = "renew it. If it is new, compare this host's clock with the CA's"
+BUNDLE_HINT = "the two belong to different meshes: join both to the same mesh, or trust the other mesh's roots, too"
 
 
 @attrs.frozen
@@ -150,7 +150,7 @@ def path_of(
 def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
     for depth, each in enumerate(path):
         begin, end = each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()
-        subject = "it" if depth == 0 else f"the authority {_quoted_name(each)} above it"
+        subject = "it" if depth == 0 else f"the CA {_quoted_name(each)} above it"
         if now > end:
             yield Fault(
                 "expired", f"{subject} expired {truncated_duration(now - end)} ago, at {utc_text(end)}", CLOCK_HINT
@@ -159,14 +159,14 @@ def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[F
             yield Fault(
                 "not-yet-valid",
                 f"{subject} is not valid before {utc_text(begin)}, which is {truncated_duration(begin - now)} from now by this "
-                "machine's clock",
-                "correct the clock of this machine or of the authority: they differ",
+                "host's clock",
+                "this host's clock and the CA's differ: correct the wrong one",
             )
 
 
 def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
     for depth, each in enumerate(path):
-        subject = "its" if depth == 0 else f"the authority {_quoted_name(each)}'s"
+        subject = "its" if depth == 0 else f"the CA {_quoted_name(each)}'s"
         try:
             key, digest = each.public_key(), each.signature_hash_algorithm
         except (ValueError, UnsupportedAlgorithm):
@@ -183,7 +183,7 @@ def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
             yield Fault(
                 "weak-signature",
                 f"{subject} signature uses {digest.name.upper()}, which can be forged",
-                "let the authority sign a new one with SHA-256",
+                "have the CA issue a new one with SHA-256",
             )
 
 
@@ -196,11 +196,11 @@ def _signer_fault(top: x509.Certificate, expected: ExpectedCertificate) -> Fault
     if any(each.subject == top.issuer for each in expected.roots):
         return Fault(
             "other-root",
-            f"it was signed by {issuer!r}, but with another key than that of the trusted root with this name",
-            "the authority has a new key: give the new root to all clients that trust the old one",
+            f"it was signed by {issuer!r}, but the trusted root with this name has a different key",
+            "the CA has a new key: give the new root to all clients that trust the old one",
         )
     if top.issuer == top.subject and issued_by(top, top):
-        message = "it is self-signed" if not is_ca(top) else f"it was signed below the root {issuer!r}"
+        message = "it is self-signed" if not is_ca(top) else f"it chains to the root {issuer!r}"
         return Fault(
             "other-root", f"{message}, which is not trusted here (the trusted roots are {trusted})", BUNDLE_HINT
         )
@@ -208,20 +208,20 @@ def _signer_fault(top: x509.Certificate, expected: ExpectedCertificate) -> Fault
     if signer is not None and path_of([signer.certificate], expected.roots)[1] is not None:
         return Fault(
             "missing-intermediate",
-            f"the certificate of the intermediate authority {issuer!r}, which signed it, is missing in the chain",
+            f"the certificate of the intermediate CA {issuer!r}, which signed it, is missing in the chain",
             "add that certificate after the first one in the certificate file of the server",
         )
     if signer is not None:
         return Fault(
             "other-root",
-            f"it was signed by {issuer!r}, the authority of {signer.where}; the trusted roots here are {trusted}",
+            f"it was signed by {issuer!r}, the CA of {signer.where}; the trusted roots here are {trusted}",
             BUNDLE_HINT,
         )
     return Fault(
         "unknown-signer",
         f"it was signed by {issuer!r}, which is neither trusted here (the trusted roots are {trusted}) nor part "
         "of the chain",
-        "if that is an intermediate authority, add its certificate after the first one in the certificate file "
+        "if that is an intermediate CA, add its certificate after the first one in the certificate file "
         f"of the server; otherwise {BUNDLE_HINT}",
     )
 
@@ -231,15 +231,15 @@ def _authority_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
         if not is_ca(each):
             yield Fault(
                 "no-authority",
-                f"it was signed by {_quoted_name(each)}, which is not an authority",
-                "let an authority (CA:TRUE) sign it",
+                f"it was signed by {_quoted_name(each)}, which is not a CA",
+                "have a CA (CA:TRUE) sign it",
             )
 
 
 def _identity_faults(leaf: x509.Certificate, expected: ExpectedCertificate) -> Iterator[Fault]:
     names = alt_names(leaf)
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    hint = "get a certificate from the mesh's control plane (`meshd token create`), not from a web authority"
+    hint = "get a certificate from the mesh's control plane (`meshd token create`), not from a public CA"
     if not uris:
         hosts = names.get_values_for_type(x509.DNSName)
         web = f"; it belongs to a web server, {hosts[0]}" if hosts else ""
@@ -263,7 +263,7 @@ def _identity_faults(leaf: x509.Certificate, expected: ExpectedCertificate) -> I
         yield Fault(
             "other-identity",
             f"it is for {identity}, expected {expected.spiffe_id}",
-            "check which program uses this address, and with which service account it was started",
+            "check which process uses this address, and with which service account it was started",
         )
     elif not expected.spiffe_id and expected.trust_domains and identity.trust_domain not in expected.trust_domains:
         yield Fault(
@@ -293,24 +293,24 @@ def _usage_faults(leaf: x509.Certificate, purpose: str) -> Iterator[Fault]:
     if is_ca(leaf):
         yield Fault(
             "authority",
-            "it is the certificate of an authority, not of a workload or server",
-            "use a certificate that the authority has signed",
+            "it is a CA certificate, not a workload's or server's",
+            "use a certificate that the CA has issued",
         )
         return
     usage = extension(leaf, x509.KeyUsage)
     if usage is not None and not usage.digital_signature:
         yield Fault(
             "wrong-use",
-            "its key must not be used for digital signatures",
-            "let the authority sign a new one with digitalSignature",
+            "its key usage does not allow digital signatures",
+            "have the CA issue a new one with digitalSignature",
         )
     allowed = [PURPOSES.get(each, "") for each in extension(leaf, x509.ExtendedKeyUsage) or ()]
     missing = [each for each in ((purpose,) if purpose else ("server", "client")) if each not in allowed]
     if allowed and missing and "any" not in allowed:
         yield Fault(
             "wrong-use",
-            f"it must not be used as a {' or '.join(missing)}",
-            "let the authority sign a new one with the extended key usage serverAuth and clientAuth: a workload "
+            f"it is not valid for use as a {' or '.join(missing)}",
+            "have the CA issue a new one with the extended key usage serverAuth and clientAuth: a workload "
             "in a mesh needs both",
         )
 
@@ -324,7 +324,7 @@ def _revocation_faults(path: Sequence[x509.Certificate], expected: ExpectedCerti
         yield Fault(
             "revoked",
             reason,
-            "the authority has revoked it: ask its operator for the reason, then get a new certificate",
+            "the CA has revoked it: ask its operator for the reason, then get a new certificate",
         )
 
 
@@ -363,14 +363,18 @@ _ALERTS: Final[Mapping[int, tuple[str, str, str]]] = {
         "reports that our certificate was revoked",
         "ask the operator of the certificate authority for the reason, then get a new certificate",
     ),
-    45: ("expired", "reports that our certificate has expired", "renew it, or compare the clocks of the two machines"),
+    45: ("expired", "reports that our certificate has expired", "renew it, or compare the clocks of the two hosts"),
     46: ("bad-certificate", "does not accept our certificate", "find the reason in the server's log"),
     48: (
         "other-root",
-        "does not trust the authority that signed our certificate",
+        "does not trust the CA that signed our certificate",
         "give both sides the same trust bundle",
     ),
-    49: ("denied", "has verified our identity, but denies access", "check the server's access policies and its log"),
+    49: (
+        "denied",
+        "has verified our identity, but denies access",
+        "check the server's authorization policies and its log",
+    ),
     51: (
         "bad-certificate",
         "reports that our key does not match our certificate",
@@ -384,7 +388,11 @@ _ALERTS: Final[Mapping[int, tuple[str, str, str]]] = {
         "has no host with this name",
         "choose another name with --sni, or add the host to the server's configuration",
     ),
-    116: ("no-certificate", "requires a client certificate, and we sent none", "show one"),
+    116: (
+        "no-certificate",
+        "requires a client certificate, and we sent none",
+        "send one with --state, or with --cert and --key",
+    ),
     120: ("alpn", "supports none of the protocols that we offered", "offer another protocol with --alpn"),
 }
 """The code, message and hint for each alert with which a server ends TLS (RFC 8446, section 6)."""
@@ -472,7 +480,7 @@ def _steps(
 ) -> Iterator[tuple[str, str, tuple[Fault, ...]]]:
     """Yield each reached step: its name, its result, and its faults."""
     if attempt.unreachable:
-        hint = "check that the server is running, and that the port is correct"
+        hint = "check the host name and the port, and that the server is running"
         yield CONNECTION, "", (Fault("unreachable", attempt.unreachable, hint),)
         return
     yield CONNECTION, "the server accepts connections", ()
@@ -513,7 +521,7 @@ def _handshake_fault(attempt: Attempt) -> Fault:
         return Fault(
             "tls",
             f"the server's response is not valid TLS: {attempt.local_error}",
-            "check which program uses this port",
+            "check which process uses this port",
         )
     if attempt.closed:
         return Fault(

@@ -120,13 +120,13 @@ def verify_times(
         for depth, der in enumerate(chain):
             fields = read_certificate(der)
             if 0 < depth < len(chain) - 1 and not fields.may_sign:
-                raise IdentityError("the peer's certificate is refused: its issuer is not an authority")
+                raise IdentityError("the peer's certificate is refused: its issuer is not a CA")
             if now > fields.not_after:
                 message = "the peer's certificate is refused: certificate has expired"
                 raise IdentityError(message).with_tls_fault(TlsFault.EXPIRED)
             if now < fields.not_before:
                 raise IdentityError(
-                    "the peer's certificate is refused: certificate is not yet valid: check the clocks of the machines"
+                    "the peer's certificate is refused: certificate is not yet valid: check the clocks of the hosts"
                 ).with_tls_fault(TlsFault.NOT_YET_VALID)
         if revocations is not None:
             revocations.check(chain, now)
@@ -161,9 +161,9 @@ def _check_leaf(der: bytes) -> None:
     fields = read_certificate(der)
     usage = fields.key_usage
     if fields.is_ca or (usage is not None and usage & (CERT_SIGN | CRL_SIGN)):
-        raise IdentityError("the peer's certificate belongs to an authority, not to a workload")
+        raise IdentityError("the peer's certificate belongs to a CA, not to a workload")
     if usage is None or not usage & DIGITAL_SIGNATURE:
-        raise IdentityError("the peer's certificate must not be used for digital signatures")
+        raise IdentityError("the peer's certificate is not valid for digital signatures")
 
 
 def _matches(kind: str, presented: str, expected: frozenset[str]) -> bool:

@@ -186,7 +186,7 @@ def _issuer_problem(message: str) -> CertificateProblem:
     return CertificateProblem(
         CertificateFault.UNUSABLE_ISSUER,
         f"{message}, so clients may refuse it",
-        "remove an old cross-signed copy of the root, or get the present chain from your CA",
+        "remove an old cross-signed copy of the root, or get the current chain from your CA",
     )
 
 
@@ -218,7 +218,7 @@ class _Lifetime:
             yield CertificateProblem(
                 CertificateFault.NOT_YET_VALID,
                 f"{self.subject} is not valid yet (only from {utc_text(self.begin)})",
-                "correct the clock of this machine or of the CA, or use the previous certificate until then",
+                "correct the clock of this host or of the CA, or use the previous certificate until then",
             )
         elif self.end - now < self.warning_period:
             yield CertificateProblem(

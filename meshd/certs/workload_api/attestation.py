@@ -437,7 +437,7 @@ class Process:
             raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {reason}") from error
         if not attestation.entries:
             self._warn(
-                "no WorkloadIdentity for this machine matches a calling program, so it has no identity",
+                "no WorkloadIdentity for this machine matches a calling process, so it has no identity",
                 _selector_fields(attestation.caller),
             )
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)

@@ -73,7 +73,7 @@ def check_request(csr_pem: str, spiffe_id: str) -> CheckedRequest:
     if request.ca:
         raise IdentityError("the certificate request is for a CA certificate, which is not allowed")
     if request.uris and request.uris != (spiffe_id,):
-        raise IdentityError(f"the certificate request is for another identity than its sender's, which is {spiffe_id}")
+        raise IdentityError(f"the certificate request does not match its sender's identity, {spiffe_id}")
     return request
 
 
@@ -246,7 +246,7 @@ def load_certificate(
         )
     if not is_ca(certificate):
         raise IdentityError(
-            "the CA's certificate must not sign other certificates, because it lacks CA:TRUE or keyCertSign"
+            "the CA's certificate cannot sign other certificates, because it lacks CA:TRUE or keyCertSign"
         )
     return certificate, [item for item in others if item != certificate]
 

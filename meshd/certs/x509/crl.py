@@ -85,7 +85,7 @@ class Revocations:
             signer = fields[depth + 1].subject if depth + 1 < len(fields) else each.issuer
             lists = [crl for crl in self.lists if crl.issuer in (each.issuer, signer)]
             if any(each.serial in crl.serials for crl in lists):
-                which = "certificate" if depth == 0 else "the certificate of an authority above it"
+                which = "certificate" if depth == 0 else "the certificate of a CA above it"
                 raise CertificateRefused(f"{which} has been revoked").with_tls_fault(TlsFault.REVOKED)
             if self.strict:
                 _require_current(lists, now)
@@ -94,12 +94,11 @@ class Revocations:
 def _require_current(lists: Sequence[RevocationList], now: float) -> None:
     if not lists:
         raise CertificateRefused(
-            "there is no revocation list of the authority that signed it. "
-            "Add the lists of all authorities up to the root"
+            "there is no revocation list from the CA that signed it. Add the lists of all CAs up to the root"
         )
     newest = max(crl.next_update for crl in lists)
     if now > newest:
-        raise CertificateRefused(f"the revocation list is outdated since {utc_text(newest)}")
+        raise CertificateRefused(f"the revocation list has been outdated since {utc_text(newest)}")
 
 
 def list_blocks(pem: str) -> list[str]:

@@ -266,7 +266,7 @@ def verify_path(chain: list[x509.Certificate], roots: list[x509.Certificate]) ->
         if following is None or not is_ca(following) or not issued_by(current, following):
             break
         current = following
-    raise IdentityError("the certificate was not signed below a root that is trusted here: it belongs to another CA")
+    raise IdentityError("the certificate does not chain to a trusted root: it belongs to another CA")
 
 
 def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:

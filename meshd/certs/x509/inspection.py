@@ -131,7 +131,7 @@ def lines(description: Description, now: float) -> Iterator[tuple[str, str]]:
     if others:
         yield "also for", ", ".join(others)
     if description.authority:
-        yield "use", "authority: it signs certificates"
+        yield "use", "CA: it signs certificates"
     else:
         yield "use", ", ".join(description.purposes) or "any"
     yield "signed by", "itself" if description.self_signed else description.issuer or "(no name)"
@@ -164,8 +164,8 @@ _SIGNED_DATA = bytes.fromhex("2a864886f70d010702")  # 1.2.840.113549.1.7.2
 _CERTIFICATES = frozenset({"CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"})
 
 _WRONG_LABELS: Final[Mapping[str, str]] = {
-    "CERTIFICATE REQUEST": "it is a certificate request (CSR): use the certificate that the authority issued for it",
-    "NEW CERTIFICATE REQUEST": "it is a certificate request (CSR): use the certificate that the authority issued for it",
+    "CERTIFICATE REQUEST": "it is a certificate request (CSR): use the certificate that the CA issued for it",
+    "NEW CERTIFICATE REQUEST": "it is a certificate request (CSR): use the certificate that the CA issued for it",
     "X509 CRL": "it is a revocation list, not a certificate",
     "PUBLIC KEY": "it is only a public key: use the certificate that contains it",
 }
@@ -218,7 +218,7 @@ def _parse_text(text: str) -> CertificateFileContents:
         notes.append("a word processor has replaced the hyphens around BEGIN and END: write five hyphens")
     if _BEGIN in text and "\\n" in text:
         text = text.replace("\\r", "").replace("\\n", "\n")
-        notes.append(r"its lines end with the two characters \n: replace them by line breaks (printf '%b')")
+        notes.append(r"its lines end with the two characters \n: replace them with line breaks (printf '%b')")
     if _BEGIN not in text:
         return _parse_bare_base64(text)
     blocks = list(_BLOCK.finditer(text))

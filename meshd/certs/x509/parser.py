@@ -67,7 +67,7 @@ class CertificateFields:
         if now > self.not_after:
             return f"expired at {utc_text(self.not_after)}: renew it"
         if now < self.not_before:
-            return f"is not valid before {utc_text(self.not_before)}: check the clocks of the machines"
+            return f"is not valid before {utc_text(self.not_before)}: check the clocks of the hosts"
         return ""
 
 
@@ -219,11 +219,11 @@ def fault_of_roots(pem: str, now: float, *, pinned: bool = False) -> str:
     for _, fields in certificates_of(pem):
         if not fields.may_sign and not (pinned and fields.is_self_issued):
             reason = (
-                "it is the certificate of a server or workload, not of an authority: use the certificate of the "
-                "authority that signed it"
+                "it is the certificate of a server or workload, not of a CA: use the certificate of the "
+                "CA that signed it"
             )
         elif now > fields.not_after:
-            reason = f"the authority's certificate {fields.validity_fault(now)}"
+            reason = f"the CA's certificate {fields.validity_fault(now)}"
         else:
             return ""
     return reason

@@ -40,8 +40,8 @@ MAX_LISTED_PROXIES = 100
 
 AUTOMATIC = "the automatic certificate of "
 """The beginning of a name for operators."""
-PROXY_HINT = "correct the cause; if it is not in the configuration, read the log of the proxy, and restart it"
-FILES_HINT = "correct the files before the next start of the proxy"
+PROXY_HINT = "correct the cause; if it is not in the configuration, read the proxy's log, and restart it"
+FILES_HINT = "correct the files before the proxy restarts"
 _EMPTY = "there is no certificate in it, because tls.crt is empty or absent, so TLS handshakes fail"
 _NO_REPORT = ReportedCertificate("")
 _DATES = ("expires", "renewal")
@@ -238,14 +238,16 @@ def automatic_statuses(
         host = name.removeprefix(ACME_CERTIFICATE)
         status = status_of_order(by_host.get(host, {"host": host}), proxies, now, problems.get(name, ""))
         if name in proxy.denied:
-            problem = f"the identity of {first_names(proxies, 1)} may not have its key, so TLS handshakes fail there"
+            problem = (
+                f"the identity of {first_names(proxies, 1)} is not allowed to get its key, so TLS handshakes fail there"
+            )
             fix = (
                 "if this gateway is yours, run it in istio-system, or move it and all Gateways whose TLS hosts overlap "
                 "with this one (also through *) into one namespace other than default"
             )
             status = attrs.evolve(status, state=ERROR, problem=problem, fix=fix)
         elif status.state != ERROR and status.expiry and name not in proxy.delivered:
-            problem = "the control plane has it, but the configuration of the gateway does not, so TLS handshakes fail"
+            problem = "the control plane has it, but the gateway's configuration does not, so TLS handshakes fail"
             fix = "change any resource, so that the control plane publishes again, and send `meshd bug-report`"
             status = attrs.evolve(status, state=ERROR, problem=problem, fix=fix)
         yield status
@@ -256,9 +258,9 @@ def status_of_order(order: Order, proxies: tuple[str, ...], now: float, reported
     expiry, renewal = (datetime.fromisoformat(order[key]).timestamp() if order.get(key) else 0.0 for key in _DATES)
     error, state, fix = order.get("error", ""), ERROR, order.get("cause") or "`meshd cert list` shows the order"
     if not expiry and error:
-        problem = f"there is none: {error}"
+        problem = f"it has not been issued: {error}"
     elif not expiry:
-        state, problem, fix = WARNING, "there is none yet, because the order is in progress", ""
+        state, problem, fix = WARNING, "it has not been issued yet; the order is in progress", ""
     elif expiry < now:
         problem = f"it has expired (at {order['expires']}){error and f', and the renewal failed: {error}'}"
     elif reported:

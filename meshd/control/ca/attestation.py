@@ -145,7 +145,7 @@ class NodeAttestation:
         now = self._wall_clock()
         is_authentic = message.challenge.isascii() and hmac.compare_digest(mac, self._mac(text))
         if not is_authentic or int(expiry) < now:
-            raise IdentityError("the challenge has expired, or another control plane made it: request a new one")
+            raise IdentityError("the challenge has expired, or another control plane issued it: request a new one")
         proven = x509pop.verify(message.certificate, self._methods.roots, message.challenge, message.signature, now)
         by = f"certificate {proven.fingerprint}"
         names = [each for each in proven.names if is_name(each)]

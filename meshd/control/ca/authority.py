@@ -52,7 +52,7 @@ PREVIOUS_CA: Final = "previous-ca.json"
 """The file with the intermediate CA that signs while proxies get a new root, within the state directory."""
 AUDIT_LOG: Final = "audit.log"
 ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
-FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} make a new root; then restart all proxies, and let other machines join again"
+FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} create a new root; then restart all proxies, and rejoin the other machines"
 
 
 @attrs.define(eq=False)
@@ -452,7 +452,7 @@ def open_authority(
             mesh = _last_mesh(roots, state)
             if not own_ca.directory.exists():
                 restore = (
-                    "restore this directory from a backup, or give the CA again with --ca-cert, --ca-dir or --vault"
+                    "restore this directory from a backup, or provide the CA again with --ca-cert, --ca-dir or --vault"
                 )
                 check_new_ca(mesh, abandoned, restore=restore, origin=own_ca.origin)
             created = own_ca.ensure()
@@ -461,14 +461,12 @@ def open_authority(
         if source is not own_ca:
             _cross_sign_from_own(own_ca, authority, roots)
     except IdentityError as error:
-        hint = "" if source is not own_ca or not own_ca.has_ended() else f"; {ROTATE_COMMANDS} make another"
+        hint = "" if source is not own_ca or not own_ca.has_ended() else f"; {ROTATE_COMMANDS} create a new one"
         if source is own_ca and own_ca.is_from_future():
             hint = f"; {FUTURE_ROOT_HINT}"
         raise ConfigError(f"{error}{hint}", origin=source.origin) from error
     except OSError as error:
-        raise ConfigError(
-            f"the files of the CA cannot be read or written: {error.strerror}", origin=str(state)
-        ) from error
+        raise ConfigError(f"the CA's files cannot be read or written: {error.strerror}", origin=str(state)) from error
     return authority
 
 

@@ -36,7 +36,7 @@ def check_new_ca(mesh: ExistingMesh | None, abandoned: str, *, restore: str, ori
     if mesh is not None and mesh.root != abandoned:
         raise ConfigError(
             f"the CA of the mesh is missing: {mesh.holder} has the root {mesh.root}, so the control plane creates no "
-            f"new CA. To keep the mesh, {restore}. To begin again with a new CA, start with --abandon-root {mesh.root} "
+            f"new CA. To keep the mesh, {restore}. To start over with a new CA, start with --abandon-root {mesh.root} "
             f"(in the Helm chart: control.abandonRoot), and then restart all proxies; those on machines must join again",
             origin=origin,
         )

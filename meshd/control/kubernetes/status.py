@@ -125,7 +125,7 @@ class StatusWriter:
     def _log_missing_right(self, document: Document) -> None:
         if document.kind not in self._forbidden_kinds:
             log.warning(
-                'the control plane has no right to write the status of %(kind)s: grant "get" on %(kind)s '
+                'the control plane has no permission to write the status of %(kind)s: grant "get" on %(kind)s '
                 'and "update" on %(kind)s/status to its service account',
                 {"kind": plural(document.kind)},
             )

@@ -37,6 +37,7 @@ from meshd.protocol.messages.quota import (
 )
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
+from meshd.text import format_count
 
 MAX_LISTED_CONSUMERS: Final = 100
 
@@ -55,7 +56,7 @@ class QuotaUsageApi:
     """Writes a line of the audit log."""
 
     def handlers(self, allow: RoleGuard) -> Routes:
-        show = allow(Role.VIEWER, "see the use of quotas", lambda request, _: self.show(request))
+        show = allow(Role.VIEWER, "see quota usage", lambda request, _: self.show(request))
         return {
             (b"GET", "/v1/quotas"): show,
             (b"POST", "/v1/quotas"): show,
@@ -125,7 +126,7 @@ class QuotaUsageApi:
             raise Refusal(
                 400,
                 "bad_request",
-                f"{quota.allowance.name} identifies consumers by {len(quota.by)} values, not {len(values)}: "
+                f"{quota.allowance.name} identifies consumers by {format_count(len(quota.by), 'value')}, not {len(values)}: "
                 f"{', '.join(quota.by) or 'it counts all requests together'}",
             )
         as_shown = SEPARATOR.join(values)

@@ -102,7 +102,7 @@ class QuotaUsageFile:
                 yield row
         if invalid:
             log.warning(
-                "invalid lines in the stored use of quotas are ignored",
+                "invalid lines in the stored quota usage are ignored",
                 extra={"file": str(self._path), "lines": invalid},
             )
 
@@ -314,7 +314,7 @@ class SharedQuotas:
     def _log_evictions(self) -> None:
         for name, count in self.accounts.evicted.items():
             log.warning(
-                "a shared limit has too many consumers; those with the lowest use begin again at zero",
+                "a shared limit has too many consumers; those with the lowest usage are reset to zero",
                 extra={"limit": name, "consumers": count},
             )
         self.accounts.evicted.clear()
@@ -324,7 +324,7 @@ class SharedQuotas:
             self._restore(self._file.read() if self._file is not None else ())
         except OSError as error:
             if str(error) != self._read_problem:
-                log.warning("the stored use of quotas cannot be read and is ignored", extra={"error": str(error)})
+                log.warning("the stored quota usage cannot be read and is ignored", extra={"error": str(error)})
             self._read_problem = str(error)
 
     def _restore(self, rows: Iterable[Row | HolderRow]) -> None:
@@ -380,6 +380,6 @@ class SharedQuotas:
             with self._transaction(), self._storing():
                 file.replace(b"".join((*pieces, encode_rows((*self._during_rewrite, *self.accounts.changes())))))
         except OSError as error:
-            log.warning("the file with the use of quotas cannot be rewritten", extra={"error": error.strerror})
+            log.warning("the quota usage file cannot be rewritten", extra={"error": error.strerror})
         finally:
             self._during_rewrite = None

@@ -169,7 +169,9 @@ class ChangeGuards:
             ChangeNotPossible: too many guards run. Otherwise as ``change``.
         """
         if len(self._running) >= MAX_GUARDS:
-            raise ChangeNotPossible("too_many", [f"nothing was changed, because {MAX_GUARDS} guards run: try later"])
+            raise ChangeNotPossible(
+                "too_many", [f"nothing was changed, because {MAX_GUARDS} guards are already running: try again later"]
+            )
         # A disconnect between the write and the start of the guard would leave the change without one.
         with trio.move_on_after(CHANGE_TIMEOUT, shield=True):
             result = await change()
@@ -343,7 +345,7 @@ class ChangeGuards:
         if guard.is_resumed or not guard.watch.scope.connections:
             return []
         return [
-            f"{each.name}: no more requests arrive, against {each.latest.success_rate:.3g} a second before"
+            f"{each.name}: requests have stopped, down from {each.latest.success_rate:.3g} per second"
             for view, baselines in self._by_caller(guard.watch)
             for each in baselines
             if view.has_stopped(each, guard.watch.started)
@@ -366,7 +368,7 @@ class ChangeGuards:
                 errors = (each for each in error.findings if each.level is Level.ERROR)
                 problem = f"that would cause errors: {first_names(each.message for each in errors)}"
             if isinstance(error, ChangeNotPossible) or self.wall_clock() >= guard.failing_since + UNDO_PERIOD:
-                await self._end(guard, GuardState.FAILED, f"{guard.reason}; it cannot be taken back: {problem}")
+                await self._end(guard, GuardState.FAILED, f"{guard.reason}; it cannot be rolled back: {problem}")
         else:
             await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
 
@@ -437,7 +439,7 @@ class ChangeGuards:
         for suspect in self._suspects:
             change, previous = suspect.change, suspect.watch.previous
             author = change.by or first_names(change.files) or change.how
-            text = f"more calls fail since the change to version {change.version} ({utc_text(change.time)}, {author})"
+            text = f"more calls have failed since the change to version {change.version} ({utc_text(change.time)}, {author})"
             is_last = self.changer.history.version == change.version
             hint = (
                 f"`meshd history {change.version}` shows the change; if this is not intended, return to the version"
@@ -448,11 +450,11 @@ class ChangeGuards:
         for guard in self._guards.values():
             subject = f"the change to version {guard.watch.version} by {guard.by}"
             if guard.state == GuardState.WATCHING:
-                yield Line(TRAFFIC, OK, f"a guard watches {subject} until {utc_text(guard.watch.ends)}")
+                yield Line(TRAFFIC, OK, f"a guard is watching {subject} until {utc_text(guard.watch.ends)}")
             elif guard.state == GuardState.TAKEN_BACK and now < guard.ended + REPORT_PERIOD:
                 # Its author may have disconnected, and rely on a policy that is no longer in force.
                 hint = "correct the change, or apply it without --guard if it is meant to refuse these calls"
-                yield Line(CONTROL, WARNING, f"a guard has taken back {subject}", (guard.reason,), hint)
+                yield Line(CONTROL, WARNING, f"a guard has rolled back {subject}", (guard.reason,), hint)
             elif guard.state == GuardState.FAILED and now < guard.ended + REPORT_PERIOD:
                 hint = f"if calls fail, correct the change, or use `meshd rollback {guard.watch.previous}`"
                 yield Line(CONTROL, WARNING, f"the guard of {subject} has failed", (guard.reason,), hint)

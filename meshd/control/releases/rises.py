@@ -346,4 +346,4 @@ def summarize(results: Sequence[Result]) -> Comparison:
     counts = f"{before.requests:,.0f} before the change, and {after.requests:,.0f} after it"
     if compare_failures(before, after).verdict is not Verdict.GOOD:
         return Comparison(Verdict.TOO_FEW, f"too few calls to tell: {counts}")
-    return Comparison(Verdict.GOOD, f"no more calls fail than before: compared {counts}")
+    return Comparison(Verdict.GOOD, f"the failure rate has not risen; calls compared: {counts}")

@@ -151,6 +151,6 @@ def _end_step(rollout: Rollout, progress: Progress, evidence: Evidence, comparis
 
 def _figures(calls: Samples) -> str:
     if calls.requests < 1:
-        return "callers have reported no requests to both versions yet"
+        return "callers have not reported requests to both versions yet"
     canary, stable = percent(calls.canary.error_rate), percent(calls.stable.error_rate)
     return f"{canary} of {calls.requests:.0f} requests failed, against {stable}"

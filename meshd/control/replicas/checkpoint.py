@@ -165,7 +165,7 @@ class Checkpoint:
         elif name not in self._too_large:
             self._too_large.add(name)
             log.warning(
-                "a file is too large for the shared state; new control planes begin without it",
+                "a file is too large for the shared state; new control planes start without it",
                 extra={"file": str(self.state / name), "compressed_limit": MAX_ARCHIVE_SIZE},
             )
 

@@ -212,7 +212,7 @@ class Replica:
                 return
             self._undo(changes)
             copy.folder.take(await self._reread(changes))
-        raise SharedStateUnavailable("other control planes change the shared state continuously")
+        raise SharedStateUnavailable("other control planes keep changing the shared state")
 
     def _run_batch(self, batch: Iterable[_Transaction]) -> list[bytes]:
         """Run the functions. Return the lines for the audit logs of all control planes."""

@@ -156,7 +156,7 @@ class Agent:
                 raise ServiceError(
                     self._current.name,
                     "shows no service, not even its own",
-                    hint="give the token the rights service:read and node:read",
+                    hint="give the token the permissions service:read and node:read",
                     temporary=True,
                 )
             return Catalog(names, Index().after(_header_value(response, INDEX)), _is_filtered(response))
@@ -220,7 +220,7 @@ class Agent:
             service = self._service()
         except ConfigError as error:
             # Another program may be writing the file at this moment.
-            raise ServiceError(self._current.name, f"gets no request: {error}", temporary=True) from error
+            raise ServiceError(self._current.name, f"cannot be queried: {error}", temporary=True) from error
         if service != self._current:
             # Running requests continue: the agent checked their credential when they began.
             self.close()
@@ -380,7 +380,7 @@ class ConsulSource:
         if self._hidden:
             names = ", ".join(sorted(self._hidden)[:MAX_LISTED_SERVICES])
             yield (
-                f"the token has no right to read all instances of {names}"
+                f"the token has no permission to read all instances of {names}"
                 f"{' and others' if len(self._hidden) > MAX_LISTED_SERVICES else ''}: give it service:read and node:read. The "
                 "last instances stay in force"
             )

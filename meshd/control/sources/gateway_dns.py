@@ -77,6 +77,6 @@ class GatewayNames:
             return Finding(
                 CANNOT_BE_READ,
                 Level.WARNING,
-                f"the address of the gateway {name} cannot be looked up: {error}; {effect}",
+                f"the address of the gateway {name} cannot be resolved: {error}; {effect}",
             )
         return None

@@ -200,7 +200,7 @@ class LastValidResourceStore:
         except (OSError, ConfigError) as error:
             if self._is_writable:
                 log.warning(
-                    "the present configuration cannot be stored for a restart",
+                    "the current configuration cannot be stored for a restart",
                     extra={"directory": str(self._directory), "error": str(error)},
                 )
             self._is_writable = False

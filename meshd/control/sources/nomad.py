@@ -221,7 +221,5 @@ class NomadSource:
         if self._hidden:
             names = ", ".join(map(str, sorted(self._hidden)[:MAX_LISTED_SERVICES]))
             more = " and others" if len(self._hidden) > MAX_LISTED_SERVICES else ""
-            message = (
-                f"the token has no right to read {names}{more}: {CAPABILITIES_HINT}. The last instances stay in force"
-            )
+            message = f"the token has no permission to read {names}{more}: {CAPABILITIES_HINT}. The last instances stay in force"
             yield Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(self.name))

@@ -24,6 +24,7 @@ from meshd.errors import MeshdError
 from meshd.incremental.persistent import ChunkCache
 from meshd.net.backoff import Backoff
 from meshd.net.owners import Owner, report_bug, run_job
+from meshd.text import format_count
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -66,7 +67,9 @@ class SourceStatus:
     def failure_effect(self) -> str:
         """The effect of a failure, for messages."""
         return (
-            f"its last {self.objects} resources stay in force" if self.objects else "it has not published anything yet"
+            f"its last {format_count(self.objects, 'resource stays', 'resources stay')} in force"
+            if self.objects
+            else "it has not published anything yet"
         )
 
 
@@ -198,7 +201,7 @@ class Supervisor:
         is_new = status.state is not State.FAILING
         if is_new:
             log.error(
-                "a source fails and is retried; %s",
+                "a source failed and is being retried; %s",
                 status.failure_effect,
                 extra={"source": name, "error": problem},
             )

@@ -56,7 +56,7 @@ MAX_RESOURCE_TEXTS: Final = 100
 """The number of resources up to which the response to a change contains their texts."""
 
 HINTS: Final[Mapping[str, str]] = {
-    "refused": "fix the errors, or apply the change nevertheless with --force",
+    "refused": "fix the errors, or apply the change anyway with --force",
     "conflict": "`meshd history` shows the latest changes and their authors",
 }
 
@@ -274,7 +274,7 @@ def _change_options(operator: Operator, operation: str, request: ChangeRequest |
         Refusal: the operator may only read.
     """
     if not request.dry_run and operator is ANONYMOUS:
-        hint = "send the request as an operator: leave out --control, or give it the https URL"
+        hint = "send the request as an operator: omit --control, or give it the https URL"
         raise Refusal(403, "not_admin", "the console port does not accept changes", hint=hint)
     if not request.dry_run:
         check_role(operator, Role.EDITOR, "change the configuration")

@@ -353,7 +353,7 @@ class ConfigurationChanger:
                 "not_kept", [f"the earlier content of {name} cannot be read: {error.strerror}"]
             ) from error
         if text is None:
-            raise ChangeNotPossible("not_kept", [f"the earlier content of {name} is not stored any more"])
+            raise ChangeNotPossible("not_kept", [f"the earlier content of {name} is no longer stored"])
         return text
 
     async def _present(self, keys: Iterable[Key], *, whole: bool) -> StoreView:
@@ -412,7 +412,7 @@ class ConfigurationChanger:
             if not (options.whole or options.dry_run or pause_after_move(len(self.deps.content().entries))):
                 await self.read_edits(force=options.force)
             if options.since and not self.history.version.startswith(options.since):
-                now = f"the version in force is not {options.since} any more, but {self.history.version}"
+                now = f"the current version is {self.history.version}, not {options.since}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
             present = await self._present(keys, whole=options.whole)
             try:
@@ -459,8 +459,8 @@ class ConfigurationChanger:
             if version_after(self.history.recorded.marks, present, changes) != options.version:
                 reason = (
                     f"nothing was changed, because the files of {options.version} do not result in this version: one of "
-                    "them had a mistake, or something outside the store has changed. Name another version, or restore "
-                    "the files nevertheless with --force"
+                    "them had an error, or something outside the store has changed. Name another version, or restore "
+                    "the files anyway with --force"
                 )
                 raise ChangeNotPossible("not_kept", [reason])
         message = "this definition stays in force instead of your change: correct its file, or remove it there"

@@ -215,7 +215,7 @@ class WritableDirectory:
             for move in moves:
                 _apply_move(move)
         except OSError as error:
-            log.warning("an interrupted change of the store is given up", extra={"error": str(error)})
+            log.warning("an interrupted change to the store was abandoned", extra={"error": str(error)})
             self._undo(moves)
         else:
             self._end(moves)
@@ -348,6 +348,8 @@ def _write_error_message(root: Path, error: OSError) -> str:
         return f"{message}. {error.filename2 or error.filename} is a mount point: change it at its source, or mount its directory"
     if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
         return f"{message}. Change its files at their source, or give the control plane's user write access to the directory"
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return f"{message}. Free space on its disk, then try again"
     return message
 
 

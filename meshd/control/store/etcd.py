@@ -146,7 +146,7 @@ class EtcdStore:
         if head is None and self._had_configuration():
             raise ConfigError(
                 f"the configuration is missing in etcd (key {self.prefix}head): restore it, or remove the file {self.mark} "
-                "to begin with an empty configuration"
+                "to start with an empty configuration"
             )
         history = ConfigurationHistory() if head is None else unpack_head(head.value)
         if head is None or head.revision != before:
@@ -219,8 +219,8 @@ class EtcdStore:
         client = self._client
         if client is None:
             raise NotWritable(
-                "etcd does not respond, or has lost its data: nothing was changed, and the present configuration stays in "
-                "force. The log of the control plane contains the reason"
+                "etcd does not respond, or has lost its data: nothing was changed, and the current configuration stays in "
+                "force. See the control plane's log for the reason"
             )
         if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
             raise ConcurrentChange(CONFLICT_MESSAGE)

@@ -82,7 +82,7 @@ class EtcdMembers:
         }
         for name, problem in problems.items():
             if problem and not self.problems.get(name):
-                log.warning("a member of etcd does not work", extra={"error": problem})
+                log.warning("an etcd member has failed", extra={"error": problem})
             elif not problem and self.problems.get(name):
-                log.info("a member of etcd works again", extra={"member": name})
+                log.info("an etcd member has recovered", extra={"member": name})
         self.problems = problems

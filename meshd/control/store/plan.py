@@ -476,7 +476,7 @@ def _build_plan(steps: Iterable[Step], present: StoreView) -> Plan:
         if step.action is Action.UNCHANGED:
             continue
         if not step.problem and uncertain_files(present.entries_of(step.name, present.text(step.name))):
-            reason = f"{step.name} has a part that is no resource, and that would be lost: correct or remove it first"
+            reason = f"{step.name} has a part that is not a resource and would be lost: correct or remove it first"
             raise ChangeNotPossible("by_hand", [reason])
         texts[step.name] = _verified_text(step.after, step.name, present) if step.after else None
     return Plan(done, texts, present.expected_for(texts))

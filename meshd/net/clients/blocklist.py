@@ -13,14 +13,14 @@ from collections.abc import Iterator
 Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 BLOCKED_NETWORKS: tuple[tuple[str, str], ...] = (
-    ("169.254.0.0/16", "link-local; most clouds serve the credentials of the machine there"),
+    ("169.254.0.0/16", "link-local; most clouds serve instance credentials there"),
     ("fe80::/10", "link-local; DNS names should not have such addresses"),
     ("100.100.100.200/32", "the metadata service of Alibaba Cloud"),
     ("fd00:100::100:200/128", "the metadata service of Alibaba Cloud"),
-    ("168.63.129.16/32", "the Azure platform service, which has certificates of the machine"),
+    ("168.63.129.16/32", "the Azure platform service, which serves the instance's certificates"),
     ("192.0.0.192/32", "the metadata service of Oracle Cloud"),
     ("fd00:c1::a9fe:a9fe/128", "the metadata service of Oracle Cloud"),
-    ("fd00:ec2::/32", "the metadata and credentials of Amazon"),
+    ("fd00:ec2::/32", "the metadata and credential services of AWS"),
     ("fd20:ce::254/128", "the metadata service of Google Cloud"),
     ("fd00:42::42/128", "Scaleway's metadata"),
     ("fd00:a9fe:a9fe::1/128", "the metadata service of Akamai Cloud"),

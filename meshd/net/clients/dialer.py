@@ -21,6 +21,14 @@ class NotConnected(ConnectionLost):
     """There is no connection, so no service has received the request."""
 
 
+class NotResolved(NotConnected):
+    """The host name has no address, or DNS did not respond."""
+
+
+class ConnectTimeout(NotConnected):
+    """An address neither accepted nor refused the connection, as behind a firewall that drops packets."""
+
+
 class AddressBlocked(MeshdError):
     """A name has only addresses to which meshd does not connect."""
 
@@ -56,7 +64,7 @@ class Dialer:
             ProtocolError: the server does not support TLS.
             TlsAlert: the server refuses the TLS handshake.
         """
-        failure: MeshdError = NotConnected(f"{host} has no address")
+        failure: MeshdError = NotResolved(f"{host} has no address")
         refusal: MeshdError | None = None
         for literal in await self._resolve(host):
             if reason := blocked_address_reason(literal):
@@ -67,7 +75,7 @@ class Dialer:
                 with trio.fail_after(self.timeout):
                     return await self._open(address, host, tls)
             except trio.TooSlowError:
-                failure = NotConnected(f"{address} did not answer within {self.timeout:g} s")
+                failure = ConnectTimeout(f"{address} did not respond within {self.timeout:g} s")
             except (IdentityError, ProtocolError, TlsAlert) as error:
                 refusal = error
             except ConnectionLost as error:
@@ -85,9 +93,9 @@ class Dialer:
             with trio.fail_after(self.timeout):
                 return await self.resolver.resolve(host)
         except trio.TooSlowError as error:
-            raise NotConnected(f"DNS did not resolve {host} within {self.timeout:g} s") from error
+            raise NotResolved(f"DNS did not resolve {host} within {self.timeout:g} s") from error
         except ConnectionLost as error:
-            raise NotConnected(str(error)) from error
+            raise NotResolved(str(error)) from error
 
     async def _open(self, address: Address, host: str, tls: ClientTls | None) -> Connection:
         connection = await self.network.connect(address, source=self.source)

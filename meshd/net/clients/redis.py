@@ -91,8 +91,10 @@ def describe_redis_failure(error: MeshdError) -> str:
 def describe_error_reply(error_reply: RedisErrorReply) -> str:
     """An error of Redis, with the fix if it is known."""
     text = mask_unprintable(error_reply.text[:MAX_ERROR_LENGTH])
-    if error_reply.code in {"NOAUTH", "WRONGPASS", "NOPERM"}:
+    if error_reply.code in {"NOAUTH", "WRONGPASS"}:
         return f"{text}; check the user and the password"
+    if error_reply.code == "NOPERM":
+        return f"{text}; allow this in the user's ACL"
     return text
 
 
@@ -337,7 +339,7 @@ class RedisClient:
             raise self._error(self.problem or CLOSED_MESSAGE)
         connection = self._connection
         if len(self._queued) + (connection.waiting if connection is not None else 0) >= self._limits.waiting:
-            raise self._error("has too many commands without a result")
+            raise self._error("has too many pending commands")
         pipeline = RedisPipeline(commands)
         if connection is not None and not connection.ended:
             connection.execute(pipeline)
@@ -423,9 +425,7 @@ class RedisClient:
                     self.server, file.read(MAX_PASSWORD_FILE_SIZE).decode("utf-8", "replace"), self._logins_file
                 )
         except OSError as error:
-            raise ConfigError(
-                f"cannot read the passwords of Redis: {error.strerror}", origin=self._logins_file
-            ) from error
+            raise ConfigError(f"cannot read the Redis passwords: {error.strerror}", origin=self._logins_file) from error
 
     async def _connect(self) -> RedisConnection:
         server, limits = self._server_with_credentials(), self._limits

@@ -224,7 +224,7 @@ class ReplyReader:
 def _parse_integer(digits: bytes) -> int:
     # Integers of Redis have 64 bits.
     if len(digits) > 20 or not digits.removeprefix(b"-").isdigit():
-        raise _protocol_error("another value instead of a number")
+        raise _protocol_error("a value that is not a number")
     return int(digits)
 
 
@@ -233,7 +233,7 @@ def _not_redis_error(first: int) -> RedisFault:
         return RedisFault("responded like a web server, not like Redis")
     if first == TLS_ALERT:
         return RedisFault("responded with TLS; write its URL with rediss://")
-    return _protocol_error("another protocol than that of Redis")
+    return _protocol_error("data that is not the Redis protocol")
 
 
 def _protocol_error(content: str) -> RedisFault:

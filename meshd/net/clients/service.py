@@ -14,7 +14,7 @@ import attrs
 
 from meshd.errors import ConfigError, DeadlineExceeded, IdentityError, MeshdError, ProtocolError, TlsAlert
 from meshd.net.backoff import Backoff
-from meshd.net.clients.dialer import AddressBlocked, NotConnected
+from meshd.net.clients.dialer import AddressBlocked, ConnectTimeout, NotConnected, NotResolved
 from meshd.net.clients.tunnel import TunnelFailed
 from meshd.net.http.client import ClientResponse, Origin
 from meshd.net.http.retry_after import retry_after
@@ -90,7 +90,7 @@ def origin_of(url: str) -> Origin:
     except ValueError as error:
         raise ConfigError(f"{quoted} is not a URL: {error}") from error
     if not port or not parts.hostname or not url.isascii():
-        raise ConfigError(f"{quoted} is not a URL of a service; expected https://HOST[:PORT]/PATH")
+        raise ConfigError(f"{quoted} is not a valid service URL; expected https://HOST[:PORT]/PATH")
     if parts.username is not None:
         raise ConfigError(f"the URL of {quoted} contains a user; send the credentials in a header instead")
     return Origin(parts.scheme, parts.hostname, port)
@@ -206,7 +206,7 @@ def check_response(service: Service, response: ClientResponse, now: float) -> Cl
     raise ServiceError(
         service.name,
         f"responded with status {status}{': ' if message else ''}{message}",
-        hint=f"it accepts the next request in {after:.0f} s" if after else hint,
+        hint=f"retry in {after:.0f} s" if after else hint,
         status=status,
         body=response.body,
         temporary=status in service.temporary,
@@ -253,7 +253,7 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
         case AddressBlocked(), _:
             problem, hint = f"has a forbidden address: {error}", "configure the real address of the service"
         case (TlsAlert() as alert, _) | (_, TlsAlert() as alert):
-            problem, hint = f"refused the TLS handshake: {alert}", "check which client certificate it expects"
+            problem, hint = f"refused the TLS handshake: {alert}", _alert_hint(alert)
         case TunnelFailed(), _:
             hint = "check HTTPS_PROXY and the rules of that proxy, or add the host to NO_PROXY"
             return ServiceError(service.name, f"is unreachable: {error}", hint=hint, temporary=True, unsent=True)
@@ -271,9 +271,30 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
         case _:
             unsent = isinstance(error, NotConnected)
             reason = f"timeout after {service.limits.answer:g} s" if isinstance(error, DeadlineExceeded) else error
-            hint = "check that it is running at this address" if unsent else ""
+            hint = _connect_hint(error) if unsent else ""
             return ServiceError(service.name, f"did not respond: {reason}", hint=hint, temporary=True, unsent=unsent)
     return ServiceError(service.name, problem, hint=hint)
+
+
+def _connect_hint(error: MeshdError) -> str:
+    if isinstance(error, NotResolved):
+        return "check the host name, and the DNS servers in /etc/resolv.conf"
+    if isinstance(error, ConnectTimeout):
+        return "check that it is running at this address, and that no firewall blocks the port"
+    return "check that it is running at this address"
+
+
+def _alert_hint(alert: TlsAlert) -> str:
+    match alert.name:
+        case "protocol version":
+            return "enable TLS 1.2 or 1.3 on the server"
+        case "unrecognized name" | "internal error":
+            return "check that it has a certificate for the host name in the URL"
+        case "handshake failure":
+            # TLS 1.2 has the same alert for both causes.
+            return "check which client certificate it expects, and its cipher suites"
+        case _:
+            return "check which client certificate it expects"
 
 
 def response_error_message(body: bytes, max_length: int = MAX_ERROR_LENGTH) -> str:

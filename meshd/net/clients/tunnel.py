@@ -55,13 +55,17 @@ class TunnelDialer:
         try:
             connection = await self._open_tunnel(server, target)
         except MeshdError as error:
-            raise TunnelFailed(f"the forward proxy {server.address} opens no tunnel to {target}: {error}") from None
+            raise TunnelFailed(
+                f"the forward proxy {server.address} did not open a tunnel to {target}: {error}"
+            ) from None
         try:
             with trio.fail_after(self.dialer.timeout):
                 return await start_tls(connection, host, tls)
         except (trio.TooSlowError, ConnectionLost) as error:
             problem = str(error) or "timeout"
-            raise TunnelFailed(f"no TLS handshake through the forward proxy {server.address}: {problem}") from error
+            raise TunnelFailed(
+                f"the TLS handshake through the forward proxy {server.address} failed: {problem}"
+            ) from error
 
     async def _is_own(self, address: Address) -> bool:
         literals = await self._known_addresses(address.host)

@@ -182,7 +182,7 @@ def encode_name(name: str) -> bytes:
     for label in name.rstrip(".").split("."):
         raw = label.encode("ascii")
         if not 0 < len(raw) <= MAX_LABEL_SIZE:
-            raise ValueError(f"{name!r} is no valid host name")
+            raise ValueError(f"{name!r} is not a valid host name")
         encoded += bytes([len(raw)]) + raw
     if len(encoded) + 1 > MAX_NAME_SIZE:
         raise ValueError(f"{name!r} is too long for a host name")

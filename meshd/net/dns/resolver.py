@@ -24,6 +24,7 @@ import trio
 
 from meshd.caches import put_newest
 from meshd.errors import ConnectionLost
+from meshd.net.abc import DnsUnavailable
 from meshd.net.address import is_ip_literal
 from meshd.net.dns.failures import FailedAddresses
 from meshd.net.owners import Contained, Owner, run_owned
@@ -231,7 +232,8 @@ class SystemResolver:
 
     def _sorted_addresses(self, name: str, entry: _Entry) -> tuple[str, ...]:
         if not entry.addresses:
-            raise ConnectionLost(f"cannot resolve {name!r}: {entry.problem}")
+            kind = ConnectionLost if entry.missing else DnsUnavailable
+            raise kind(f"cannot resolve {name!r}: {entry.problem}")
         return entry.failed.sort(entry.addresses, trio.current_time())
 
     async def _wait_result(self, name: str, entry: _Entry) -> None:
@@ -314,5 +316,5 @@ def _normalize_name(host: str) -> str:
     """
     name = host.lower().rstrip(".")
     if not name or len(name) > MAX_NAME_LENGTH or not name.isascii():
-        raise ConnectionLost(f"{host[:MAX_NAME_LENGTH]!r} is no valid host name")
+        raise ConnectionLost(f"{host[:MAX_NAME_LENGTH]!r} is not a valid host name")
     return name

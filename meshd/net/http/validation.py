@@ -371,7 +371,8 @@ def _refuse_ambiguous_length(fields: dict[bytes, list[bytes]], version: bytes) -
             )
         if version == b"1.0":
             raise ProtocolError(
-                "the message has Transfer-Encoding, but HTTP/1.0", detail="http1.transfer_encoding_not_allowed"
+                "the message has Transfer-Encoding, which HTTP/1.0 does not allow",
+                detail="http1.transfer_encoding_not_allowed",
             )
         if len(codings) > 1 or codings[0].lower() != b"chunked":
             raise ProtocolError(

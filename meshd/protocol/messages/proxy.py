@@ -114,10 +114,10 @@ def _labels(_: Any, attribute: attrs.Attribute[Any], value: tuple[tuple[str, str
         raise ConfigError(f"{len(value)} labels; the limit is {MAX_LABELS}", path=attribute.name)
     for name, text in value:
         if not _LABEL_NAME.fullmatch(name):
-            raise ConfigError(f"{name[:80]!r} is not a valid label name (rules of Kubernetes)", path=attribute.name)
+            raise ConfigError(f"{name[:80]!r} is not a valid label name (Kubernetes syntax)", path=attribute.name)
         if not _LABEL_VALUE.fullmatch(text):
             raise ConfigError(
-                f"{text[:80]!r} is not a valid label value (rules of Kubernetes)", path=f"{attribute.name}[{name}]"
+                f"{text[:80]!r} is not a valid label value (Kubernetes syntax)", path=f"{attribute.name}[{name}]"
             )
 
 

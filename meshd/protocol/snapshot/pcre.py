@@ -96,7 +96,9 @@ def _compile(pattern: str) -> Finder:
             except pcre2.LibraryError:
                 match = as_one_position.match(text)
         except pcre2.LibraryError as error:
-            message = f"the regular expression {pattern[:100]!r} needs too much work for this request: simplify it"
+            message = (
+                f"the regular expression {pattern[:100]!r} is too expensive to match against this request: simplify it"
+            )
             raise MatchLimitError(message) from error
         return None if match is None else tuple(group or b"" for group in match.groups())
 

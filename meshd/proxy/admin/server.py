@@ -273,9 +273,7 @@ def allowed_hosts(address: Address | None, hostname: str) -> AllowedHosts:
     """The host names under which clients may call the admin interface. On loopback only, these are the loopback names."""
     if address is None or is_loopback(address.host):
         return AllowedHosts()
-    _log.warning(
-        "--admin %s can be reached from other machines: everyone who can connect to it can stop this proxy", address
-    )
+    _log.warning("--admin %s is reachable from other hosts: anyone who can connect to it can stop this proxy", address)
     return AllowedHosts(LOOPBACK_NAMES | {hostname.lower(), address.host.lower()}, addresses=True)
 
 

@@ -310,7 +310,7 @@ def unreachable_port_reason(
         return ""
     ports = sorted({cluster.port for cluster in matching})
     if port in ports:
-        return f"port {port} of {host} does not speak HTTP: use --bind {host}:{port}=:PORT to give the service a port of its own on this machine"
+        return f"port {port} of {host} does not speak HTTP: use --bind {host}:{port}=:PORT to give the service its own local port"
     return _missing_port_reason(host, port, ports)
 
 
@@ -336,7 +336,7 @@ def unreachable_address_reason(
     if address.port in ports:
         if not final:
             return ""
-        return f"{address} stands for {host}, but this port is only for HTTP, or a Sidecar resource excludes it"
+        return f"{address} is the address of {host}, but this port is only for HTTP, or a Sidecar resource excludes it"
     return _missing_port_reason(host, address.port, ports)
 
 
@@ -350,7 +350,7 @@ def is_other_port_of_external_host(clusters: Iterable[Cluster], host: str, port:
 
 
 def _missing_port_reason(host: str, port: int, ports: Sequence[int]) -> str:
-    return f"{host} is a service of the mesh without a port {port}; its ports are {format_ports(ports)}"
+    return f"{host} is a mesh service, but has no port {port}; its ports are {format_ports(ports)}"
 
 
 def format_ports(ports: Sequence[int]) -> str:
@@ -367,4 +367,4 @@ def similar_services_hint(clusters: Iterable[Cluster], host: str) -> str:
         if not each.external and each.service_name.startswith(start) and each.name.startswith(OUTBOUND)
     )
     named = ", ".join(list(names)[:MAX_SIMILAR_NAMES])
-    return f"; services of the mesh like it: {named}" if named else ""
+    return f"; similar mesh services: {named}" if named else ""

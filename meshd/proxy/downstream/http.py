@@ -34,7 +34,7 @@ from meshd.errors import (
     strip_traceback,
     upstream_protocol_error,
 )
-from meshd.net.abc import Connection
+from meshd.net.abc import Connection, DnsUnavailable
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import EMPTY_BODY
@@ -74,7 +74,7 @@ from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
-from meshd.proxy.passthrough import cancelled_with
+from meshd.proxy.passthrough import cancelled_with, dns_error
 from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
 from meshd.telemetry import peers
 
@@ -656,7 +656,7 @@ async def open_tunnel(exchange: ProxyExchange, enter: Callable[[Address], Connec
         raise no_healthy_upstream_error(reason)
     inner = enter(destination)
     if inner is None:
-        cause = "this proxy has as many connections as it may (--limit connections): raise this limit"
+        cause = "this proxy has reached its connection limit: raise --limit connections"
         raise UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW, cause=cause)
     exchange.current = exchange.tunnel = ProxyTunnelEnd(inner)
     exchange.detail = "connect"
@@ -675,9 +675,11 @@ async def _resolve(exchange: ProxyExchange, host: str) -> str:
     if addresses:
         return addresses[0]
     cause = f"{host}: DNS did not answer within {DNS_TIMEOUT:g} s"
+    is_unavailable = True
     with cancelled_with(exchange, DNS_TIMEOUT):
         try:
             return (await config.resolver.resolve(host))[0]
         except ConnectionLost as error:
             cause = str(error)
-    raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause)
+            is_unavailable = isinstance(error, DnsUnavailable)
+    raise dns_error(cause, is_unavailable=is_unavailable)

@@ -27,6 +27,7 @@ import trio
 
 from meshd.errors import ConfigError, ConnectionLost, with_cause
 from meshd.net import abc as net
+from meshd.net import open_files
 from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE, Drain
 from meshd.net.network import SocketListener
@@ -97,7 +98,7 @@ class Acceptor:
             self.connections = None
             self.stop_listening()
             for unserved in self._queue:
-                unserved.abort(ConnectionLost("the proxy stops"))
+                unserved.abort(ConnectionLost("the proxy is stopping"))
             self.done.set()
 
     async def _accept_all(self, connections: trio.Nursery) -> None:
@@ -138,7 +139,7 @@ class Acceptor:
             return await self._context.admission.make_room(self)
         except trio.Cancelled:
             # No task owns the connection yet, so its client would wait for ever.
-            connection.abort(ConnectionLost("the proxy stops"))
+            connection.abort(ConnectionLost("the proxy is stopping"))
             raise
 
     def _close_over_limit(self, connection: net.Connection, reason: str) -> None:
@@ -238,7 +239,7 @@ class Acceptor:
             await self._dispatch(connection)
         except trio.Cancelled:
             # The deadline of a drain. A reset shows the client that the response is incomplete.
-            connection.abort(ConnectionLost("the proxy stops"))
+            connection.abort(ConnectionLost("the proxy is stopping"))
             raise
         except Exception as error:  # noqa: BLE001 - a bug ends its connection and nothing else
             if is_expected(error):
@@ -249,7 +250,7 @@ class Acceptor:
         except BaseExceptionGroup as group:
             # The connection was cancelled, and another task of it failed at the same time. This concerns only this
             # connection.
-            connection.abort(ConnectionLost("the proxy stops"))
+            connection.abort(ConnectionLost("the proxy is stopping"))
             cancelled = group.subgroup(trio.Cancelled)
             raise cancelled or group from None
         finally:
@@ -525,12 +526,14 @@ def _drain_timeout(context: DownstreamContext) -> float:
 
 def _bind_hint(failure: OSError | None, port: int) -> str:
     if failure is None or failure.errno == errno.EADDRINUSE:
-        return "stop the program that uses this address, or choose another one"
+        return "stop the process that uses this address, or choose another one"
     if failure.errno == errno.EACCES and port < FIRST_UNPRIVILEGED_PORT:
         return (
             f"ports below {FIRST_UNPRIVILEGED_PORT} need root or CAP_NET_BIND_SERVICE; a gateway can also use "
             f"meshd-gateway.socket, or --port {port}=:{8000 + port}"
         )
     if failure.errno == errno.EADDRNOTAVAIL:
-        return "choose an address of this machine"
+        return "this host does not have that address: use one that it has, or listen on all addresses"
+    if failure.errno in (errno.EMFILE, errno.ENFILE):
+        return open_files.EXHAUSTED_HINT
     return "check the limits and permissions of this process, or choose another address"

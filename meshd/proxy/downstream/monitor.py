@@ -129,7 +129,7 @@ class Overload:
                 _log.warning("not enough memory: the proxy ends requests whose receivers do not read", extra=extra)
             for exchange in ended:
                 del since[exchange]
-                exchange.abort(ConnectionLost("the receiver does not read, and the proxy has not enough memory"))
+                exchange.abort(ConnectionLost("the receiver does not read, and the proxy is low on memory"))
 
     def _share_memory(self, work: list[Work], resident: int, kernel: int) -> Decision:
         max_size = budget.work_budget(self._limit, self._idle + kernel, resident + kernel)

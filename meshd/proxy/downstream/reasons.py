@@ -19,16 +19,16 @@ TLS: Final = "tls"
 MAX_LISTED_NAMES: Final = 3
 """Maximum number of server names in one text."""
 _HINTS: Final = {
-    TlsFault.EXPIRED: "renew the certificate of the client",
-    TlsFault.NOT_YET_VALID: "compare the clocks of both machines",
+    TlsFault.EXPIRED: "renew the client's certificate",
+    TlsFault.NOT_YET_VALID: "compare the clocks of both hosts",
     TlsFault.TRUST_DOMAIN: (
         "if the client's trust domain may call this one, add it to trustDomainAliases of the MeshConfig"
     ),
     TlsFault.REVOKED: "issue a new certificate for the client",
     TlsFault.VERSION: "the client must support a newer version of TLS (minProtocolVersion)",
-    TlsFault.CIPHER: "the client must support one of the cipher suites of the server",
-    TlsFault.ALERT: "the client refused the certificate of this proxy; see the log of the client",
-    TlsFault.CLOSED: "probably it does not trust the certificate of this proxy",
+    TlsFault.CIPHER: "the client must support one of the server's cipher suites",
+    TlsFault.ALERT: "it probably refused this proxy's certificate; see the client's log",
+    TlsFault.CLOSED: "it probably does not trust this proxy's certificate",
     TlsFault.ALPN: "use a client that supports one of them",
 }
 
@@ -56,8 +56,8 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> Ref
         return RefusalReason(f"the client sent plain text, but port {port} accepts only TLS: use https://")
     if listener.direction is Direction.INBOUND:
         return RefusalReason(
-            f"the client sent TLS that is not that of the mesh, but port {port} accepts only plain text and mutual TLS of"
-            " the mesh: send plain text, or call the service through a sidecar"
+            f"the client sent its own TLS, but port {port} accepts only plain text and the mesh's mutual TLS:"
+            " send plain text, or call the service through a sidecar"
         )
     if plaintext:
         return RefusalReason(
@@ -95,7 +95,7 @@ def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties
 
 def _strict_mtls_reason(sent: str, port: int, policy: str) -> RefusalReason:
     origin = f", set by {policy}" if policy else ""
-    hint = "call the service through a sidecar, or set the mode PERMISSIVE"
+    hint = "call the service through a sidecar, or set the mode to PERMISSIVE"
     text = f"the client sent {sent}, but mutual TLS is STRICT for port {port}{origin}: {hint}"
     return RefusalReason(text, is_strict_mtls=True)
 
@@ -130,6 +130,6 @@ def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, por
 
 def _issuer_hint(tls: DownstreamTls) -> str:
     if tls.of_the_mesh:
-        return "let the client join this mesh, or add its root certificate to caCertificates of the MeshConfig"
+        return "join the client to this mesh, or add its root certificate to caCertificates of the MeshConfig"
     secret = tls.validation.removeprefix("kubernetes://").removesuffix("-cacert")
-    return f"use a certificate of an authority in the Secret {secret}, or add the authority there (ca.crt)"
+    return f"use a certificate from a CA in the Secret {secret}, or add the client's CA there (ca.crt)"

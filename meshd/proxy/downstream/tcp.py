@@ -203,7 +203,7 @@ class TcpConnection:
                         raise
                 await wait.pause()
                 if isinstance(self._connection, AcknowledgedConnection) and self._connection.peer_closed():
-                    raise ConnectionLost("the client left while the service had no instance")
+                    raise ConnectionLost("the client disconnected while the service had no instance")
                 upstream, self._exchange.attempts = upstream.current(), 0
                 # As in ``UpstreamAttempts._choose``.
                 if (standby := upstream.pick_elsewhere(tried, is_retry=False)) is None:

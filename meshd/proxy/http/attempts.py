@@ -453,7 +453,7 @@ def classify_attempt_error(error: Exception, exchange: ProxyExchange, refusal: T
     if isinstance(error, (ConnectionLost, OSError)):
         error = termination_error(str(error), sent=sent)
     if isinstance(error, UpstreamError) and lease is not None and lease.pooled.unproven:
-        cause = f"{error.cause}; a first request over mutual TLS: check in the server's log whether it refused the certificate"
+        cause = f"{error.cause}; this was the connection's first request over mutual TLS: check the server's log for a refused certificate"
         return type(error)(error.reason, error.flag, cause=cause, sent=error.sent, hint="")
     return error
 
@@ -495,8 +495,8 @@ def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Clus
         )
     elif (cluster.tls is None or cluster.tls.mode is TlsMode.DISABLE) and cluster.tls_reason and not cluster.external:
         hint = (
-            f"this proxy sent plain text, because {cluster.tls_reason}: if mutual TLS of the server is STRICT, set the"
-            " mode ISTIO_MUTUAL"
+            f"this proxy sent plain text, because {cluster.tls_reason}: if the server's mutual TLS is STRICT, set the"
+            " mode to ISTIO_MUTUAL"
         )
     else:
         return failure

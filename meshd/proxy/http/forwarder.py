@@ -383,7 +383,7 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
             and request.version == "HTTP/2"
             and not is_websocket_accept(request.headers, head.headers)
         ):
-            raise upstream_protocol_error("the endpoint answered 101 with a missing or wrong sec-websocket-accept")
+            raise upstream_protocol_error("the endpoint sent a 101 with a missing or wrong sec-websocket-accept")
         assert exchange.lease is not None
         exchange.tunnel = exchange.lease.stream
     return Response(head, body)

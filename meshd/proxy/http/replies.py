@@ -60,9 +60,9 @@ _HINTS = {
 """Hints for invalid requests by status, for reasons that contain none."""
 _SERVER_HINTS = {
     ResponseFlag.DNS_FAILURE: "correct the name, or add a ServiceEntry",
-    ResponseFlag.UPSTREAM_PROTOCOL_ERROR: "check the log of the server, and the protocol of the port",
-    ResponseFlag.UPSTREAM_TERMINATION: "check the log of the server",
-    ResponseFlag.UPSTREAM_REMOTE_RESET: "check the log of the server",
+    ResponseFlag.UPSTREAM_PROTOCOL_ERROR: "check the server's log and the port's protocol",
+    ResponseFlag.UPSTREAM_TERMINATION: "check the server's log",
+    ResponseFlag.UPSTREAM_REMOTE_RESET: "check the server's log",
 }
 """The usual hints for failures of servers."""
 
@@ -96,8 +96,8 @@ class StreamIdle(DeadlineExceeded):
 
 
 OVERLOAD_REASON = (
-    "the proxy has not enough memory or connections, and refuses the destinations that use most: make this one faster,"
-    " or raise --limit memory or connections"
+    "the proxy is low on memory or connections, and refuses requests to the destinations that use the most:"
+    " make this one faster, or raise --limit memory or connections"
 )
 
 
@@ -159,7 +159,7 @@ def from_error(error: BaseException, *, attempts: int = 1) -> Reply:
                 500,
                 phrase(500),
                 detail="internal_error",
-                reason="a bug in meshd; the log of this proxy has the traceback: please report it (`meshd bug-report`)",
+                reason="a bug in meshd; this proxy's log has the traceback: please report it (`meshd bug-report`)",
             )
 
 
@@ -226,9 +226,9 @@ def _server_hint(error: BaseException) -> str:
         case TryTimeout():
             return "make the server faster, or raise perTryTimeout"
         case CallTimeout():
-            return "make the server faster, or raise the deadline of the client"
+            return "make the server faster, or raise the client's deadline"
         case DeadlineExceeded() if not isinstance(error, StreamIdle):
-            return "make the server faster, or raise the timeout of the route"
+            return "make the server faster, or raise the route's timeout"
         case _:
             return ""
 

@@ -251,9 +251,7 @@ def _describe_rule(route: Route) -> str:
 def _direct_reason(route: Route) -> str:
     if route.origin.resource.partition(" ")[0] in _WITH_BACKENDS:
         # These kinds have no direct responses.
-        return (
-            f"{_describe_rule(route)} has no backend that it may use: add a backend, or correct its name and namespace"
-        )
+        return f"{_describe_rule(route)} has no usable backend: add a backend, or correct its name and namespace"
     return f"{_describe_rule(route)} sends this response itself (directResponse)"
 
 

@@ -99,7 +99,7 @@ class TlsKeys:
         found = "\n".join(secret.ca_pem for secret in self._find_secrets(name) if secret.ca_pem)
         if not found:
             exists = any(self._find_secrets(name))
-            problem = "has no certificates of authorities: ca.crt is empty or absent" if exists else "is missing"
+            problem = "has no CA certificates: ca.crt is empty or absent" if exists else "is missing"
             raise IdentityError(f"the secret {name} {problem}")
         return found
 
@@ -363,7 +363,7 @@ def _client_roots(keys: TlsKeys, tls: DownstreamTls) -> str:
     if tls.validation == MESH_ROOTS:
         current = keys.source.current
         if current is None:
-            raise IdentityError("the proxy has neither a certificate nor the root certificates of the mesh yet")
+            raise IdentityError("the proxy has not received its certificate or the mesh's trust bundle yet")
         return current.bundle_pem
     try:
         return keys.roots(tls.validation)

@@ -22,7 +22,7 @@ _HINTS: Final = {
     "max_pending_requests": "raise http1MaxPendingRequests in its DestinationRule, or start more workloads",
     "max_connections": "raise maxConnections in its DestinationRule, or start more workloads",
     "destinations": "raise --limit destinations",
-    "names": "the clients must use fewer host names at the same time",
+    "names": "clients must use fewer host names at a time",
 }
 """The hint for each limit."""
 

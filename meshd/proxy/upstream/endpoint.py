@@ -375,9 +375,9 @@ class ConsecutiveErrors(StrEnum):
 
 
 _ERROR_NAMES: Final = {
-    ConsecutiveErrors.SERVER: "error",
-    ConsecutiveErrors.GATEWAY: "gateway error",
-    ConsecutiveErrors.LOCAL: "failed connection or timeout",
+    ConsecutiveErrors.SERVER: ("error", "errors"),
+    ConsecutiveErrors.GATEWAY: ("gateway error", "gateway errors"),
+    ConsecutiveErrors.LOCAL: ("failed connection or timeout", "failed connections or timeouts"),
 }
 
 
@@ -392,8 +392,8 @@ class Ejection:
     @property
     def reason(self) -> str:
         """A text such as ``5 errors in a row``."""
-        word = _ERROR_NAMES[self.row]
-        return f"{self.length} {word}s in a row" if self.length > 1 else f"1 {word}"
+        one, many = _ERROR_NAMES[self.row]
+        return f"{self.length} {many} in a row" if self.length > 1 else f"1 {one}"
 
 
 HostKey = tuple[str, int, bool, str]

@@ -10,6 +10,7 @@ does not waste a handshake, and a waiting request takes whichever connection bec
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 from collections import OrderedDict
@@ -32,6 +33,7 @@ from meshd.errors import (
     upstream_protocol_error,
     with_cause,
 )
+from meshd.net import open_files
 from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import ClientConnection
@@ -134,7 +136,7 @@ class Connector:
                 and connection.unresponsive()
             ):
                 drop_free()
-                connection.abort(ConnectionLost("the machine no longer acknowledges data"))
+                connection.abort(ConnectionLost("the host no longer acknowledges data"))
         self._checking = bool(self.pooled)
         if self._checking:
             self.timers.at(next_tick(CHECK_INTERVAL), self._check)
@@ -205,13 +207,8 @@ class Connector:
         try:
             connection = await self._connect_tcp(host, host.source or cluster.source_address)
         except (ConnectionLost, OSError) as error:
-            cause, hint = str(error), ""
-            if cluster.name.startswith(INBOUND):
-                cause = f"the application beside this proxy is not at {host.address}: {error}"
-                hint = "start the application, or correct --upstream"
-            elif isinstance(error, (ConnectionRefused, ConnectionRefusedError)):
-                hint = "start the service at this address, or correct the address"
-            raise with_cause(upstream_connection_error(cause, hint), error) from error
+            failure = connect_error(error, host.address, is_application=cluster.name.startswith(INBOUND))
+            raise with_cause(failure, error) from error
         if isinstance(connection, SocketConnection) and any(cluster.keepalive):
             connection.keep_alive(*cluster.keepalive)
         try:
@@ -251,7 +248,7 @@ class Connector:
                 own_name=cluster.service if host.server_name and not cluster.service.startswith("*") else "",
             )
         except (ConnectionLost, ProtocolError, IdentityError, ConfigError) as error:
-            during = " during the TLS handshake: the log of the server has the reason"
+            during = " during the TLS handshake: see the server's log"
             raise upstream_connection_error(f"TLS: {error}{during if type(error) is ConnectionLost else ''}") from error
 
     async def _connect_tcp(self, host: Host, source: str) -> Connection:
@@ -268,8 +265,27 @@ class Connector:
         return connection
 
 
+def connect_error(error: Exception, address: Address, *, is_application: bool) -> UpstreamError:
+    """The error for a TCP connection that could not be opened, with the hint for its cause."""
+    is_refused = isinstance(error, (ConnectionRefused, ConnectionRefusedError))
+    if is_refused and is_application:
+        cause = f"the application is not listening at {address}: {error}"
+        return upstream_connection_error(cause, "start the application, or correct --upstream")
+    if is_refused:
+        return upstream_connection_error(str(error), "start the service at this address, or correct the address")
+    origin = error if isinstance(error, OSError) else error.__cause__
+    hint = ""
+    if isinstance(origin, OSError):
+        if origin.errno in (errno.EMFILE, errno.ENFILE):
+            hint = open_files.EXHAUSTED_HINT
+        elif origin.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH):
+            hint = "check the address, and the network route to it"
+    cause = f"cannot connect to the application at {address}: {error}" if is_application else str(error)
+    return upstream_connection_error(cause, hint)
+
+
 def _timeout_error(cluster: Cluster) -> UpstreamError:
-    hint = "check whether the machine is running, and its firewall"
+    hint = "check that the host is up, and that no firewall blocks the port"
     cause = f"no connection within {cluster.limits.connect_timeout:g} s"
     return UpstreamError("connection timeout", ResponseFlag.UPSTREAM_CONNECTION_FAILURE, cause=cause, hint=hint)
 

@@ -110,7 +110,7 @@ async def open_tunnel(client: ClientConnection, tunnel: Tunnel) -> TunnelledConn
         await stream.send_head(head, end=False)
         response = await stream.receive_head()
     except MeshdError as error:
-        raise upstream_connection_error(f"proxy: {error}", "check the log of the server") from error
+        raise upstream_connection_error(f"proxy: {error}", "check the server's log") from error
     if not 200 <= response.status < 300:
         raise upstream_connection_error(
             f"proxy: it refused the tunnel to {tunnel.target} with status {response.status}"

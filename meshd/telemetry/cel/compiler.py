@@ -21,7 +21,7 @@ from meshd.durations import parse_duration
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.regex import search
 from meshd.telemetry.cel.parser import CelError, Node, parse
-from meshd.text import similar_names
+from meshd.text import format_count, similar_names
 
 
 class NoValue(Exception):
@@ -324,7 +324,9 @@ class _Compiler:
         count, function = entry
         if len(node.parts) != count:
             is_method = node.kind == "method"
-            raise CelError(f"{node.value} takes {count - is_method} arguments, not {len(node.parts) - is_method}")
+            raise CelError(
+                f"{node.value} takes {format_count(count - is_method, 'argument')}, not {len(node.parts) - is_method}"
+            )
         return _compile_call(function, tuple(map(self.run, node.parts)))
 
     def _has(self, node: Node) -> Run:

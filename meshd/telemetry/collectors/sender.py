@@ -217,7 +217,7 @@ class Sender:
                 _, reason = count_rejected(result, 1, grpc=subrequest.grpc, otlp=False)
                 fields = {"provider": self._provider, "reason": reason}
                 _log.warning(
-                    "a collector does not accept %s; they are sent again for a minute", self._signal.name, extra=fields
+                    "a collector does not accept %s; the proxy retries for a minute", self._signal.name, extra=fields
                 )
             self._failures += 1
             has_expired = now - self._failing_since >= RETRY_PERIOD

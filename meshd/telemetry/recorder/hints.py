@@ -44,8 +44,8 @@ def application_reason(entry: Entry, others: Iterable[Entry]) -> str:
     )
     more = ", ..." if len(originated) > MAX_REQUESTS_SHOWN else ""
     return (
-        f"{reason}. It did not pass on the header x-request-id: its requests in this time have other IDs ({named}{more})."
-        " Pass on this header, so that `meshd why` finds them"
+        f"{reason}. It did not forward the x-request-id header: its outbound requests at that time have other IDs ({named}{more})."
+        " Forward this header so that `meshd why` can find them"
     )
 
 

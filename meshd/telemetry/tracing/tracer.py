@@ -263,7 +263,7 @@ class Tracer:
         if exchange.route is not None and (sampling := exchange.route.sampling) is not None:
             return f"the route samples {min(sampling[0], sampling[2]) * 100 / SAMPLING_SCALE:g} % of the requests without a trace"
         if is_traced(request_id) or CLIENT_TRACE_ID in headers or FORCE_TRACE in headers:
-            return "sampled: a header of the request asks for it"
+            return "sampled: a request header forces it"
         share = f"{self._per_ten_thousand * 100 / SAMPLING_SCALE:g} %"
         if self._per_ten_thousand in (0, SAMPLING_SCALE) or len(request_id) != ID_LENGTH:
             return f"{share} of the requests without a trace are sampled"

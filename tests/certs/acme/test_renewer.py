@@ -9,12 +9,15 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.acme.csr import check_issued
 from meshd.certs.acme.jws import ExternalAccount
+from meshd.certs.acme.problems import AcmeError
 from meshd.certs.acme.renewer import AutomaticCertificates
 from meshd.certs.acme.storage import StateFiles
+from meshd.errors import UnknownIssuer
 from meshd.net import clock_jumps
 from meshd.net.http.abc import ServerStream
-from tests.support.builders.pki import DAY
+from tests.support.builders.pki import DAY, make_ca
 from tests.support.fakes.acme import (
     BEGIN,
     HOST,
@@ -99,7 +102,7 @@ async def test_a_rate_limit_lasts_over_a_restart(
     setup.authority.failures.append(Refused("rateLimited", "too many certificates", 429, given))
     made = await setup.run_for(1800)
     assert row(made)["error"] == "too many certificates"
-    assert "allows no more requests" in row(made)["cause"]
+    assert "rate limit has been reached" in row(made)["cause"]
     again = setup.start()
     again.try_again()
     assert again.retry_now(()) == ()
@@ -128,7 +131,7 @@ async def test_an_authority_that_is_down_for_a_day(setup: AcmeSetup, autojump_cl
     setup.upstream.default = reset()
     await trio.sleep(DAY)
     assert 100 < len(setup.upstream.requests) < 160
-    assert "does not respond" in row(made)["cause"]
+    assert "is unavailable" in row(made)["cause"]
     setup.upstream.default = setup.behave
     await until(lambda: made.secret(NAME), most=40 * 60)
 
@@ -136,7 +139,7 @@ async def test_an_authority_that_is_down_for_a_day(setup: AcmeSetup, autojump_cl
 async def test_an_authority_that_hangs(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     made = setup.start()
     setup.upstream.default = hang()
-    await until(lambda: "does not respond" in row(made).get("cause", ""), most=120)
+    await until(lambda: "is unavailable" in row(made).get("cause", ""), most=120)
     setup.upstream.default = setup.behave
     await until(lambda: made.secret(NAME), most=300)
 
@@ -161,7 +164,7 @@ async def test_another_challenge_after_a_failure(setup: AcmeSetup, autojump_cloc
     proves = setup.authority.check
     setup.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
     await until(lambda: row(made).get("error"))
-    assert row(made)["cause"].startswith("the authority cannot connect to this gateway: open port 443")
+    assert row(made)["cause"].startswith("the CA cannot connect to this gateway: open port 443")
     await until(lambda: made.secret(NAME))
     assert [each.kind for each in setup.authority.orders.values()] == ["tls-alpn-01", "http-01"]
 
@@ -351,7 +354,7 @@ async def test_a_full_disk(
         patch.setattr("meshd.certs.files.write", disk_full)
         nursery.start_soon(made.run)
         await trio.sleep(HOUR)
-        assert (setup.authority.orders, row(made)["cause"][:10]) == ({}, "free space")
+        assert (setup.authority.orders, "free space" in row(made)["cause"]) == ({}, True)
     await until(lambda: made.secret(NAME), most=40 * 60)
     with monkeypatch.context() as patch:
         # It becomes full during the next order: the certificate counts, and is stored later.
@@ -404,3 +407,20 @@ async def test_slow_orders_of_one_zone_leave_room_for_another(setup: AcmeSetup, 
         made.set_hosts(hosts)
         await trio.sleep(5)
     assert [order.host == HOST for order in setup.authority.orders.values()] == [False, False, False, True]
+
+
+async def test_an_authority_whose_server_is_not_trusted(
+    setup: AcmeSetup, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def connect(*_arguments: object, **_options: object) -> None:
+        raise UnknownIssuer("no trusted certificate authority signed it")
+
+    monkeypatch.setattr(type(setup.context.network), "connect", connect)
+    assert "--acme-ca-file" in row(await setup.run_for(3))["cause"]
+
+
+def test_a_new_certificate_that_has_expired_points_to_the_clock() -> None:
+    issued = make_ca().issue(None, dns=(HOST,))
+    with pytest.raises(AcmeError, match="already expired") as raised:
+        check_issued(HOST, issued.chain_pem, issued.key_pem, 1e11, 0.5)
+    assert raised.value.cause == "check the clock of this host"

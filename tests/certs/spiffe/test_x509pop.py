@@ -45,7 +45,7 @@ MACHINE = machine_certificate("web-1", MACHINE_ROOT)
         (machine_certificate("x", OTHER).pem, "c", "", "not trusted here"),
         (machine_certificate("x", MACHINE_ROOT, days=-1).pem, "c", "", "not trusted here"),
         (machine_certificate("x", MACHINE).pem + MACHINE.pem, "c", "", "not trusted here"),
-        (machine_certificate("x", MACHINE_ROOT, ca=True).pem, "c", "", "must not be used for signatures"),
+        (machine_certificate("x", MACHINE_ROOT, ca=True).pem, "c", "", "is not valid for signatures"),
         (MACHINE.pem * 9, "c", "", "the chain has 9 certificates; the limit is 8"),
     ],
     # Keys are others in each process that runs tests, and so would be the names.
@@ -66,7 +66,7 @@ def test_rsa_keys_that_prove_nothing(bits: int, challenge: str, words: str) -> N
 def test_a_key_that_must_not_sign_proves_nothing() -> None:
     ca = make_ca()
     machine = ca.issue(dns=["web-1"], digital_signature=False)
-    with pytest.raises(IdentityError, match="must not be used for signatures"):
+    with pytest.raises(IdentityError, match="is not valid for signatures"):
         verify(machine.chain_pem, ca.pem, "c", sign_challenge(machine.key_pem, "c"), time.time())
 
 

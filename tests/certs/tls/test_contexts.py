@@ -182,7 +182,7 @@ async def test_an_intermediate_is_followed_to_the_root(ca, clock):
         (lambda ca: ca.issue("https://cluster.local/x"), "not a valid SPIFFE ID"),
         (lambda ca: ca.issue("spiffe://cluster.local"), "not a workload"),
         (lambda ca: ca.issue("spiffe://elsewhere/ns/default/sa/x"), "expected a workload of cluster.local"),
-        (lambda ca: ca.issue(REVIEWS, is_ca=True, common_name="x"), "belongs to an authority, not to a workload"),
+        (lambda ca: ca.issue(REVIEWS, is_ca=True, common_name="x"), "belongs to a CA, not to a workload"),
         (lambda ca: ca.issue(REVIEWS, digital_signature=False), ""),
         (lambda ca: ca.issue(REVIEWS, usages=[ExtendedKeyUsageOID.SERVER_AUTH]), "purpose"),
         (lambda ca: ca.issue(REVIEWS, key=rsa.generate_private_key(65537, 1024)), ""),
@@ -476,7 +476,7 @@ async def test_who_is_no_authority_signs_nobody(ca, clock):
     server = mesh_context(fake.issue(REVIEWS), server=True, wall_clock=clock)
     client = mesh_context(ca.issue(RATINGS), server=False, wall_clock=clock)
     message = await handshake_error(client, server)
-    assert "its issuer is not an authority" in message or "invalid CA certificate" in message
+    assert "its issuer is not a CA" in message or "invalid CA certificate" in message
 
 
 @pytest.mark.parametrize(

@@ -76,9 +76,9 @@ REVOKED = CA.issue(REVIEWS)
 LISTS = make_crl(CA, REVOKED)
 WORDS = {
     "expired": "it expired 3 hours ago",
-    "not yet valid": "2 hours from now by this machine's clock",
-    "another root": "'CN=another mesh', the authority of the mesh next door",
-    "a root of the same name": "with another key than that of the trusted root with this name",
+    "not yet valid": "2 hours from now by this host's clock",
+    "another root": "'CN=another mesh', the CA of the mesh next door",
+    "a root of the same name": "the trusted root with this name has a different key",
     "an intermediate is missing": "'CN=intermediate', which signed it, is missing in the chain",
     "no URI name": "it belongs to a web server, reviews",
     "two URI names": f"({REVIEWS}, {RATINGS})",
@@ -119,7 +119,7 @@ async def test_a_fault_has_its_name_and_ends_the_handshake(name: str) -> None:
 def test_an_authority_that_nobody_has_seen_may_be_an_intermediate() -> None:
     (found,) = faults_of(load_certificates(without_middle().chain_pem), expected(known=()))
     assert found.code == "unknown-signer"
-    assert "if that is an intermediate authority" in found.hint
+    assert "if that is an intermediate CA" in found.hint
 
 
 @pytest.mark.parametrize(

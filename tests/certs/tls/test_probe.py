@@ -69,7 +69,7 @@ CASES: dict[str, tuple[Serve, Identity | None, str, str]] = {
         mesh(),
         OTHER.issue(RATINGS),
         CLIENT,
-        "does not trust the authority that signed our certificate, 'CN=other'",
+        "does not trust the CA that signed our certificate, 'CN=other'",
     ),
     "we have expired": (mesh(), EXPIRED, CLIENT, "rejects our certificate: it expired 1 hour ago"),
     "another domain there": (mesh(domain="else"), US, CLIENT, "after it had received our certificate"),

@@ -38,16 +38,16 @@ def test_a_certificate_that_was_taken_back_is_refused_and_no_other() -> None:
 def test_who_needs_an_authority_that_was_taken_back_is_refused() -> None:
     between = Identity("", "", "", "", 0, 0, f"{BETWEEN.certificate.serial_number:x}")
     revocations = Revocations(read_lists(make_crl(ROOT, between)), strict=False)
-    with pytest.raises(IdentityError, match="an authority above it has been revoked"):
+    with pytest.raises(IdentityError, match="a CA above it has been revoked"):
         revocations.check(chain(GOOD), time.time())
 
 
 def test_lists_of_ones_own_must_tell_of_everybody_and_in_time() -> None:
     old = read_lists(make_crl(BETWEEN, BAD, next_update=time.time() - 60) + make_crl(ROOT))
     partial = read_lists(make_crl(BETWEEN, BAD))
-    with pytest.raises(IdentityError, match="is outdated since 20"):
+    with pytest.raises(IdentityError, match="has been outdated since 20"):
         Revocations(old).check(chain(GOOD), time.time())
-    with pytest.raises(IdentityError, match="no revocation list of the authority"):
+    with pytest.raises(IdentityError, match="no revocation list from the CA"):
         Revocations(partial).check(chain(GOOD), time.time())
     for lists in (old, partial):
         Revocations(lists, strict=False).check(chain(GOOD), time.time() + DAY)

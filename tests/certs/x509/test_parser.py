@@ -73,7 +73,7 @@ def test_a_credential_says_why_it_cannot_work() -> None:
             gateway_server(contexts(), credential)
     old, early = [TOP.issue(dns=["x"], not_before=NOW + days * DAY) for days in (-3, 3)]
     assert "the certificate expired at" in contexts().fault_of(Credential(old.chain_pem, old.key_pem))
-    assert "check the clocks of the machines" in contexts().fault_of(Credential(early.chain_pem, early.key_pem))
+    assert "check the clocks of the hosts" in contexts().fault_of(Credential(early.chain_pem, early.key_pem))
     long = MIDDLE.issue(dns=["x"], not_after=NOW + 99 * DAY)
     assert "a certificate of the chain expired at" in fault_of_leaf(long.chain_pem, NOW + 40 * DAY)
 
@@ -84,8 +84,8 @@ def test_roots_say_why_they_cannot_be_used() -> None:
     assert fault_of_roots(LEAF + TOP.pem, NOW) == "", "one is enough"
     assert fault_of_roots(MIDDLE.pem, NOW) == "", "who signs may be trusted, whoever signed it"
     assert fault_of_roots(new.pem, NOW) == "", "clocks are often set only after the start"
-    assert "the authority's certificate expired at" in fault_of_roots(old.pem, NOW)
-    assert "not of an authority: use the certificate of the authority" in fault_of_roots(LEAF, NOW)
+    assert "the CA's certificate expired at" in fault_of_roots(old.pem, NOW)
+    assert "not of a CA: use the certificate of the CA" in fault_of_roots(LEAF, NOW)
     assert "there is no certificate in it" in fault_of_roots(key_to_pem(TOP.key), NOW)
     assert contexts().fault_of_roots("-----BEGIN CERTIFICATE-----\nA\n-----END CERTIFICATE-----") != ""
 

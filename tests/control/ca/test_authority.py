@@ -56,7 +56,7 @@ def test_a_key_that_others_could_read_is_closed_with_a_warning(
     with caplog.at_level(logging.WARNING):
         open_at(tmp_path / "s")
     assert stat.S_IMODE(key.stat().st_mode) == 0o600
-    assert "other users could read the key of the CA" in caplog.text
+    assert "other users could read the CA's key" in caplog.text
 
 
 @pytest.mark.parametrize("lost", ["key.pem", "root.pem"])
@@ -82,7 +82,7 @@ def test_a_lost_ca_is_replaced_only_on_request_and_only_once(tmp_path: Path, los
 
 def test_a_forgotten_flag_for_the_ca_creates_no_new_one(tmp_path: Path) -> None:
     open_at(tmp_path / "s", plugin=StaticSource(make_root("cluster.local", time.time())))
-    with pytest.raises(ConfigError, match="give the CA again with --ca-cert"):
+    with pytest.raises(ConfigError, match="provide the CA again with --ca-cert"):
         open_at(tmp_path / "s")
     assert not (tmp_path / "s" / "ca").exists()
 

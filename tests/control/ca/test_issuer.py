@@ -144,7 +144,7 @@ def test_a_request_for_another_identity_does_not_use_up_the_token(ca: Ca) -> Non
     csr = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(Encoding.PEM).decode()
     proxy = attrs.evolve(STRANGER, bearer=ca.tokens.create("shop", "web")[1])
     for caller in (OWNER, WORKLOAD, attrs.evolve(STRANGER, account=ServiceAccount("shop", "web")), proxy):
-        with pytest.raises(Refusal, match="for another identity"):
+        with pytest.raises(Refusal, match="does not match its sender's identity"):
             ca.issuer.issue(caller, CertificateRequest(csr), 0.0)
     assert ca.issue(proxy) == WEB
 

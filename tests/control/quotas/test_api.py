@@ -164,7 +164,7 @@ async def test_an_editor_lets_a_consumer_begin_anew(control: RunningControl) -> 
     [
         ({"all": True}, "add its name"),
         ({"name": "default/none"}, "the existing ones are: default/plans"),
-        ({"name": "default/plans", "consumer": ["a", "b"]}, "by 1 values, not 2: request.headers[x-api-key]"),
+        ({"name": "default/plans", "consumer": ["a", "b"]}, "by 1 value, not 2: request.headers[x-api-key]"),
     ],
 )
 async def test_what_is_asked_wrongly_is_told(control: RunningControl, body: dict[str, object], message: str) -> None:

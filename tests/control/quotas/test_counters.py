@@ -46,7 +46,7 @@ def test_a_torn_line_costs_only_itself(tmp_path: Path, caplog: pytest.LogCapture
         assert list(usage.read_from(file)) == [first]
         usage.add(file, [second])
     assert list(QuotaUsageFile(path).read()) == [first, second]
-    assert "invalid lines in the stored use of quotas" in caplog.text
+    assert "invalid lines in the stored quota usage" in caplog.text
 
 
 @pytest.mark.slow

@@ -104,7 +104,7 @@ BAD_CHANGES = {
     "keys": (KEYS, "would get 403", "got a 4xx status"),
     "no route": (NO_ROUTE, "would get 404", "got a 4xx status"),
     "no port": (site(TO_REVIEWS.replace("80", "81")), "would get 503", "failed"),
-    "no listener": (http_gateway("door", HOST, 81), "would fail", "no more requests arrive"),
+    "no listener": (http_gateway("door", HOST, 81), "would fail", "requests have stopped"),
 }
 
 
@@ -119,14 +119,14 @@ async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: A
         state, found = await site.state(guard)
         assert (state, reason in found) == ("taken_back", True), (name, found)
         assert (await site.shop.ask("history"))["version"] == good
-        assert await site.lines("more calls fail") == []
+        assert await site.lines("more calls have failed") == []
         await site.serve(20)
     assert [(each["event"], each["by"], each.get("result")) for each in site.audit()[:3]] == [
         ("guard_started", "anna", None),
         ("configuration_changed", "anna", None),
         ("guard_ended", "anna", "taken_back"),
     ]
-    peer = HealthResponse(0.0, tuple(await site.lines("a guard has taken back")))
+    peer = HealthResponse(0.0, tuple(await site.lines("a guard has rolled back")))
     assert {each.state for each in merge_health(HealthResponse(0.0), {"peer": peer}).lines} == {"warning"}
     assert await site.lines("succeed")
 
@@ -138,7 +138,7 @@ async def test_a_good_change_stays(mesh: Mesh, open_site: Any) -> None:
     guard = await site.guard(HARMLESS, 70)
     assert "guard" not in await site.shop.apply(HARMLESS, guard=60), "nothing has changed"
     assert "guard" not in await site.shop.apply(DENY, guard=60, dry_run=True)
-    assert len(await site.lines("a guard watches")) == 1
+    assert len(await site.lines("a guard is watching")) == 1
     await site.serve(80)
     assert (await site.state(guard))[0] == "passed"
     guard = await site.guard(OTHER, 10)
@@ -150,7 +150,7 @@ async def test_a_good_change_stays(mesh: Mesh, open_site: Any) -> None:
     await site.serve(20)
     state, reason = await site.state(guard)
     assert (state, "another cause" in reason) == ("uncertain", True), "the calls were already failing"
-    assert await site.lines("guard") == await site.lines("more calls fail") == []
+    assert await site.lines("guard") == await site.lines("more calls have failed") == []
     with pytest.raises(Refusal, match="does not know this guard"):
         await site.state("0")
     with pytest.raises(ConfigError, match="10 to 1800 seconds"):
@@ -171,7 +171,7 @@ async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:
     await site.shop.apply(KEYS)
     assert await site.serve(60) == 403
     assert (await site.state(guard))[0] == "uncertain", "the later change is the cause"
-    (line,) = await site.lines("more calls fail")
+    (line,) = await site.lines("more calls have failed")
     assert (await site.shop.ask("history"))["version"] in line.text
     await site.shop.ask("rollback", RollbackRequest())
     await site.serve(20)
@@ -180,7 +180,7 @@ async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:
     assert "version" in await site.shop.apply(SUBSET_USER, force=True)
     assert await site.serve(15) == 403
     state, reason = await site.state(guard)
-    assert (state, "it cannot be taken back" in reason) == ("failed", True), reason
+    assert (state, "it cannot be rolled back" in reason) == ("failed", True), reason
     assert [each.state for each in await site.lines("has failed")] == ["warning"]
 
     guard = await site.guard(NO_ROUTE)
@@ -274,7 +274,7 @@ async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_
     await site.serve(8)
     (site.shop.store / "keys.yaml").write_text(KEYS)
     assert await site.serve(15) == 403
-    (line,) = await site.lines("more calls fail")
+    (line,) = await site.lines("more calls have failed")
     assert (line.state, line.text.endswith(", keys.yaml)")) == ("warning", True)
     assert line.hint.endswith(f"`meshd rollback {good}`")
     assert await site.lines("succeed") == []
@@ -282,14 +282,14 @@ async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_
     assert detail.startswith("istio-system/istio-ingressgateway → reviews.default.svc.cluster.local: 100% of the")
     await site.shop.apply(OTHER)
     await site.serve(130)
-    (line,) = await site.lines("more calls fail")
+    (line,) = await site.lines("more calls have failed")
     assert line.hint.endswith(f"`meshd rollback {good}`, which also undoes later changes")
     (site.shop.store / "keys.yaml").unlink()
     assert await site.serve(20) == 200
-    assert await site.lines("more calls fail") == []
+    assert await site.lines("more calls have failed") == []
 
     await site.shop.apply(HARMLESS.replace("5s", "6s"))
     await site.serve(25)
     mesh.services["reviews"].behave(respond(500))
     await site.serve(30)
-    assert await site.lines("more calls fail") == [], "the failures began later"
+    assert await site.lines("more calls have failed") == [], "the failures began later"

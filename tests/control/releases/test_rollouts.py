@@ -221,7 +221,7 @@ async def test_the_calls_of_a_version_without_a_label_count_for_no_other(mesh):
     shop.service["v2"].proxy.start()
     await shop.service["v2"].proxy.ready()
     await mesh.sleep(1)
-    assert "no requests to both versions" in shop.row.message
+    assert "not reported requests to both versions" in shop.row.message
 
 
 async def test_a_retry_after_the_rollback_reaches_the_stable_version(mesh):

@@ -148,7 +148,7 @@ async def test_a_token_that_sees_nothing_removes_nothing(source: Datacenter, aut
     state, problem = source.state
     assert state is State.FAILING
     assert problem == (
-        "Consul shows no service, not even its own; give the token the rights service:read and node:read"
+        "Consul shows no service, not even its own; give the token the permissions service:read and node:read"
     )
     assert source.called == {"reviews-1", "reviews-2"}
     source.consul.show()
@@ -172,7 +172,7 @@ async def test_services_that_the_token_cannot_see_stay(
     await trio.sleep(15)
     state, problem = source.state
     assert state is State.WORKING
-    assert "the token has no right to read all instances of r" in problem
+    assert "the token has no permission to read all instances of r" in problem
     assert source.called >= {"reviews-1", "reviews-2", "ratings-2"}
     assert ("ratings-1" in source.called) is not marked, "an unmarked response may be incomplete for every service"
     # Consul reports no change of rights, so the source reads again by itself.
@@ -189,7 +189,7 @@ async def test_nodes_that_the_token_cannot_see_keep_their_instances(
     source.consul.tell()
     await trio.sleep(5)
     assert source.called == {"reviews-1", "reviews-2"}
-    assert "the token has no right to read all instances of reviews: give it" in source.state[1]
+    assert "the token has no permission to read all instances of reviews: give it" in source.state[1]
 
 
 async def test_a_token_for_some_services_notices_their_end(source: Datacenter, autojump_clock: MockClock) -> None:

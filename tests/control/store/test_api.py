@@ -170,7 +170,7 @@ async def test_a_version_that_was_seen_must_still_be_in_force(mesh: Mesh, open_s
     shop = await open_shop(mesh)
     seen = (await shop.apply(ROUTE))["version"]
     await shop.apply(OTHER, since=seen[:8])
-    with pytest.raises(Refusal, match="the version in force is not") as raised:
+    with pytest.raises(Refusal, match="the current version is") as raised:
         await shop.apply(ROUTE, since=seen)
     assert raised.value.code == "conflict"
 
@@ -294,7 +294,7 @@ async def test_a_rollback_without_the_earlier_text_deletes_nothing(mesh: Mesh, o
     (shop.store / "other.yaml").write_text("a: b")
     await shop.apply(ROUTE), await shop.apply(OTHER)
     monkeypatch.setattr("meshd.control.store.history.History.text", lambda *_: None)
-    with pytest.raises(Refusal, match="not stored any more"):
+    with pytest.raises(Refusal, match="no longer stored"):
         await shop.ask("rollback", RollbackRequest())
 
 

@@ -39,7 +39,7 @@ async def test_an_address_that_hangs_costs_its_time_only(
     (await dialler.connect("service", 80)).close()
     assert autojump_clock.current_time() == pytest.approx(5)
     remote.names["service"] = ("10.0.0.9",)
-    with pytest.raises(NotConnected, match=r"10.0.0.9:80 did not answer within 5 s"):
+    with pytest.raises(NotConnected, match=r"10.0.0.9:80 did not respond within 5 s"):
         await dialler.connect("service", 80)
 
 

@@ -17,9 +17,9 @@ from trio.testing import MockClock
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.peers import verify_names
-from meshd.errors import ConfigError, ConnectionLost
+from meshd.errors import ConfigError, ConnectionLost, TlsAlert
 from meshd.net.clients.http import StreamingServiceClient
-from meshd.net.clients.service import Limits, Service, ServiceError, Trust
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust, to_service_error
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, tls_server
 from tests.support.fakes.backends import FakeUpstream, answer, hang, pieces, reset
 from tests.support.fakes.services import HOST, ServiceNetwork
@@ -126,14 +126,14 @@ async def test_a_service_that_says_when_is_asked_as_long_as_there_is_time(
     remote: ServiceNetwork, autojump_clock: MockClock
 ) -> None:
     remote.upstream.default = answer(503, headers=[(b"retry-after", b"2")])
-    await failed_get(remote, "the next request in 2 s", limits=Limits(total=20))
+    await failed_get(remote, "retry in 2 s", limits=Limits(total=20))
     assert 12 < autojump_clock.current_time() < 20
     assert len(remote.upstream.requests) > Limits().tries
 
 
 async def test_who_would_be_too_late_does_not_wait(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     remote.upstream.default = answer(503, headers=[(b"retry-after", b"60")])
-    error = await failed_get(remote, "the next request in 60 s")
+    error = await failed_get(remote, "retry in 60 s")
     assert error.retry_after == 60
     assert autojump_clock.current_time() == 0
 
@@ -241,7 +241,7 @@ async def test_errors_say_who_what_and_what_mends_it(remote: ServiceNetwork, aut
     )
     assert await message("http://cloud/latest/meta-data") == (
         "the service has a forbidden address: cloud has the address 169.254.169.254, to which meshd never connects "
-        "(link-local; most clouds serve the credentials of the machine there); configure the real address of the service"
+        "(link-local; most clouds serve instance credentials there); configure the real address of the service"
     )
     remote.upstream.default = answer(403, b"")
     assert (await message()).endswith("responded with status 403; check the credentials for this service")
@@ -426,3 +426,27 @@ async def test_a_client_certificate(remote: ServiceNetwork, ca: Any, version: ss
 async def test_a_service_without_tls(remote: ServiceNetwork, ca: Any) -> None:
     message = await asked(remote, Trust(ca.root_pem), "https://service:80")
     assert "check the scheme and the port of the URL" in message
+
+
+@pytest.mark.parametrize(
+    ("url", "hint"), [("http://nowhere", "check the host name, and the DNS"), ("http://silent", "no firewall blocks")]
+)
+async def test_the_hint_fits_the_failure_to_connect(
+    remote: ServiceNetwork, autojump_clock: MockClock, url: str, hint: str
+) -> None:
+    remote.names["silent"] = ("10.0.0.9",)
+    remote.network.silent.add("10.0.0.9")
+    with pytest.raises(ServiceError, match=hint):
+        await remote.client(url, limits=Limits(connect=1)).request("GET")
+
+
+@pytest.mark.parametrize(
+    ("name", "hint"),
+    [
+        ("certificate required", "client certificate"),
+        ("protocol version", "TLS 1.2"),
+        ("unrecognized name", "host name"),
+    ],
+)
+def test_the_hint_fits_the_tls_alert(name: str, hint: str) -> None:
+    assert hint in str(to_service_error(Service("the service", "https://service"), TlsAlert("alert", name)))

@@ -11,8 +11,8 @@ from trio.testing import MockClock
 
 from meshd.errors import ConfigError
 from meshd.net.abc import Connection
-from meshd.net.clients.redis import RedisClient, RedisLimits
-from meshd.net.clients.resp import RedisServer, read_server, with_credentials
+from meshd.net.clients.redis import RedisClient, RedisLimits, describe_error_reply
+from meshd.net.clients.resp import RedisErrorReply, RedisServer, read_server, with_credentials
 from meshd.net.clients.service import ServiceError
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import fake_redis
@@ -208,7 +208,7 @@ async def test_questions_are_bounded(remote: ServiceNetwork, nursery: trio.Nurse
         asking.start_soon(ask)
         asking.start_soon(ask)
         await trio.testing.wait_all_tasks_blocked()
-        with pytest.raises(ServiceError, match="has too many commands without a result"):
+        with pytest.raises(ServiceError, match="has too many pending commands"):
             await client.execute(("GET", "a"), within=10)
         client.close()
     with pytest.raises(ServiceError, match="is no longer used: the client is closed"):
@@ -296,3 +296,8 @@ async def test_after_a_failover_it_finds_the_new_primary(
     await trio.sleep(6)
     assert await client.execute(("SET", "a"), within=1) == (b"a",)
     assert new.connections == 1
+
+
+@pytest.mark.parametrize(("code", "hint"), [("WRONGPASS", "the password"), ("NOPERM", "the user's ACL")])
+def test_the_hint_fits_the_refusal(code: str, hint: str) -> None:
+    assert describe_error_reply(RedisErrorReply(f"{code} refused")).endswith(hint)

@@ -39,7 +39,7 @@ async def test_passwords(tmp_path: Path) -> None:
     with RealRedis(tmp_path, "--requirepass", "open sesame", *["--user", "anna", "on", ">pw", "~*", "+@all"]) as redis:
         where, logins = f"localhost:{redis.port}", tmp_path / "logins"
         async with redis_client(where, logins) as client:
-            with pytest.raises(ServiceError, match=r"cannot read the passwords of Redis: No such file"):
+            with pytest.raises(ServiceError, match=r"cannot read the Redis passwords: No such file"):
                 await client.execute(("GET", "a"), within=5)
             logins.write_text(f"redis://anna:wrong@{where}")
             with trio.fail_after(60):

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.abc import DnsUnavailable
 from meshd.net.address import is_ip_literal
 from meshd.net.dns.resolver import SystemResolver, has_route, system_lifetime, system_look_up
 from tests.support.system.programs import PATIENCE
@@ -136,7 +137,7 @@ async def test_an_empty_answer_is_a_failure():
 @pytest.mark.parametrize("name", ["", ".", "x" * 300, "münchen.example"])
 async def test_what_is_no_name_is_not_asked(name):
     names = Names()
-    with pytest.raises(ConnectionLost, match="no valid host name"):
+    with pytest.raises(ConnectionLost, match="not a valid host name"):
         await SystemResolver(look_up=names).resolve(name)
     assert names.asked == []
 
@@ -308,3 +309,10 @@ def test_addresses_of_a_family_that_is_not_here_are_left_out(monkeypatch, routes
 
 def test_there_is_a_way_to_oneself() -> None:
     assert has_route("127.0.0.1")
+
+
+@pytest.mark.parametrize(("code", "is_unavailable"), [(socket.EAI_NONAME, False), (socket.EAI_AGAIN, True)])
+async def test_a_failure_of_dns_differs_from_an_unknown_name(code, is_unavailable):
+    with pytest.raises(ConnectionLost) as raised:
+        await SystemResolver(look_up=Names(shop=OSError(code, "failed"))).resolve("shop")
+    assert isinstance(raised.value, DnsUnavailable) is is_unavailable

@@ -195,9 +195,7 @@ CLUSTERS = (
 
 @pytest.mark.parametrize("host", ["db", "DB.", "db.default", "db.default.svc", "db.default.svc.cluster.local"])
 def test_by_every_name(host: str) -> None:
-    assert unreachable_port_reason(CLUSTERS, host, 9999, "default").endswith(
-        "without a port 9999; its ports are 80, 5432"
-    )
+    assert unreachable_port_reason(CLUSTERS, host, 9999, "default").endswith("has no port 9999; its ports are 80, 5432")
 
 
 def test_a_port_of_bytes_wants_one_of_its_own_here() -> None:
@@ -215,7 +213,7 @@ def test_who_is_none_of_the_mesh_s(host: str, namespace: str) -> None:
 def test_a_made_up_address_is_never_dialled() -> None:
     virtual = {"db.default.svc.cluster.local": "240.240.1.1"}
     assert unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 443)).endswith(
-        "without a port 443; its ports are 7, 80, 5432"
+        "has no port 443; its ports are 7, 80, 5432"
     )
     assert "this port is only for HTTP" in unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 80))
     assert unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.2", 80)) == "", (
@@ -226,8 +224,8 @@ def test_a_made_up_address_is_never_dialled() -> None:
 @pytest.mark.parametrize(
     ("host", "hint"),
     [
-        ("reviewz", "; services of the mesh like it: reviews.default"),
-        ("REVEWS", "; services of the mesh like it: reviews.default"),
+        ("reviewz", "; similar mesh services: reviews.default"),
+        ("REVEWS", "; similar mesh services: reviews.default"),
         ("api.example.org", ""),
         ("other", ""),
     ],

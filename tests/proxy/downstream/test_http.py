@@ -138,7 +138,7 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
     for authority in (f"{host}:443", f"{made_up}:443"):
         stream = await begin_connect(proxy, authority)
         head = await stream.receive_head()
-        why = f"UH; {host} is a service of the mesh without a port 443; its ports are 5432".encode()
+        why = f"UH; {host} is a mesh service, but has no port 443; its ports are 5432".encode()
         assert (head.status, head.headers.get(b"x-meshd-reason")) == (503, why)
 
 

@@ -64,7 +64,7 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
         (
             SERVICE,
             ConnectionProperties(8080, "web", "tls", ("h2",)),
-            ("TLS that is not that of the mesh",),
+            ("its own TLS",),
         ),
         (GATEWAY, ConnectionProperties(443), ("sent plain text", "port 443 accepts only TLS: use https://")),
         (
@@ -113,11 +113,11 @@ NO_CERTIFICATE = openssl_error("PEER_DID_NOT_RETURN_A_CERTIFICATE")
         (openssl_error("HTTP_REQUEST"), MUTUAL, ("sent plain text", "use https://")),
         (openssl_error("UNSUPPORTED_PROTOCOL"), MUTUAL, ("minProtocolVersion",)),
         (openssl_error("NO_SHARED_CIPHER"), MUTUAL, ("cipher suites",)),
-        (openssl_error("TLSV1_ALERT_UNKNOWN_CA"), MUTUAL, ("log of the client",)),
+        (openssl_error("TLSV1_ALERT_UNKNOWN_CA"), MUTUAL, ("the client's log",)),
         (verify_error(9), MUTUAL, ("clocks",)),
         (verify_error(10), MUTUAL, ("the client's", "renew")),
         (verify_error(20), MUTUAL, ("the Secret shop",)),
-        (verify_error(20), MESH, ("join this mesh",)),
+        (verify_error(20), MESH, ("join the client to this mesh",)),
         (
             IdentityError("the peer is b").with_tls_fault(TlsFault.TRUST_DOMAIN),
             MESH,

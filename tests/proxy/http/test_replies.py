@@ -192,7 +192,7 @@ CASES = {
         to("outbound|80||date.default.svc.cluster.local", clusters=[service_cluster(DB, 80)]),
         503,
         "does not exist",
-        "like it: data.default",
+        "similar mesh services: data.default",
         "Correct the host",
     ),
     "a blocked host": case(
@@ -203,9 +203,7 @@ CASES = {
         "add a ServiceEntry",
         host="api.example.com",
     ),
-    "a blocked port": case(
-        blocking(service_cluster(DB, 80)), 502, "without a port 81; its ports are 80", host=f"{DB}:81"
-    ),
+    "a blocked port": case(blocking(service_cluster(DB, 80)), 502, "has no port 81; its ports are 80", host=f"{DB}:81"),
     "a direct response": case(
         outbound(route(DirectResponse(418), origin=RULE)),
         418,
@@ -214,7 +212,7 @@ CASES = {
     "a rule without a backend": case(
         outbound(route(DirectResponse(500), origin=Origin("HTTPRoute default/shop", 1))),
         500,
-        "-; HTTPRoute default/shop rule 1 has no backend that it may use",
+        "-; HTTPRoute default/shop rule 1 has no usable backend",
         "add a backend",
     ),
     "a redirect": case(
@@ -246,7 +244,7 @@ CASES = {
         504,
         "UT; the server did not respond in time",
         f"at {APP}",
-        "raise the timeout of the route",
+        "raise the route's timeout",
     ),
     "an unknown name": case(
         to("PassthroughCluster", clusters=[PASSTHROUGH]),
@@ -317,7 +315,7 @@ async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autoj
 
 def test_too_little_memory() -> None:
     text = reason_header(from_error(Overloaded()), untrusted=False).decode()
-    assert text.startswith("OM; the proxy has not enough memory")
+    assert text.startswith("OM; the proxy is low on memory")
     assert "raise --limit memory" in text
 
 

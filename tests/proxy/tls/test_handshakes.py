@@ -131,7 +131,7 @@ OLD_LISTS = make_crl(CA, REVOKED, next_update=EPOCH - 60)
         ({"revocations": "lists"}, PARTNER, ""),
         ({"revocations": "lists"}, REVOKED, "has been revoked"),
         ({"revocations": "lists"}, OUTSIDER, "unable to get local issuer"),
-        ({"revocations": "old"}, PARTNER, "the revocation list is outdated"),
+        ({"revocations": "old"}, PARTNER, "the revocation list has been outdated"),
         ({"revocations": "gone"}, PARTNER, "the secret gone is missing or has no revocation lists"),
         ({"subject_alt_names": ("a",), "key_hashes": (spki(REVOKED),)}, REVOKED, "none of the names a"),
     ],
@@ -316,5 +316,5 @@ def test_a_missing_certificate_has_a_reason() -> None:
 def test_secrets_without_roots_give_no_roots() -> None:
     keys = TlsListener(DownstreamTls(), {"web": WEB, "a": secret_of(MEMBER), "b": secret_of(MEMBER)}).keys
     assert keys.roots("gone,web,a") == CA.root_pem
-    with pytest.raises(MeshdError, match="no certificates of authorities"):
+    with pytest.raises(MeshdError, match="no CA certificates"):
         keys.roots("a,b")

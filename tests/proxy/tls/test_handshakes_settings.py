@@ -107,9 +107,9 @@ async def test_the_server_name_of_the_mesh_is_sent() -> None:
         (TlsMode.ISTIO_MUTUAL, {"validation": "gone"}, ""),
         (TlsMode.SIMPLE, {"validation": "gone"}, "is missing"),
         (TlsMode.SIMPLE, {"validation": "gone", "insecure_skip_verify": True}, ""),
-        (TlsMode.SIMPLE, {"validation": "empty"}, "no certificates of authorities"),
+        (TlsMode.SIMPLE, {"validation": "empty"}, "no CA certificates"),
         (TlsMode.SIMPLE, {"validation": "own"}, ""),
-        (TlsMode.SIMPLE, {"ca_certificates": "chain"}, "not of an authority"),
+        (TlsMode.SIMPLE, {"ca_certificates": "chain"}, "not of a CA"),
         (TlsMode.SIMPLE, {"revocations": "garbage"}, "no revocation list"),
         (TlsMode.MUTUAL, {"credential": "wrong key"}, "does not match"),
         (TlsMode.MUTUAL, {"client_certificate": "chain", "private_key": "key"}, ""),
@@ -138,7 +138,7 @@ def test_faults_of_server_settings(tls: DownstreamTls, is_reported: bool) -> Non
     ("tls", "reason"),
     [
         (DownstreamTls("gone", "", require_client_certificate=False, certificates=("lost",)), "gone is missing"),
-        (DownstreamTls("own", MESH_ROOTS), "nor the root certificates of the mesh"),
+        (DownstreamTls("own", MESH_ROOTS), "or the mesh's trust bundle"),
         pytest.param(DownstreamTls("own", "gone", trust_anyone=True, revocations="gone"), "", marks=needs_messages),
     ],
 )

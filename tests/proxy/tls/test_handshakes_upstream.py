@@ -124,7 +124,7 @@ UNKNOWN = "no trusted certificate authority signed it"
         ("good", {"ca_certificates": "ca", "subject_alt_names": ("x",)}, "none of the names x"),
         ("good", {"ca_certificates": "ca", "revocations": "crl"}, ""),
         ("revoked", {"ca_certificates": "ca", "revocations": "crl"}, "certificate has been revoked"),
-        ("good", {"ca_certificates": "ca", "revocations": "old"}, "the revocation list is outdated since"),
+        ("good", {"ca_certificates": "ca", "revocations": "old"}, "the revocation list has been outdated since"),
         ("good", {"ca_certificates": "ca", "revocations": "none"}, "none cannot be read: No such file"),
     ],
 )

@@ -38,7 +38,7 @@ async def test_each_fault_is_said_once(nursery, autojump_clock, tmp_path, caplog
     for name, why in (
         ("kubernetes://good", None),
         ("kubernetes://mixed", "the private key does not match the certificate"),
-        ("kubernetes://leaf-as-roots", "not of an authority: use the certificate of the authority"),
+        ("kubernetes://leaf-as-roots", "not of a CA: use the certificate of the CA"),
         ("kubernetes://none", "the secret kubernetes://none is missing"),
     ):
         caplog.clear()

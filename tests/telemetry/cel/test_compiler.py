@@ -115,7 +115,7 @@ def test_without_a_value(text: str) -> None:
         ("has(request.hosts)", "there is no attribute request.hosts"),
         ("foo", "known attributes are connection, node, request, response"),
         ("[1].exists(x, x > 0)", "the function exists is not supported"),
-        ("request.host.startsWith()", "startsWith takes 1 arguments, not 0"),
+        ("request.host.startsWith()", "startsWith takes 1 argument, not 0"),
         ("request.host.matches('(')", "missing"),
         ("request.host.matches(request.host)", "must be a string in quotes"),
         ("{'a': 1}", "maps and messages are not supported"),

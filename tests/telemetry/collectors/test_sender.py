@@ -93,7 +93,7 @@ async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, capl
     await traced.ask()
     await trio.sleep(15)
     lines = [each for each in caplog.records if each.levelno == logging.WARNING]
-    assert "does not accept spans; they are sent again for a minute" in lines[0].message
+    assert "does not accept spans; the proxy retries for a minute" in lines[0].message
     assert [each.spans for each in lines[1:]] == [1, 8], "once a minute"
     assert all(why in each.reason for each in lines)
 

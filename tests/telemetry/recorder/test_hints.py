@@ -38,7 +38,7 @@ def test_the_application_that_sent_the_error() -> None:
 def test_an_application_that_does_not_pass_on_the_id() -> None:
     called = request(b"bbbb-1", Direction.OUTBOUND, 100.5), 101.0
     text = reason(called, (request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
-    assert "did not pass on the header x-request-id" in text
+    assert "did not forward the x-request-id header" in text
     assert "bbbb-1 (reviews:9080)" in text
 
 

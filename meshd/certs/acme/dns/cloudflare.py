@@ -67,7 +67,7 @@ def _errors_of(error: ServiceError) -> tuple[_Error, ...]:
 
 def _to_acme_error(error: ServiceError, token: str) -> AcmeError:
     messages = "; ".join(f"{each.message} (code {each.code})" for each in _errors_of(error))
-    detail = f"Cloudflare responds with the status {error.status}: {messages}" if error.status else str(error)
+    detail = f"Cloudflare responded with status {error.status}: {messages}" if error.status else str(error)
     detail = mask_unprintable(detail.replace(token, "TOKEN"), " ")[:MAX_DETAIL_LENGTH].rstrip(": ")
     if error.status in {401, 403}:
         detail = f"{detail}; {_PERMISSIONS}"
@@ -116,7 +116,7 @@ class Cloudflare:
     def _open_client(self) -> Iterator[ServiceClient]:
         token = self._credentials()
         if not token or not token.isascii() or not token.isprintable() or " " in token:
-            raise AcmeError(DNS_PROVIDER, "the credentials are not an API token of Cloudflare: give only the token")
+            raise AcmeError(DNS_PROVIDER, "the credentials are not a Cloudflare API token: provide only the token")
         # The order has its own pauses, and the client would wait within the lock of all records.
         headers, temporary = (("authorization", f"Bearer {token}"),), frozenset({502, 503, 504})
         service = Service("Cloudflare", self._url, headers, temporary=temporary, external=True)

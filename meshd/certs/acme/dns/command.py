@@ -67,13 +67,15 @@ class Command:
             with trio.fail_after(COMMAND_TIMEOUT):
                 code, output = await _run_program(arguments, environment)
         except trio.TooSlowError:
-            raise AcmeError(DNS_PROVIDER, f"{name} did not end within {COMMAND_TIMEOUT / MINUTES:g} minutes") from None
+            raise AcmeError(
+                DNS_PROVIDER, f"{name} did not finish within {COMMAND_TIMEOUT / MINUTES:g} minutes"
+            ) from None
         except OSError as error:
             raise AcmeError(DNS_PROVIDER, f"{self._program} cannot be started: {describe_os_error(error)}") from error
         except ValueError:
             raise AcmeError(DNS_PROVIDER, "the credentials contain a null character") from None
         if code:
-            detail = f"{name} ended with the code {code}: {last_line(output, environment)}"
+            detail = f"{name} exited with code {code}: {last_line(output, environment)}"
             raise AcmeError(DNS_PROVIDER, detail.rstrip(": "))
 
 

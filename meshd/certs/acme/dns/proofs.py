@@ -125,7 +125,9 @@ class DnsProofs:
                 if is_late and not missing:
                     if any(answers.values()) or not await self._wait_resolver(record, RESOLVER_FALLBACK_TIMEOUT):
                         silent = ", ".join(sorted(server for server, has_record in answers.items() if not has_record))
-                        logger.warning("%s gave no answer, and may lack %s. %s", silent, record.name, PRIVATE_VIEW_HINT)
+                        logger.warning(
+                            "%s did not respond, and may lack %s. %s", silent, record.name, PRIVATE_VIEW_HINT
+                        )
                     return
                 if is_late and not has_warned:
                     logger.warning("still waiting until %s has %s. %s", missing, record.name, PRIVATE_VIEW_HINT)

@@ -37,8 +37,8 @@ _BIND_FIELDS: Final = tuple(
 """The form of BIND's ``tsig-keygen``."""
 _TSIG_PROBLEMS: Final[dict[type[Exception], str]] = {
     dns.tsig.PeerBadKey: "does not know the name or the algorithm of the key",
-    dns.tsig.PeerBadSignature: "has another secret for the key",
-    dns.tsig.PeerBadTime: "has another time: check the clocks of both machines",
+    dns.tsig.PeerBadSignature: "has a different secret for the key",
+    dns.tsig.PeerBadTime: "has a different time: check the clocks of both hosts",
 }
 
 
@@ -97,7 +97,7 @@ class DynamicUpdates:
                 backend = dns.asyncbackend.get_backend("trio")
                 response = await dns.asyncquery.tcp(update, address, UPDATE_TIMEOUT, port, backend=backend)
             except (dns.exception.DNSException, OSError, EOFError, trio.BrokenResourceError) as error:
-                problem = _TSIG_PROBLEMS.get(type(error)) or f"gives no valid response: {error}"
+                problem = _TSIG_PROBLEMS.get(type(error)) or f"sent no valid response: {error}"
                 # Knot does not sign its refusal of an unknown zone.
                 if isinstance(error, dns.exception.FormError):
                     problem += f"; it may not serve the zone {record.zone}: {PRIVATE_ZONE_HINT}"
@@ -105,7 +105,10 @@ class DynamicUpdates:
             if response.rcode() == dns.rcode.NOERROR:
                 return
             code = dns.rcode.to_text(response.rcode())
-            problem = f"refuses the update ({code}): let the key change TXT records at {record.name} in {record.zone}"
+            hint = f"allow the key to change TXT records at {record.name} in {record.zone}"
+            if response.rcode() in {dns.rcode.SERVFAIL, dns.rcode.NOTIMP}:
+                hint = "check its log, and that it is the zone's primary server and supports dynamic updates"
+            problem = f"refuses the update ({code}): {hint}"
             if response.rcode() in {dns.rcode.NOTAUTH, dns.rcode.NOTZONE}:
                 problem += f"; {PRIVATE_ZONE_HINT}"
         raise AcmeError(DNS_PROVIDER, f"the DNS server {host} {problem}")

@@ -78,7 +78,7 @@ def find_node(name: str, owners: Iterable[CertificateOwner], banned: Iterable[st
     if len(nodes) > 1:
         more = ", ..." if len(nodes) > MAX_LISTED_PROXIES else ""
         raise ConfigError(
-            f"{name!r} matches several proxies: {', '.join(sorted(nodes)[:MAX_LISTED_PROXIES])}{more}. Give a complete name"
+            f"{name!r} matches several proxies: {', '.join(sorted(nodes)[:MAX_LISTED_PROXIES])}{more}. Use the full name"
         )
     return next(iter(nodes), name)
 

@@ -97,5 +97,5 @@ class CaptureCheck:
             for pod, since in self._unready_since.items()
             if trio.current_time() - since >= pod.timeout
         )
-        text = f"{DAEMON_SET} does not run on some nodes, so new pods with a sidecar do not start there"
+        text = f"{DAEMON_SET} is not running on some nodes, so new pods with a sidecar do not start there"
         yield from report(PROXIES, ERROR, text, details, "`kubectl describe pod` and `kubectl logs` show the reason")

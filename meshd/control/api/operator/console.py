@@ -170,7 +170,7 @@ class OperatorApi:
                 421,
                 "misdirected",
                 "the host in this request is not a name of the control plane",
-                hint="open the console at the address in the log of the control plane, or send a credential "
+                hint="open the console at the address in the control plane's log, or send a credential "
                 "from `meshd operator add`",
             )
         if not self._has_allowed_origin(stream, operator=operator):

@@ -82,7 +82,7 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
         snapshot = decode(published.manifest, published.parts.__getitem__)
     except ConfigError as error:
         raise Refusal(
-            400, "no_configuration", f"the control plane cannot make a configuration for {wanted}: {error}"
+            400, "no_configuration", f"the control plane cannot compile the configuration for {wanted}: {error}"
         ) from error
     dump = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
     return uncached_response(write(ConfigurationResponse(json.dumps(dump))))

@@ -6,6 +6,7 @@ own requests. So ``meshd check`` works on a machine that has only joined the mes
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import shutil
@@ -39,6 +40,7 @@ from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.releases.rollout_status import check_rollouts
 from meshd.control.sources.supervisor import State, Supervisor
+from meshd.net import open_files
 from meshd.net.address import Address, is_loopback
 from meshd.net.disk import DISKS, DiskStalled
 from meshd.net.owners import Problems, process_problems
@@ -83,11 +85,22 @@ DISK_HINT: Final = "free space on its disk, or correct its permissions"
 
 VAULT_FAULTS: Final = {
     VaultFault.SEALED: ("is sealed", "unseal it with `vault operator unseal`"),
-    VaultFault.NO_RESPONSE: ("does not respond", "start Vault, and check the address in --vault and the firewall"),
+    VaultFault.NO_RESPONSE: (
+        "does not respond",
+        "check that Vault is running, the address in --vault, and the firewall",
+    ),
     VaultFault.UNTRUSTED: ("has a certificate that is not trusted", "renew its certificate, or correct --vault-ca"),
     VaultFault.LOGIN: (
-        "does not accept the control plane",
+        "refuses the control plane's credential",
         "renew the credential of --vault-login or VAULT_TOKEN, and check its policy in Vault",
+    ),
+    VaultFault.CREDENTIAL_FILE: (
+        "needs a credential that the control plane cannot read",
+        "restore the file that --vault-login names, and make it readable for the control plane's user",
+    ),
+    VaultFault.UNAVAILABLE: (
+        "is unavailable",
+        "check `vault status`, its rate limits, and any load balancer in front of it",
     ),
     VaultFault.OTHER: ("does not sign", "correct the PKI engine, or the address in --vault"),
 }
@@ -130,15 +143,33 @@ async def check_directory(state: Path, audit: AuditLog) -> list[Line]:
     try:
         free = await run_write(lambda: DISKS.change(state, lambda: _probe_directory(state), timeout=DISK_PROBE_TIMEOUT))
     except OSError as error:
-        hint = STALLED_DISK_HINT if isinstance(error, DiskStalled) else DISK_HINT
-        return [Line(CONTROL, ERROR, text, (f"{state}: {error.strerror}",), hint)]
+        return [Line(CONTROL, ERROR, text, (f"{state}: {error.strerror}",), disk_hint(error))]
     return [*report(CONTROL, ERROR, text, (audit.probe(),), DISK_HINT), *_check_space(state, free)]
+
+
+def disk_hint(error: OSError) -> str:
+    """Return how to correct a failed write to the state directory."""
+    if isinstance(error, DiskStalled):
+        return STALLED_DISK_HINT
+    match error.errno:
+        case errno.ENOSPC | errno.EDQUOT | errno.EFBIG:
+            return "free space on its disk"
+        case errno.EACCES | errno.EPERM:
+            return "give the control plane's user write access to it"
+        case errno.EROFS:
+            return "remount its file system read-write; the kernel's log shows whether the disk has failed"
+        case errno.ENOENT:
+            return "restore the directory from a backup"
+        case errno.EMFILE | errno.ENFILE:
+            return f"the limit of open files is reached; {open_files.HINT}"
+        case _:
+            return "check its disk, and the kernel's log"
 
 
 def _check_space(state: Path, free: int) -> Iterator[Line]:
     if free < LOW_DISK_SPACE:
-        text = "the disk of the state directory is almost full; then no certificate is issued or renewed"
-        yield Line(CONTROL, WARNING, text, (f"{state}: {free // MIB} MiB are free",), "free space on this disk")
+        text = "the disk of the state directory is almost full; once it is full, no certificate is issued or renewed"
+        yield Line(CONTROL, WARNING, text, (f"{state}: {free // MIB} MiB free",), "free space on this disk")
 
 
 def check_peers(peers: Peers) -> Iterator[Line]:
@@ -146,13 +177,13 @@ def check_peers(peers: Peers) -> Iterator[Line]:
     lost, total = peers.lost, 1 + len(peers.lost) + len(peers.confirmed)
     if lost:
         text = f"{len(lost)} of {total} control planes {'is' if len(lost) == 1 else 'are'} lost"
-        details = tuple(f"{each.name}: it does not run, hangs, or cannot reach the store" for each in lost)
-        hint = "start them again, or read their logs; `meshd forget NAME` removes one that will not return"
+        details = tuple(f"{each.name}: it is down, hangs, or cannot reach the store" for each in lost)
+        hint = "restart them, or read their logs; `meshd forget NAME` removes one that will not return"
         yield Line(CONTROL, WARNING, text, first_details(details), hint)
     elif peers.problem:
         yield Line(CONTROL, OK, "other control planes are known only from the proxies now", (peers.problem,))
     elif total > 1:
-        yield Line(CONTROL, OK, f"{total} control planes run")
+        yield Line(CONTROL, OK, f"{total} control planes are running")
 
 
 def check_failed_links(nodes: Iterable[Node], now: float) -> Iterator[Line]:
@@ -172,8 +203,9 @@ def check_etcd_members(problems: Mapping[str, str]) -> Iterator[Line]:
     failed = tuple(filter(None, problems.values()))
     if failed:
         state = WARNING if len(failed) < len(problems) else ERROR
-        text = f"{len(failed)} of {format_count(len(problems), 'member')} of etcd failed"
-        hint = "repair them before another one fails; remove the address of a former member from --store"
+        text = f"{len(failed)} of {format_count(len(problems), 'etcd member')} failed"
+        repair = "repair them before another one fails" if state == WARNING else "check etcd, and the network to it"
+        hint = f"{repair}; remove the address of a former member from --store"
         yield Line(CONTROL, state, text, first_details(failed), hint)
     elif len(problems) > 1:
         yield Line(CONTROL, OK, f"etcd has {len(problems)} members")
@@ -362,8 +394,8 @@ class Health:
             text = f"the CA is not valid before {utc_text(begins)}, so proxies refuse all certificates"
             advice = FUTURE_ROOT_HINT if authority.source.kind == "own" else "if the clock is right, replace the CA"
             yield Line(CONTROL, ERROR, text, hint=f"check the clock of the control plane; {advice}")
-        text = "the files of the CA cannot be used; the previous CA signs until the control plane stops"
-        hint = "correct or restore the files before the next start of the control plane"
+        text = "the CA's files are unreadable or invalid; the previous CA signs until the control plane stops"
+        hint = "correct or restore the files before the control plane restarts"
         yield from report(CONTROL, ERROR, text, (authority.problem,), hint)
         text = "the control plane cannot update its root certificates"
         yield from report(CONTROL, ERROR, text, (self.rotation.problem,), "correct this in the state directory")
@@ -372,7 +404,9 @@ class Health:
             CONTROL, ERROR, text, authority.unsent, "correct the file, or remove bans that are not needed"
         )
         text = "a revocation list is overdue, and may lack revoked certificates"
-        yield from report(CONTROL, WARNING, text, (authority.overdue,), "replace the file with a new list of the CA")
+        yield from report(
+            CONTROL, WARNING, text, (authority.overdue,), "replace the file with a current list from the CA"
+        )
 
     async def _probe(self, max_age: float) -> tuple[Line, ...]:
         started = trio.current_time()
@@ -397,16 +431,16 @@ class Health:
                 (store if each.name == self.store else registries).append(detail)
         yield from report(CONTROL, OK, "a source failed a moment ago; its server may be restarting", retried, "")
         text = "the configuration store cannot be read, so changes have no effect"
-        hint = "make the store of --store available; the control plane retries"
+        hint = "check the store that --store names, and the control plane's access to it; the control plane retries"
         yield from label(Check.STORE, report(CONTROL, ERROR, text, store, hint))
         text = "a registry or cluster cannot be read, so its instances are out of date"
-        hint = "check that it runs, its address and its credential; the control plane retries"
+        hint = "check that it is running, its address and its credential; the control plane retries"
         yield from label(Check.REGISTRIES, report(CONTROL, ERROR, text, registries, hint))
 
     def _check_links(self) -> Iterator[Line]:
         if trio.current_time() >= self._shared_state_worked_at + RETRY_PERIOD:
             text = "the shared state cannot be used, so no certificate is issued or renewed"
-            hint = "make sure that most members of etcd run and have free space, or that the API server responds"
+            hint = "check that etcd has a quorum and free space, or that the API server responds, and that the control plane has access"
             yield from label(Check.SHARED_STATE, report(CONTROL, ERROR, text, (self.shared_state(),), hint))
         text = "the roots of another trust domain cannot be fetched; the last ones stay in force"
         hint = "check its bundle endpoint, and spiffeBundleUrl in MeshConfig"
@@ -429,20 +463,18 @@ class Health:
     def _check_roots(self) -> Iterator[Line]:
         roots = set(self.rotation.report.roots)
         others = (each.name for each in self.context.peers.confirmed if each.roots and roots.isdisjoint(each.roots))
-        text = (
-            "other control planes of this store trust another root, so their proxies cannot talk to those of this one"
-        )
+        text = "other control planes of this store trust another root, so their proxies cannot connect to this one's proxies"
         hint = "give all control planes the same CA, for example with --state-key"
         yield from report(CONTROL, ERROR, text, others if roots else (), hint)
         hosts = (f"{host}: {reason}" for host, reason in self.mismatches.problems(trio.current_time()).items())
-        text = "some proxies trust another root, so they cannot connect, and cannot talk to the others"
+        text = "some proxies trust another root, so they cannot connect to the control plane or to other proxies"
         hint = (
-            "if the CA of the control plane was lost, restore it; otherwise let these machines join again, delete these"
-            " pods, or stop the program at this address"
+            "if the control plane's CA was lost, restore it; otherwise rejoin these machines, delete these"
+            " pods, or stop the process at this address"
         )
         yield from report(PROXIES, ERROR, text, hosts, hint)
         text = "some proxies still use old root certificates, revocation lists or bans"
-        hint = "update these proxies, or let their machines join again; `meshd check` there shows the reason"
+        hint = "update these proxies, or rejoin their machines; `meshd check` there shows the reason"
         yield from report(PROXIES, ERROR, text, (str(self.rotation.outdated),), hint)
 
     def _check_proxies(self) -> Iterator[Line]:
@@ -450,7 +482,7 @@ class Health:
         text = (
             "some proxies cannot connect, because their mesh certificate has expired, is not valid yet, or is missing"
         )
-        hint = "check the clocks of these machines; then let them join again and restart the proxies, or stop them"
+        hint = "check the clocks of these machines; then rejoin them and restart the proxies, or stop them"
         yield from report(PROXIES, ERROR, text, (f"{name}: {reason}" for name, reason in locked_out.items()), hint)
         for resource, text, hint in (
             (OWN_CERTIFICATE, "cannot renew their certificates", "run `meshd check` on their machines"),

@@ -39,7 +39,7 @@ class ProxyPages:
             context.record("log_level_requested", by=operator.name, proxy=message.proxy[:200], levels=message.query)
         node = find_connected_proxy(context, message.proxy)
         if len(self._queries.receivers) >= MAX_OPEN_PAGES:
-            raise Refusal(429, "busy", f"{MAX_OPEN_PAGES} other requests wait for proxies", retry_after=SECONDS)
+            raise Refusal(429, "busy", f"{MAX_OPEN_PAGES} other requests are waiting for proxies", retry_after=SECONDS)
         results: list[PageResult] = []
         await self._queries.send(
             {node.key},

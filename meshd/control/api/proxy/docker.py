@@ -139,11 +139,11 @@ class DockerApi:
             text = f"Docker on {node}: {format_count(each.captured, 'container')} captured"
             if not each.errors:
                 yield Line(PROXIES, OK, text, each.notes)
-            hint = "correct the cause; the agent tries again by itself"
+            hint = "correct the cause; the agent retries automatically"
             yield from report(
                 PROXIES,
                 ERROR,
-                f"Docker on {node}: some containers are not in the mesh, or refuse their visitors",
+                f"Docker on {node}: some containers are not in the mesh, or refuse their clients",
                 each.errors,
                 hint,
             )

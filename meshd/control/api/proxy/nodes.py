@@ -360,7 +360,7 @@ class NodeAgentApi:
         """
         spiffe = request.caller.spiffe
         if spiffe is None:
-            hint = "let the machine join: run `meshd agent` with a token from `meshd token create --node NAME`"
+            hint = "join the machine: run `meshd agent` with a token from `meshd token create --node NAME`"
             raise Refusal(401, "certificate_required", "this request needs the certificate of a node agent", hint=hint)
         if not spiffe.node:
             raise Refusal(403, "no_node", f"{spiffe} is not the identity of a node agent")

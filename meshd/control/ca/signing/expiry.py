@@ -34,7 +34,7 @@ EXPIRY_HINTS: Final = {
 EXPIRED_HINTS: Final = {
     "own": "run `meshd ca rotate prepare` and `meshd ca rotate activate --force`",
     "files": EXPIRY_HINTS["files"],
-    "vault": "make sure that Vault is unsealed and has a valid issuer; the control plane's log has its response",
+    "vault": "make sure that Vault is unsealed and has a valid issuer; the control plane's log has Vault's response",
 }
 
 
@@ -71,7 +71,7 @@ def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
 
 def expired_line(name: str, source: str) -> Line:
     """Return the line for a CA certificate that has expired."""
-    hint = EXPIRED_HINTS.get(source, "run `meshd check` on the machine of the control plane")
+    hint = EXPIRED_HINTS.get(source, "run `meshd check` on the control plane's host")
     return Line(CONTROL, ERROR, f"{name} has expired", hint=f"{hint}; then the other machines must join again")
 
 

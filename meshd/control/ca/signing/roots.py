@@ -301,7 +301,7 @@ class OwnCa:
         key = self.directory / KEY
         if key.exists() and key.stat().st_mode & 0o077:
             log.warning(
-                "other users could read the key of the CA; the control plane has corrected the permissions",
+                "other users could read the CA's key; the control plane has corrected the permissions",
                 extra={"file": str(key)},
             )
             key.chmod(0o600)
@@ -341,7 +341,7 @@ class OwnCa:
             root = backdate_root(self.read(), self.wall_clock())
             files.write(files.ensure_directory(self.state / "roots") / f"{root_id(root)}.pem", root.encode("ascii"))
             files.write(self.directory / CERTIFICATE, root.encode("ascii"))
-        log.warning("the root certificate began in the future, so it was issued again with the same key")
+        log.warning("the root certificate was not valid yet, so it was reissued with the same key")
 
     def successor(self) -> Successor | None:
         """Return the prepared next root, if there is one.
@@ -424,7 +424,7 @@ def _read_material(directory: Path) -> CaMaterial:
         before, certificate = certificate, files.read(directory / CERTIFICATE)
         if certificate == before:
             return CaMaterial(before.decode("ascii", "replace"), key.decode("ascii", "replace"))
-    raise IdentityError("root.pem changes continuously: find the process that writes it")
+    raise IdentityError("root.pem keeps changing: find the process that writes it")
 
 
 def _write_material(directory: Path, material: CaMaterial, other_files: dict[str, bytes] | None = None) -> None:

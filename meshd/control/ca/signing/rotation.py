@@ -301,11 +301,11 @@ class RotationSteps:
             old = self.old_roots()
             self._check_removable(old)
             if not old:
-                raise RotationRefused("there is no old root: only the present one has signed certificates")
+                raise RotationRefused("there is no old root: only the current one has signed certificates")
             last = max(self.roots.last_expiry(name) or 0.0 for name in old)
             if last > self.own_ca.wall_clock() and not force:
                 raise RotationRefused(
-                    f"certificates below the old root may be in use until {utc_text(last)}: wait until then, {FORCE_HINT}"
+                    f"certificates from the old root may be in use until {utc_text(last)}: wait until then, {FORCE_HINT}"
                 )
             if force:
                 # These come first: the step cannot be repeated without an old root, and its removal starts the reload.
@@ -522,8 +522,8 @@ class RootRotation:
         if step in (Step.PREPARE, Step.TAKE_OVER):
             steps.prepare(by_itself=True)
             log.info(
-                "a new root certificate is prepared, which will replace the present one",
-                extra={"why": "the present root certificate expires soon"},
+                "a new root certificate is prepared, which will replace the current one",
+                extra={"why": "the current root certificate expires soon"},
             )
         elif step is not Step.NONE:
             _warn_if_forced(step, proxies)

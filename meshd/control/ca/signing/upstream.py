@@ -274,6 +274,10 @@ class CredentialError(ConfigError):
     """The credential for Vault cannot be read, or lacks a right."""
 
 
+class CredentialFileError(CredentialError):
+    """The file with the credential is unreadable or empty, so Vault has not seen it."""
+
+
 class VaultFault(enum.Enum):
     """The causes of a failure at Vault that need different fixes."""
 
@@ -281,6 +285,8 @@ class VaultFault(enum.Enum):
     NO_RESPONSE = enum.auto()
     UNTRUSTED = enum.auto()
     LOGIN = enum.auto()
+    CREDENTIAL_FILE = enum.auto()
+    UNAVAILABLE = enum.auto()
     OTHER = enum.auto()
 
 
@@ -288,6 +294,8 @@ def vault_fault(error: Exception) -> VaultFault:
     """The cause of an error. Vault has no error codes, so some causes can be seen only in the text of its response."""
     if isinstance(error, UntrustedServerError):
         return VaultFault.UNTRUSTED
+    if isinstance(error, CredentialFileError):
+        return VaultFault.CREDENTIAL_FILE
     if not isinstance(error, ServiceError):
         return VaultFault.LOGIN if isinstance(error, CredentialError) else VaultFault.OTHER
     if b"sealed" in error.body:
@@ -296,6 +304,8 @@ def vault_fault(error: Exception) -> VaultFault:
         each in error.body for each in (b"permission", b"credential", b"invalid role")
     ):
         return VaultFault.LOGIN
+    if error.status in (429, 502, 503, 504):
+        return VaultFault.UNAVAILABLE
     return VaultFault.NO_RESPONSE if error.temporary and not error.status else VaultFault.OTHER
 
 
@@ -472,7 +482,7 @@ def _read_credential(path: Path) -> str:
     try:
         text = read_text(path.read_bytes())
     except (OSError, NotText) as error:
-        raise CredentialError(f"the credential file {path} for Vault cannot be read: {error}") from error
+        raise CredentialFileError(f"the credential file {path} for Vault cannot be read: {error}") from error
     if not text.strip():
-        raise CredentialError(f"the credential file {path} for Vault is empty")
+        raise CredentialFileError(f"the credential file {path} for Vault is empty")
     return text

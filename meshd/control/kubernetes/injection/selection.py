@@ -60,10 +60,7 @@ def injection_skip_reason(pod: Mapping[str, Any], namespace: str = "", *, ambien
     if not isinstance(containers, list) or not all(isinstance(each, dict) for each in containers):
         raise ConfigError("the pod has no list of containers", path="spec.containers")
     if object_at(pod, "spec", "hostNetwork") is True:
-        return (
-            "it uses the network of its machine (hostNetwork), so a sidecar would also capture connections of "
-            "other programs"
-        )
+        return "it uses the host network (hostNetwork), so a sidecar would also capture connections of other processes"
     pod_namespace = object_at(pod, "metadata", "namespace") or namespace
     if pod_namespace in IGNORED_NAMESPACES:
         return f"the namespace {pod_namespace} belongs to Kubernetes"

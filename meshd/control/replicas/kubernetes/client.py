@@ -132,7 +132,7 @@ class SecretClient:
                 entries = {key: Entry(value, revision, leases.get(key, "")) for key, value in puts.items()}
                 if await self._write(self._layout.changed(entries, deletes, self._part_name), {*puts, *deletes}):
                     return revision
-        raise ServiceError(self.place, "is changed continuously by other control planes", temporary=True)
+        raise ServiceError(self.place, "keeps being changed by other control planes", temporary=True)
 
     async def wait_events(self, prefix: str, revision: int) -> WatchBatch:
         while self._layout.revision == revision and not self._is_replaced:
@@ -215,7 +215,7 @@ class SecretClient:
                 self._accept_loss(missing)
             self._adopt(Layout(head.revision, head.entries, parts), (secret or {})["metadata"], head.write_id)
             return
-        raise ServiceError(self.place, "is changed continuously by other control planes", temporary=True)
+        raise ServiceError(self.place, "keeps being changed by other control planes", temporary=True)
 
     async def _read_part(self, name: str) -> Mapping[str, Entry] | None:
         if name in self._layout.parts:

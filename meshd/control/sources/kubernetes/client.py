@@ -312,7 +312,9 @@ class ApiServer:
             service = self._service()
         except (ConfigError, OSError) as error:
             # Another program may be writing the file with the credential at this moment.
-            raise ServiceError(self.name, f"cannot be reached: {error}", temporary=True) from error
+            raise ServiceError(
+                self.name, f"cannot be queried, because the credentials cannot be loaded: {error}", temporary=True
+            ) from error
         if self._client is None or service != self._current:
             # Running requests continue: the server checked their credential when they began. Watches with HTTP/2 begin
             # again.
@@ -530,12 +532,12 @@ class ResourceWatcher:
         if error.status == FORBIDDEN:
             group = self.resource.group or "the core group"
             problem = (
-                f'meshd has no right to {self._verb} {self.resource.name} of {group}: grant "list" and "watch" on them '
+                f'meshd has no permission to {self._verb} {self.resource.name} of {group}: grant "list" and "watch" on them '
                 "to its service account (with a ClusterRole)"
             )
         if self.resource.denies_callers and self._never_listed:
             raise ConfigError(
-                f"{problem}. They contain access policies, and without them the mesh would allow callers that they deny"
+                f"{problem}. They contain authorization policies, and without them the mesh would allow callers that they deny"
             )
         if self.objects.set_problem(self.resource, problem):
             self.on_change()

@@ -84,9 +84,9 @@ LIST_BREAK_EVEN: Final = 10
 MAX_CONCURRENT_REQUESTS: Final = 8
 """Parallel requests. A client has no more connections."""
 GRANT_HINT: Final = (
-    "grant the right with `kubectl apply -f deploy/editing.yaml` (the value control.edits of the Helm chart)"
+    "grant the permission with `kubectl apply -f deploy/editing.yaml` (the value control.edits of the Helm chart)"
 )
-KUBECTL_HINT: Final = "or use kubectl with your own rights"
+KUBECTL_HINT: Final = "or use kubectl with your own permissions"
 
 T = TypeVar("T")
 
@@ -318,7 +318,7 @@ class ClusterStore:
         resource = self.source.objects.resources.get((key.group, key.kind))
         if resource is None:
             reason = (
-                f"the cluster has no kind {key.kind} in the group {key.group}, or meshd has no right to see it: "
+                f"the cluster has no kind {key.kind} in the group {key.group}, or meshd has no permission to see it: "
                 "install its CustomResourceDefinition, for example from meshd's Helm chart"
             )
             raise ChangeNotPossible("not_found", [reason])
@@ -339,7 +339,7 @@ class ClusterStore:
         except ServiceError as error:
             right = missing_right(error)
             if right is not None and options.dry_run:
-                return _skip_dry_run(step, client, f"meshd has no right to {right}; {GRANT_HINT}")
+                return _skip_dry_run(step, client, f"meshd has no permission to {right}; {GRANT_HINT}")
             if right is None and error.status == CONFLICT:
                 raise ConcurrentChange(
                     f"{step.key} has changed since you read it (its {STAMP} is different): get the latest version "
@@ -498,13 +498,13 @@ def _write_error(error: ServiceError, written: WrittenResource | None = None) ->
     right = missing_right(error)
     if right is None:
         return NotWritable(f"{where}{error}")
-    return NotWritable(f"{where}meshd has no right to {right}: {GRANT_HINT}; {KUBECTL_HINT}")
+    return NotWritable(f"{where}meshd has no permission to {right}: {GRANT_HINT}; {KUBECTL_HINT}")
 
 
 def _partial_write_error(error: MeshdError, keys: Iterable[Key]) -> NotWritable:
     named = first_names(map(str, keys), MAX_LISTED_REASONS)
     return NotWritable(
-        f"{error}; {named} may be written, and could not be put back: see `meshd history`, then `meshd rollback`"
+        f"{error}; {named} may have been written, and could not be restored: see `meshd history`, then `meshd rollback`"
     )
 
 

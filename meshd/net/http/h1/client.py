@@ -367,7 +367,7 @@ class H1ClientStream:
     def _begin_tunnel(self, request: RequestHead, head: ResponseHead) -> ResponseHead:
         if request.method != b"CONNECT" and (not request.upgrade or head.upgrade != request.upgrade.lower()):
             raise ProtocolError(
-                "the server changed the protocol without a request for it", status=502, detail="http1.codec_error"
+                "the server switched protocols without an upgrade request", status=502, detail="http1.codec_error"
             )
         transport = self._transport
         transport.state = transport.state.switch

@@ -235,7 +235,7 @@ class H1ServerStream:
         transport = self._transport
         if head.status == 101:
             if not self.request.upgrade:
-                raise ValueError("the server sent a 101, but the request asked for no upgrade")
+                raise ValueError("the server sent a 101, but the client did not request an upgrade")
             switch = b"connection: upgrade\r\nupgrade: %b\r\n" % self.request.upgrade
         else:
             switch = b""

@@ -608,4 +608,4 @@ class KeepAlive:
         self._timer = self._timers.after(self._timeout, self._give_up, self._engine)
 
     def _give_up(self) -> None:
-        self._engine.fail(ConnectionLost(f"the server did not answer a PING within {self._timeout:g} s"))
+        self._engine.fail(ConnectionLost(f"the server did not acknowledge a PING within {self._timeout:g} s"))

@@ -141,7 +141,7 @@ class H2ServerStream(H2StreamBase):
         """The response to a request for a tunnel, and whether it accepts the tunnel."""
         upgrade, agreed = self.request.upgrade, 200 <= head.status < 300
         if head.status == 101 and not upgrade:
-            raise ValueError("the server sent a 101, but the request asked for no upgrade")
+            raise ValueError("the server sent a 101, but the client did not request an upgrade")
         if isinstance(self.body, H2Body):
             self.body.release()
         if upgrade and agreed:

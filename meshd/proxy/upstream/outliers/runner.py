@@ -18,6 +18,7 @@ from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Host
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.outliers.rules import Detector, Record
+from meshd.text import format_count
 
 _log = logging.getLogger(__name__)
 
@@ -108,7 +109,7 @@ class Outliers:
                 "Failing hosts that were not ejected, because maxEjectionPercent of the cluster's hosts were already ejected.",
                 ("cluster",),
             ).labels(cluster).inc()
-            limit_text = f"maxEjectionPercent is {self.settings.max_ejection_percent}, and the cluster has {len(self._hosts)} hosts"
+            limit_text = f"maxEjectionPercent is {self.settings.max_ejection_percent}, and the cluster has {format_count(len(self._hosts), 'host')}"
             self._log(logging.INFO, "failing host not ejected", host, reason=errors.value, most=limit_text)
             return
         registry.counter(
@@ -162,7 +163,7 @@ class Outliers:
         if not ejections:
             return ""
         named = "; ".join(ejections[:MAX_LISTED_HOSTS]) + ("; ..." if len(ejections) > MAX_LISTED_HOSTS else "")
-        return f"{len(ejections)} of {len(self._hosts)} hosts are ejected: {named}"
+        return f"{len(ejections)} of {format_count(len(self._hosts), 'host')} {'is' if len(ejections) == 1 else 'are'} ejected: {named}"
 
     def _update_gauge(self) -> None:
         family = self._deps.registry.gauge(

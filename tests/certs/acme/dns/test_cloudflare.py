@@ -85,8 +85,8 @@ async def test_a_change_keeps_other_values_and_may_be_repeated(api, deps):
     ("token", "zone", "message"),
     [
         ("another-token", "example.com", r"403: Invalid access token Bearer TOKEN \(code 9109\); .* DNS:Edit"),
-        ("dns_cloudflare_api_token = another-token", "example.com", "give only the token"),
-        *((each, "example.com", "give only the token") for each in ("", "another-token\nx", "another-tokené")),
+        ("dns_cloudflare_api_token = another-token", "example.com", "provide only the token"),
+        *((each, "example.com", "provide only the token") for each in ("", "another-token\nx", "another-tokené")),
         (TOKEN, "example.org", "no active zone example.org"),
     ],
 )

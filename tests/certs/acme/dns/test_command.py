@@ -37,7 +37,7 @@ async def test_the_arguments_pass_no_shell(tmp_path):
     [
         (
             "echo first; echo 'wrong key a-long-secret' >&2; exit 3",
-            "present ended with the code 3: wrong key CREDENTIALS ",
+            "present exited with code 3: wrong key CREDENTIALS ",
         ),
         ('echo "$ACME_DNS_CREDENTIALS"; exit 1', "code 1: CREDENTIALS "),
         ("head -c 300000 /dev/zero; printf '\\nlast\\033\\377'; exit 1", "code 1: last"),
@@ -76,7 +76,7 @@ async def test_a_cancelled_program_cannot_change_the_zone_later(tmp_path, monkey
 async def test_a_program_that_hangs_or_is_missing(tmp_path, monkeypatch):
     monkeypatch.setattr(command, "COMMAND_TIMEOUT", 0.05)
     hook = provider(tmp_path, "exec sleep 600")
-    with pytest.raises(AcmeError, match="did not end within"):
+    with pytest.raises(AcmeError, match="did not finish within"):
         await hook.add(RECORD)
     monkeypatch.undo()
     (tmp_path / "my hook").unlink()

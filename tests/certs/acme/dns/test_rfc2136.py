@@ -65,12 +65,13 @@ async def test_a_signed_update_of_one_value_goes_to_the_first_usable_address(ser
     assert received == [("a.", "example.com.", f'{RECORD.name}. {each} TXT "one"') for each in ("60 IN", "0 NONE")]
 
 
-@pytest.mark.parametrize("rcode", ["REFUSED", "NOTAUTH", "NOTZONE"])
+@pytest.mark.parametrize("rcode", ["REFUSED", "NOTAUTH", "NOTZONE", "SERVFAIL"])
 async def test_a_refused_update_is_an_error(servers, rcode):
     servers["192.0.2.1", 53] = name_server(rcode=rcode)
     with pytest.raises(AcmeError, match=rcode) as raised:
         await updates_at("192.0.2.1").add(RECORD)
-    assert ("--acme-dns-zones" in str(raised.value)) == (rcode != "REFUSED")
+    assert ("--acme-dns-zones" in str(raised.value)) == (rcode in {"NOTAUTH", "NOTZONE"})
+    assert ("allow the key" in str(raised.value)) == (rcode != "SERVFAIL")
 
 
 @pytest.fixture
@@ -122,9 +123,9 @@ async def test_updates_keep_other_values(key, monkeypatch):
 async def test_refused_updates_name_the_cause(key):
     for server, credentials, zone, message in (
         (SERVER, f"hmac-sha256:other:{SECRET}", "example.com", "does not know the name"),
-        (SERVER, f"hmac-sha256:acme:{SECRET}", "example.com", "has another secret"),
-        (SERVER, key, "example.org", "let the key change TXT records|does not know the name"),
-        (Address("127.0.0.1", 54), key, "example.com", "gives no valid response"),
+        (SERVER, f"hmac-sha256:acme:{SECRET}", "example.com", "has a different secret"),
+        (SERVER, key, "example.org", "allow the key to change TXT records|does not know the name"),
+        (Address("127.0.0.1", 54), key, "example.com", "sent no valid response"),
     ):
         with pytest.raises(AcmeError, match=message):
             await DynamicUpdates(server, lambda text=credentials: text, StaticResolver()).add(

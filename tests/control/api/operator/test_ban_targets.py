@@ -44,7 +44,7 @@ def test_an_unknown_name_stays_as_it_is() -> None:
 
 
 def test_a_name_of_several_proxies_bans_none() -> None:
-    with pytest.raises(ConfigError, match=r"several proxies: cart-v1\.vm\.2, cart-v2\.vm\.3\. Give a complete name"):
+    with pytest.raises(ConfigError, match=r"several proxies: cart-v1\.vm\.2, cart-v2\.vm\.3\. Use the full name"):
         find_node("cart", OWNERS, ())
     assert find_node("cart-v1.vm.2", (*OWNERS, owner("cart-v1.vm.21", "cart")), ()) == "cart-v1.vm.2"
 

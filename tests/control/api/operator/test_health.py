@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -9,7 +10,8 @@ from types import SimpleNamespace
 import pytest
 import trio.testing
 
-from meshd.control.api.operator.health import check_console
+from meshd.control.api.operator.health import VAULT_FAULTS, check_console, check_etcd_members, disk_hint
+from meshd.control.ca.signing.upstream import VaultFault
 from meshd.net.address import Address
 from meshd.protocol.messages.health import Line
 from meshd.testing import Mesh, open_mesh
@@ -130,7 +132,7 @@ async def test_revocation_lists(mesh: Mesh) -> None:
     await mesh.sleep(6)
     assert await problems(mesh) == []
     await mesh.sleep(20)
-    await expect(mesh, "warning", "overdue", "a new list")
+    await expect(mesh, "warning", "overdue", "a current list")
 
 
 @pytest.mark.parametrize(
@@ -220,3 +222,26 @@ async def test_a_tcp_service_without_a_ready_workload_has_a_warning(mesh: Mesh) 
     )
     await mesh.sleep(60)
     await expect(mesh, "warning", "`connect` still succeeds", "one Service")
+
+
+@pytest.mark.parametrize(
+    ("number", "hint"),
+    [
+        (errno.ENOSPC, "free space"),
+        (errno.EACCES, "write access"),
+        (errno.EROFS, "remount"),
+        (errno.EIO, "check its disk"),
+    ],
+)
+def test_each_failure_of_the_disk_has_its_own_hint(number: int, hint: str) -> None:
+    assert hint in disk_hint(OSError(number, "failed"))
+
+
+def test_the_hint_when_no_member_of_etcd_is_left() -> None:
+    (some,), (every,) = check_etcd_members({"a": "down", "b": ""}), check_etcd_members({"a": "down", "b": "down"})
+    assert (some.text, "before another one fails" in some.hint) == ("1 of 2 etcd members failed", True)
+    assert every.hint.startswith("check etcd")
+
+
+def test_each_fault_of_vault_has_a_hint() -> None:
+    assert set(VAULT_FAULTS) == set(VaultFault)

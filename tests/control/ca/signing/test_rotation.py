@@ -188,7 +188,7 @@ def test_a_root_that_has_ended_is_followed_by_hand(tmp_path: Path, clock: Manual
     """No control plane has run in the last two of its ten years."""
     old = open_at(tmp_path, clock).pin
     clock.now += 3651 * DAY
-    with pytest.raises(ConfigError, match=r"has expired: .*`meshd ca rotate activate --force` make another"):
+    with pytest.raises(ConfigError, match=r"has expired: .*`meshd ca rotate activate --force` create a new one"):
         open_at(tmp_path, clock)
     steps = steps_at(tmp_path, clock)
     steps.prepare()

@@ -12,7 +12,15 @@ import trio
 
 from meshd.certs.authority import Subject
 from meshd.control.ca.authority import Authority, open_authority
-from meshd.control.ca.signing.upstream import CredentialError, Renewal, UpstreamCa, Vault, VaultFault, vault_fault
+from meshd.control.ca.signing.upstream import (
+    CredentialError,
+    CredentialFileError,
+    Renewal,
+    UpstreamCa,
+    Vault,
+    VaultFault,
+    vault_fault,
+)
 from meshd.control.ca.signing.vault import Login, VaultSettings
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
@@ -191,7 +199,9 @@ async def test_another_root_there_signs_when_it_is_trusted(setup: StateAndVault,
         (to_service_error(Service("Vault", "https://vault"), IdentityError("expired")), VaultFault.UNTRUSTED),
         (ServiceError("Vault", "", status=403, body=b'{"errors":["namespace not authorized"]}'), VaultFault.LOGIN),
         (ServiceError("Vault", "", status=400, body=b'{"errors":["invalid role or secret ID"]}'), VaultFault.LOGIN),
-        (CredentialError("the file is empty"), VaultFault.LOGIN),
+        (CredentialError("the token has no permission"), VaultFault.LOGIN),
+        (CredentialFileError("the file is empty"), VaultFault.CREDENTIAL_FILE),
+        (ServiceError("Vault", "", status=502, temporary=True), VaultFault.UNAVAILABLE),
         (ServiceError("Vault at https://credentials.example", "", status=404), VaultFault.OTHER),
         (OSError("the disk is full"), VaultFault.OTHER),
     ],

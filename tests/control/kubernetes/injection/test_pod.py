@@ -34,7 +34,7 @@ def names(made: dict[str, Any], where: str) -> list[str]:
     ("changed", "namespace", "words"),
     [
         ({}, "default", ""),
-        ({"spec": {"hostNetwork": True}}, "default", "network of its machine"),
+        ({"spec": {"hostNetwork": True}}, "default", "host network"),
         ({}, "kube-system", "belongs to Kubernetes"),
         ({"sidecar.istio.io/inject": "false"}, "default", "sidecar.istio.io/inject: false"),
         ({"sidecar.istio.io/inject": "true"}, "default", ""),

@@ -110,7 +110,7 @@ async def test_a_missing_right_is_told_and_the_rest_goes_on(cluster: RunningSour
     assert cluster.names == routes("a")
     state, problem = cluster.state
     assert state is State.WORKING
-    assert 'meshd has no right to list secrets of the core group: grant "list" and "watch"' in problem
+    assert 'meshd has no permission to list secrets of the core group: grant "list" and "watch"' in problem
     cluster.server.refuse.clear()
     await trio.sleep(client.FORBIDDEN_RETRY_INTERVAL + 1)
     assert cluster.names == routes("a") | {"kubernetes://default/Secret/door"}
@@ -124,7 +124,7 @@ async def test_a_right_that_is_taken_back_takes_no_object_with_it(
     await cluster.start()
     cluster.server.refuse["watch virtualservices"] = 403
     await trio.sleep(client.MAX_WATCH_DURATION + 20)
-    assert "meshd has no right to watch virtualservices of networking.istio.io" in cluster.state[1]
+    assert "meshd has no permission to watch virtualservices of networking.istio.io" in cluster.state[1]
     assert cluster.names == routes("a")
     # Who may list still sees what changes, though late.
     cluster.server.put("VirtualService", "b")
@@ -156,7 +156,7 @@ async def test_without_policies_there_is_no_mesh(cluster: RunningSource, autojum
     assert cluster.sets == []
     state, problem = cluster.state
     assert state is State.FAILING
-    assert "has no right to list authorizationpolicies of security.istio.io" in problem
+    assert "has no permission to list authorizationpolicies of security.istio.io" in problem
     assert "would allow callers that they deny" in problem
     cluster.server.refuse.clear()
     await trio.sleep(30)

@@ -78,7 +78,7 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
 
     assert endpoints() == [("10.0.0.1", 8080, "web")]
     (finding,) = sets[-1].findings
-    assert "meshd has no right to list nodes of the core group" in finding.message
+    assert "meshd has no permission to list nodes of the core group" in finding.message
     recorded.told.set()
     await trio.sleep(1)
     # Its EndpointSlice still has it: of a pod that is gone nobody knows who it was.

@@ -107,10 +107,11 @@ async def tell_who_may_not(store: ClusterStore) -> None:
     assert actions(looked) == [Action.CREATED]
     (finding,) = looked.found
     assert (
-        "meshd has no right to patch virtualservices of networking.istio.io in the namespace default" in finding.message
+        "meshd has no permission to patch virtualservices of networking.istio.io in the namespace default"
+        in finding.message
     )
     with pytest.raises(
-        NotWritable, match=r"at sent\.yaml:1:1: .* has no right to patch .* deploy/editing\.yaml.* or use kubectl"
+        NotWritable, match=r"at sent\.yaml:1:1: .* has no permission to patch .* deploy/editing\.yaml.* or use kubectl"
     ):
         await apply(store, ROUTE)
 
