@@ -10,7 +10,7 @@ from meshd.net.address import Address, is_loopback
 from meshd.proxy.admin.server import AllowedHosts, allowed_hosts
 from tests.support.fakes.process import memory_dependencies
 
-WARNED = "can be reached from other machines"
+WARNED = "is reachable from other hosts"
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.8.9.1", "::1", "localhost"])

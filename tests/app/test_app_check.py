@@ -105,14 +105,14 @@ def test_a_ca_that_has_expired(machines: JoinedMachines) -> None:
     write_ca(machines.control / "ca", make_ca(not_after=time.time() + 3650 * DAY), 60)
     machines.start("--ca-dir", "ca")
     expect(machines.control, "error", "a CA certificate of the mesh has expired", "replace the files of --ca-dir")
-    expect(machines.joined, "error", "a CA certificate of the mesh has expired", "machine of the control plane")
+    expect(machines.joined, "error", "a CA certificate of the mesh has expired", "the control plane's host")
 
 
 def test_a_registry_and_a_store_that_cannot_be_read(machines: JoinedMachines) -> None:
     control = machines.start_control("--registry", f"consul://127.0.0.1:{free_port()}")
     machines.join()
     for home in (machines.control, machines.joined):
-        expect(home, "error", "a registry or cluster cannot be read", "check that it runs")
+        expect(home, "error", "a registry or cluster cannot be read", "check that it is running")
     assert "meshd analyze" not in str(check(machines.control)), "it is not a problem of the configuration"
     control.stop()
     machines.start_control("--store", f"etcd://127.0.0.1:{free_port()}")

@@ -50,7 +50,7 @@ def test_a_variable_is_a_flag(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_SIDECAR_ADMIN", "nonsense:x")
     result = invoke("sidecar", "--upstream", ":1")
     assert result.exit_code == 2
-    assert "'nonsense:x' is no address" in result.output
+    assert "'nonsense:x' is not an address" in result.output
 
 
 def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,7 +75,7 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
         (["sidecar", "--upsteam", ":1"], "--upstream"),
         (["sidecar"], "the address of the application, --upstream"),
         (["sidecar", "--upstream", ":0"], "the port of an application cannot be 0"),
-        (["sidecar", "--upstream", "1.2.3.4"], "is no address"),
+        (["sidecar", "--upstream", "1.2.3.4"], "is not an address"),
         (["sidecar", "--upstream", "::1:80"], "put IPv6 in brackets"),
         (["sidecar", "--upstream", "http://127.0.0.1:8081/"], "use only '127.0.0.1:8081'"),
         (["sidecar", "--upstream", ":1", "--advertise", ":80"], "is not an address"),
@@ -112,7 +112,7 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
         (["login", "x", "--ca-hash", f"sha256:{'0' * 64}", "--credential-file", "/nonexistent/c"], "No such file"),
         (["control", "--store", "x", "--node-kubernetes", "y"], "--node-kubernetes and --node-account together"),
         (["version", "--output", "xml"], "table, json, yaml"),
-        (["demo", "--port", "1.1.1.1:x"], "is no address"),
+        (["demo", "--port", "1.1.1.1:x"], "is not an address"),
         (["capture", "install", "-n", "--inbound-ports", "http"], "'http' is not a port"),
         (["capture", "install", "-n", "--outbound-ports", "0"], "'0' is not a port"),
         (["capture", "install", "-n", "--proxy-uid", "a b"], "contains characters that a kernel rule cannot have"),

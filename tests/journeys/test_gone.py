@@ -116,7 +116,7 @@ async def test_a_port_that_a_service_does_not_have_is_named(mesh: Mesh) -> None:
     await mesh.service("productpage")
     answer = await mesh.call("productpage", "GET", "http://reviews:9999/")
     assert answer.status == 503
-    assert answer.reason == "UH; reviews is a service of the mesh without a port 9999; its ports are 80, 9080"
+    assert answer.reason == "UH; reviews is a mesh service, but has no port 9999; its ports are 80, 9080"
 
 
 async def test_what_the_mesh_never_had_is_passed_on(mesh: Mesh) -> None:

@@ -54,7 +54,7 @@ async def test_the_only_instance_says_itself_what_is_wrong_and_is_back_at_once(m
     await mesh.sleep(30)
     answer = await mesh.call("page", "GET", "http://reviews/")
     assert answer.status == 503
-    assert "the application beside this proxy is not at 127.0.0.1:9080" in answer.reason
+    assert "the application is not listening at 127.0.0.1:9080" in answer.reason
     reviews.app.start()
     assert await served(mesh, 1) == {"reviews"}
 

@@ -63,7 +63,7 @@ def _operators(cluster: Cluster, home: Path, url: str) -> None:
     code, text = finished(home, "diff", "-f", "route.yaml")
     assert (code, "+        string: third" in text, "MD0132" in text) == (1, True, True), text
     code, text = finished(home, "apply", "-f", "route.yaml")
-    assert (code, "has no right to patch virtualservices" in text) == (1, True), text
+    assert (code, "has no permission to patch virtualservices" in text) == (1, True), text
     apply_file(cluster, MANIFESTS.parents[1] / "deploy" / "editing.yaml")
     code, text = finished(home, "apply", "-f", "route.yaml")
     # A program has written it before: the one that runs this test.

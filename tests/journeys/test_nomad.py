@@ -202,5 +202,5 @@ def test_the_registry_with_access_lists_and_namespaces(machine: NetworkMachine) 
         machine.run(call("web.shop.service.nomad"), "Hello, somebody without a certificate!")
 
         machine.run(policy % "default")
-        machine.run(f"{sources} | grep 'no right to read web.shop'")
+        machine.run(f"{sources} | grep 'no permission to read web.shop'")
         assert machine.output(call("web.shop.service.nomad")) == "Hello, somebody without a certificate!\n"

@@ -56,7 +56,7 @@ async def test_a_clock_that_is_an_hour_off(mesh: Mesh) -> None:
     await pass_by(mesh, 400)
     answer = await mesh.call("productpage", "GET", REVIEWS_URL)
     assert answer.status == 503
-    assert "certificate is not yet valid: check the clocks of the machines" in answer.reason
+    assert "certificate is not yet valid: check the clocks of the hosts" in answer.reason
     mesh.clocks.off[page.ip] = 0
     await pass_by(mesh, 400)
     await call_reviews(mesh)

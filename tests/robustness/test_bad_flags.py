@@ -21,8 +21,8 @@ CONTROL = ("control", "--listen", "127.0.0.1:0", "--console", "off", "--store", 
 
 FLAGS: list[tuple[tuple[str, ...], int, str]] = [
     (("sidecar",), 2, "--upstream"),
-    (("sidecar", "--upstream", "nonsense"), 2, "'nonsense' is no address"),
-    (("sidecar", "--upstream", ":99999"), 2, "':99999' is no address"),
+    (("sidecar", "--upstream", "nonsense"), 2, "'nonsense' is not an address"),
+    (("sidecar", "--upstream", ":99999"), 2, "':99999' is not an address"),
     (("sidecar", "--upstream", ":0"), 2, "cannot be 0"),
     (("sidecar", "--upstream", "[::1"), 2, "brackets"),
     ((*SIDECAR, "--drain-timeout", "soon"), 2, "'soon' is not a duration"),
@@ -53,7 +53,7 @@ FLAGS: list[tuple[tuple[str, ...], int, str]] = [
     (("gateway", "--config", "binary"), 65, "UTF-8"),
     (("gateway", "--config", "/dev/zero"), 65, "this is not a regular file"),
     (("gateway", "--port", "80", "--config", "text"), 2, "'80' is not valid: expected PORT=ADDR"),
-    (("gateway", "--port", "80=x", "--config", "text"), 2, "'x' is no address"),
+    (("gateway", "--port", "80=x", "--config", "text"), 2, "'x' is not an address"),
     (("control",), 2, "--store"),
     ((*CONTROL, "--store", "text"), 78, "not a directory"),
     ((*CONTROL, "--state", "/proc/x"), 78, "/proc/x"),
@@ -70,7 +70,7 @@ FLAGS: list[tuple[tuple[str, ...], int, str]] = [
 ]
 
 ENVIRONMENTS = [
-    ({"MESHD_SIDECAR_UPSTREAM": "junk"}, "'junk' is no address"),
+    ({"MESHD_SIDECAR_UPSTREAM": "junk"}, "'junk' is not an address"),
     ({"MESHD_SIDECAR_UPSTREAM": ":1", "MESHD_SIDECAR_LOG_LEVEL": "x"}, "'x' is not valid: expected"),
     ({"MESHD_SIDECAR_UPSTREAM": ":1", "MESHD_SIDECAR_LABEL": "a"}, "'a' is not a label"),
     ({"MESHD_SIDECAR_UPSTREAM": ":1", "MESHD_SIDECAR_DRAIN_TIMEOUT": "x"}, "'x' is not a duration"),

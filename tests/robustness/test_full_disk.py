@@ -47,7 +47,7 @@ def test_full_and_free_again(tmp_path: Path, disk: Path) -> None:
             gateway.wait_for("(?s)configuration applied.*configuration applied")
             gateway.wait_for("the state directory cannot be written")
             gateway.wait_for("the access log cannot be written")
-            control.wait_for("the present configuration cannot be stored for a restart")
+            control.wait_for("the current configuration cannot be stored for a restart")
             assert (manifest.read_bytes(), kept.read_bytes()) == (old, index)
             (disk / "filler").unlink()
             size = log.stat().st_size

@@ -58,7 +58,7 @@ CHECK = "docker exec meshd-mesh-1 meshd check"
 def assert_only_the_unit_has_its_identity(machine):
     machine.until("openssl x509 -in /run/payments/certificate.pem -noout -ext subjectAltName", "ns/shop/sa/payments")
     other = "systemd-run --quiet --collect --pipe --wait --unit other --uid daemon meshd cert fetch"
-    machine.until(f"! {other} 2>&1", "has no identity for this program")
+    machine.until(f"! {other} 2>&1", "has no identity for this process")
 
 
 def assert_the_mesh_works_and_is_closed(machine):

@@ -296,7 +296,7 @@ def test_a_service_is_not_passed_on_at_a_port_that_it_lacks() -> None:
     """By name, at the sidecar's own port; who was captured on his way to an address goes there."""
     found = explained("", "http://reviews:9999/", from_="default/web", address="127.0.0.1:15001")
     assert (found.verdict, found.status) == (Verdict.NO_HEALTHY_UPSTREAM, 503)
-    assert found.reason.startswith("reviews is a service of the mesh without a port 9999; its ports are ")
+    assert found.reason.startswith("reviews is a mesh service, but has no port 9999; its ports are ")
     assert explained("", "http://reviews:9999/", from_="default/web").verdict is Verdict.ALLOW
     elsewhere = explained("", "http://reviews.example.com:9999/", from_="default/web", address="127.0.0.1:15001")
     assert elsewhere.verdict is Verdict.ALLOW
@@ -492,7 +492,7 @@ TRACED = joined(
             ["x-request-id: 00000fff-0000-4000-8000-000000000000"],
             "not sampled: its x-request-id is not among the 10 %",
         ),
-        (["x-envoy-force-trace: 1"], "sampled: a header of the request asks for it"),
+        (["x-envoy-force-trace: 1"], "sampled: a request header forces it"),
         ([f"traceparent: 00-{'a' * 32}-{'b' * 16}-01"], "sampled: its trace headers say so"),
         ([f"traceparent: 00-{'a' * 32}-{'b' * 16}-00"], "not sampled: its trace headers say so"),
     ],

@@ -160,7 +160,7 @@ async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -
     await mesh.gateway(namespace="dev")
     context = mesh.control.components.api_context
     (status,) = CertificateJudge().statuses(serving_proxies(context, context.nodes), mesh.wall_clock())
-    assert (status.state, "may not have its key" in status.problem) == ("error", True)
+    assert (status.state, "is not allowed to get its key" in status.problem) == ("error", True)
     await mesh.sleep(3)
     assert not context.ordered.rows(), "it causes no order"
     assert "may have its key" in context.ordered.waiting()[0]["error"]

@@ -20,7 +20,7 @@ from tests.support.system.programs import needs_linux
 @pytest.mark.parametrize(
     ("bundle", "why"),
     [
-        (lambda ca: ca.issue("spiffe://a/ns/b/sa/c").chain_pem, "not of an authority: use the certificate"),
+        (lambda ca: ca.issue("spiffe://a/ns/b/sa/c").chain_pem, "not of a CA: use the certificate"),
         (lambda ca: "nothing", "there is no certificate in it"),
         (lambda ca: "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----", "cannot be read"),
     ],

@@ -30,8 +30,8 @@ def test_states() -> None:
     assert states == [
         ("ok", "", ""),
         ("warning", "the renewal failed: no route", "open port 443"),
-        ("error", "there is none: no route", "open port 443"),
-        ("warning", "there is none yet, because the order is in progress", ""),
+        ("error", "it has not been issued: no route", "open port 443"),
+        ("warning", "it has not been issued yet; the order is in progress", ""),
     ]
 
 

@@ -52,7 +52,7 @@ def test_whatever_makes_pods_gets_sidecars(tmp_path: Path) -> None:
         assert [each["name"] for each in spec["initContainers"]] == ["istio-init", "istio-proxy"]
     assert service == {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}}
     assert "initContainers" not in pod["spec"]
-    assert "Pod driver gets no sidecar: it uses the network of its machine" in result.stderr
+    assert "Pod driver gets no sidecar: it uses the host network" in result.stderr
     assert "&id" not in result.stdout, "people read it"
 
 

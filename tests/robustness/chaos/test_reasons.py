@@ -33,7 +33,7 @@ def silent(server: Server) -> None:
             "HTTP/1.1",
             application_gone,
             (
-                "URX,UF; remote connection failure: the application beside this proxy is not at 127.0.0.1:9080:"
+                "URX,UF; remote connection failure: the application is not listening at 127.0.0.1:9080:"
                 " connection refused: start the application, or correct --upstream"
             ),
         ),
@@ -50,7 +50,7 @@ def silent(server: Server) -> None:
             resets,
             (
                 "UC; connection termination: connection reset by peer; at the application, 127.0.0.1:9080:"
-                " check the log of the server"
+                " check the server's log"
             ),
         ),
         (
@@ -58,7 +58,7 @@ def silent(server: Server) -> None:
             resets,
             (
                 "UR; remote reset: the server reset the request with code 2, INTERNAL_ERROR;"
-                " at the application, 127.0.0.1:9080: check the log of the server"
+                " at the application, 127.0.0.1:9080: check the server's log"
             ),
         ),
         (
@@ -66,7 +66,7 @@ def silent(server: Server) -> None:
             silent,
             (
                 f"UT; the server did not respond in time (route timeout); at {THERE}: make the server faster, or raise the"
-                " timeout of the route"
+                " route's timeout"
             ),
         ),
     ],

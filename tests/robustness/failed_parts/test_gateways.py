@@ -191,7 +191,7 @@ def test_each_fault_of_certificate_files(tmp_path: Path, data_plane: str, source
 def test_a_new_worker_lacks_the_last_valid_files(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
         replace_file(site.files / "site.key", issue(FILE_HOST)[1])
-        expect(site.operator, "warning", "still serves the previous files", "before the next start")
+        expect(site.operator, "warning", "still serves the previous files", "before the proxy restarts")
         assert site.serves(FILE_HOST)
         for pid in site.children():
             os.kill(pid, signal.SIGKILL)
@@ -206,7 +206,7 @@ def test_a_taken_port_and_a_drained_gateway(tmp_path: Path, data_plane: str, sou
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
             site.put_servers(f"{{port: {{number: {port}, name: http, protocol: HTTP}}, bind: 127.0.0.1, hosts: ['*']}}")
-            expect(site.operator, "error", f"cannot listen on 127.0.0.1:{port}", "stop the program")
+            expect(site.operator, "error", f"cannot listen on 127.0.0.1:{port}", "stop the process")
         site.put_servers()
         site.expect_health()
         assert fetch(f"http://{site.admin}/drain", "POST").status == 200
@@ -233,7 +233,7 @@ def test_what_only_envoy_does_not_serve(tmp_path: Path, data_plane: str, source:
     with open_site(tmp_path, data_plane, source) as site:
         site.put_secret(*issue(SECRET_HOST, key=ed448.Ed448PrivateKey.generate()))
         site.restart()
-        site.expect_fault(SECRET_HOST, "Envoy has not loaded it", "read the log")
+        site.expect_fault(SECRET_HOST, "Envoy has not loaded it", "read the proxy's log")
         site.put_secret(*issue(SECRET_HOST))
         site.expect_health()
         (envoy,) = site.children()

@@ -379,7 +379,7 @@ async def test_automatic_certificates(tmp_path: Path, autojump_clock) -> None:
         site.put(gateway=gateway(server("shop.test, blog.test", "mode: SIMPLE"), namespace=ROOT))
         await trio.sleep(3)
         assert {line.state for line in await site.check()} == {"warning"}
-        await site.expect("warning", "of blog.test: there is none yet, because the order is in progress")
+        await site.expect("warning", "of blog.test: it has not been issued yet; the order is in progress")
         authority.close()
         await trio.sleep(4 * DEADLINE)
-        await site.expect("error", "of blog.test: there is none: ")
+        await site.expect("error", "of blog.test: it has not been issued: ")
