@@ -24,6 +24,8 @@ from meshd.control.graph.builder import (
     edge_traffic,
     report_interval,
 )
+from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.graph.routes import RouteTable, route_table, undelivered_requests
 from meshd.control.peers.messages import GraphReport
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import workload_of
@@ -54,6 +56,8 @@ class GraphQuery:
 
     seconds: float = 60.0
     history: bool = False
+    routes: str = ""
+    """The host of a service, or the ID of a gateway, whose routes are wanted."""
 
     @classmethod
     def read(cls, query: str) -> GraphQuery:
@@ -63,14 +67,17 @@ class GraphQuery:
             ConfigError: the query is invalid.
         """
         parameters = dict(parse_qsl(query, keep_blank_values=True))
-        if unknown := set(parameters) - {"seconds", "history"}:
-            raise ConfigError(f"unknown parameter {min(unknown)[:80]!r}: expected seconds or history")
+        if unknown := set(parameters) - {"seconds", "history", "routes"}:
+            raise ConfigError(f"unknown parameter {min(unknown)[:80]!r}: expected seconds, history or routes")
         seconds, history = parameters.get("seconds", "60"), parameters.get("history", "0")
         if re.fullmatch(r"[0-9]{1,4}(\.[0-9]{1,6})?", seconds) is None or not 1 <= float(seconds) <= MAX_WINDOW:
             raise ConfigError(f"seconds: expected a number from 1 to {MAX_WINDOW}, found {seconds[:80]!r}")
         if history not in ("0", "1"):
             raise ConfigError(f"history: expected 0 or 1, found {history[:80]!r}")
-        return cls(float(seconds), history == "1")
+        routes = parameters.get("routes", "")
+        if routes and float(seconds) > MINUTE:
+            raise ConfigError(f"routes: only the last minute is kept; set seconds to at most {MINUTE}")
+        return cls(float(seconds), history == "1", routes)
 
 
 async def _checkpoint(number: int, edge: GraphEdge) -> None:
@@ -88,6 +95,7 @@ class ServiceGraphApi:
     _wall_clock: Callable[[], float]
     _relay: Callable[[GraphReport], None] | None = None
     """Sends the report of a proxy to the other control planes."""
+    _calls: RecordedCallsApi | None = None
     _started: float = attrs.field(default=attrs.Factory(lambda self: self._wall_clock(), takes_self=True), init=False)
     _warned_at: float = attrs.field(default=0.0, init=False)
 
@@ -105,7 +113,7 @@ class ServiceGraphApi:
         left_out = self._reports.left_out(now)
         if left_out and now >= self._warned_at + WARNING_INTERVAL:
             self._warned_at = now
-            log.warning("the service graph is full: some calls are missing in it", extra={"left_out": left_out})
+            log.warning("the service graph is full, so it omits some calls", extra={"left_out": left_out})
         return Response(204, headers=())
 
     async def show(self, query: str) -> Response:
@@ -122,7 +130,8 @@ class ServiceGraphApi:
         connected = self._connected()
         absent = sorted(set(nodes) - connected)
         pieces = []
-        for each, edge in await self._edges(nodes, window, graph_query):
+        edges = await self._edges(nodes, window, graph_query)
+        for each, edge in edges:
             nodes |= {each.source.id: each.source, each.target.id: each.target}
             # Write each edge separately, so that a large graph does not block the event loop.
             pieces.append(write(edge))
@@ -137,8 +146,16 @@ class ServiceGraphApi:
             connected=len(connected),
             absent=tuple(absent),
         )
-        body = write(graph)[:-1] + b',"edges":[%b]}' % b",".join(pieces)
-        return uncached_response(body)
+        body = write(graph)[:-1] + b',"edges":[%b]' % b",".join(pieces)
+        if graph_query.routes:
+            body += b',"routes":%b' % write(self._route_table(graph_query.routes, [each for each, _ in edges], window))
+        return uncached_response(body + b"}")
+
+    def _route_table(self, target: str, edges: Sequence[ReportedGraphEdge], window: Window) -> RouteTable:
+        if self._calls is None:
+            return RouteTable(())
+        undelivered = undelivered_requests(edges, target, window, callers_report=self._calls.callers_report(target))
+        return route_table(self._calls.route_reports.within(target, window), undelivered, window.seconds)
 
     async def _edges(
         self, nodes: Mapping[str, GraphNode], window: Window, graph_query: GraphQuery

@@ -218,6 +218,10 @@ class GraphLimits:
     KB. Accounts beyond the limit are left out; the log and ``/v1/graph`` show their number."""
     accounts_of_one: int = 2_000
     """The number of accounts from the proxies of one workload."""
+    routes: int = 5_000
+    """The number of routes with requests in the last two minutes, for the console. A busy route needs 5 KB."""
+    routes_of_one: int = 200
+    """The number of such routes of one service or gateway. Further ones are counted together."""
 
 
 @attrs.frozen

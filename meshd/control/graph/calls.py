@@ -21,6 +21,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.proxy.handlers import ProxyApi
 from meshd.control.api.requests import Request, Response, Routes, uncached_response
+from meshd.control.graph.routes import RouteReports
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
 from meshd.net.writes import run_write
@@ -29,6 +30,7 @@ from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE
 from meshd.protocol.messages.proxy import read, write
 from meshd.telemetry.calls.history import CallRecord, SavedCalls, dump_entries, restore
+from meshd.text import format_count
 
 log = logging.getLogger(__name__)
 
@@ -64,12 +66,25 @@ class RecordedCallsApi:
     evaluate: Evaluate | None = None
     """Evaluates calls for an operator."""
     record: CallRecord = attrs.field(factory=CallRecord, init=False)
+    route_reports: RouteReports = attrs.field(factory=RouteReports, init=False)
+    """The latest of the same calls, by route."""
     _changed: bool = attrs.field(default=False, init=False)
 
     def add(self, calls: RecordedCalls) -> None:
         """Add calls whose reporter was checked."""
         self.record.add(calls)
         self._changed = True
+        # An application may call any number of hosts that the mesh does not know.
+        if calls.kind.gateway or self._services(calls.kind.service):
+            self.route_reports.add(calls, self._wall_clock())
+
+    def callers_report(self, host: str) -> bool:
+        """Whether the calls to a host come from the sidecars of its callers, because it selects no workloads."""
+        return not any(service.selector for service in self._services(host))
+
+    def _services(self, host: str) -> Sequence[Service]:
+        mesh = self._mesh()
+        return () if mesh is None else mesh.by_host.get(host, ())
 
     def header(self) -> bytes:
         """The value of ``CALLS_HEADER``."""
@@ -98,7 +113,7 @@ class RecordedCallsApi:
         parameters = dict(parse_qsl(query, keep_blank_values=True))
         seconds = parameters.pop("seconds", "")
         if parameters or not (seconds.isascii() and (seconds.isdigit() or not seconds)) or len(seconds) > 9:
-            raise ConfigError("expected only seconds, as in ?seconds=3600")
+            raise ConfigError("invalid query: expected only seconds, as in ?seconds=3600")
         found = self.record.since(self._wall_clock() - int(seconds) if seconds else 0.0)
         lines = await _collect_in_slices(json.dumps(write(calls).decode()).encode() for calls in found)
         body = write(RecordedCallsResponse(left_out=self.record.left_out))[:-1]
@@ -121,7 +136,7 @@ class RecordedCallsApi:
         result = await self.evaluate(tuple(calls), request)
         if not request.time_limit and self.record.left_out and self.record.left_out_until >= since:
             response = read(TrafficResponse, result, limit=len(result))
-            note = f"the record was full, so {self.record.left_out:,} kinds of old calls are missing"
+            note = f"the record was full, so it dropped {format_count(self.record.left_out, 'kind')} of old calls"
             left_out = response.left_out + self.record.left_out
             result = write(attrs.evolve(response, left_out=left_out, notes=(note, *response.notes)))
         return uncached_response(result)
@@ -135,7 +150,7 @@ class RecordedCallsApi:
             restore(self.record, (read(SavedCalls, line, lenient=True) for line in data.splitlines()))
         except (OSError, ValueError, ConfigError) as error:
             log.warning(
-                "the stored record of calls cannot be used completely",
+                "cannot read all recorded calls from disk; `meshd propose` and `--traffic` will miss some",
                 extra={"file": str(self._path), "error": str(error)},
             )
 
@@ -165,7 +180,7 @@ class RecordedCallsApi:
             files.write(self._path, b"\n".join(lines))
         except OSError as error:
             log.warning(
-                "the record of calls cannot be written to disk; the control plane retries",
+                "cannot write the recorded calls to disk; retrying",
                 extra={"file": str(self._path), "error": error.strerror or str(error)},
             )
             return False

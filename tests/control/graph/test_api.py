@@ -89,7 +89,9 @@ async def test_what_is_no_report_is_refused(control: RunningControl, row: dict[s
     assert await tell(control, row) == 400
 
 
-@pytest.mark.parametrize("query", ["seconds=0", "seconds=3601", "seconds=x", "seconds=", "history=yes", "minutes=1"])
+@pytest.mark.parametrize(
+    "query", ["seconds=0", "seconds=3601", "seconds=x", "seconds=", "history=yes", "minutes=1", "routes=a&seconds=61"]
+)
 def test_questions_are_read_strictly(query: str) -> None:
     with pytest.raises(ConfigError, match=query.partition("=")[0]):
         GraphQuery.read(query)

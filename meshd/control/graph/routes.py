@@ -1,0 +1,211 @@
+"""The recent requests of each route of a service or gateway, from the kinds of calls that proxies report. Pure.
+
+A route is a method with a folded path (``telemetry/calls/paths.py``). The record of calls has these kinds, too, but it
+counts by hour and keeps the durations of a whole week. So the same reports are also counted here, in the slots of the
+service graph.
+
+Only one proxy's report of a request is accepted (``is_credible`` in ``calls.py``). For a service with sidecars, this is
+the server's, as in the graph. Its reports lack the requests that callers did not send, so these come from the graph,
+which does not know their routes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.control.graph.builder import (
+    ERRORS,
+    FIRST_BUCKET,
+    HOUR,
+    REFUSED,
+    REQUESTS,
+    SLOT,
+    SLOTS,
+    Counters,
+    CounterSeries,
+    GraphLimits,
+    ReportedGraphEdge,
+    Window,
+    add_counters,
+)
+from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
+from meshd.protocol.messages.graph import LOST, REFUSALS, upper_bound
+
+MAX_ROWS: Final = 25
+"""The number of routes with their own row. The others share one."""
+RETENTION: Final = SLOT * SLOTS
+
+_BITS: Final = {upper_bound(1 << bits): bits for bits in reversed(range(24))}
+"""Proxies count these durations by their number of bits in milliseconds, and report the next of the graph's bounds. From
+two minutes on, a bound stands for several numbers, of which this has the lowest."""
+
+Route = tuple[str, str, str]
+"""The method, the host (only at a gateway) and the folded path."""
+OTHER: Final[Route] = ("", "", "")
+"""All routes beyond a limit."""
+
+
+@attrs.frozen
+class RouteTraffic:
+    """The requests of a route. The numbers mean the same as in ``GraphEdge``."""
+
+    method: str
+    host: str
+    path: str
+    rate: float
+    errors: float
+    refused: float
+    p50_range_ms: tuple[int, ...]
+    """The two bounds of the median, which are powers of two. Empty if there is no data."""
+    p99_range_ms: tuple[int, ...]
+
+
+@attrs.frozen
+class RouteTable:
+    """``routes`` in the response to ``GET /v1/graph?routes=HOST``."""
+
+    rows: tuple[RouteTraffic, ...]
+    """The busiest routes."""
+    other: RouteTraffic | None = None
+    """All other routes together."""
+    undelivered: RouteTraffic | None = None
+    """The requests that the proxy of a caller refused or could not send."""
+
+
+@attrs.define(eq=False)
+class _RouteCounters:
+    last: float = 0.0
+    slots: CounterSeries = attrs.field(factory=lambda: CounterSeries(SLOT, SLOTS))
+
+
+class RouteReports:
+    """The requests of the last two minutes, by service or gateway, and by route."""
+
+    def __init__(self, limits: GraphLimits = GraphLimits()) -> None:
+        self._limits = limits
+        self._targets: dict[str, dict[Route, _RouteCounters]] = {}
+        self._size = 0
+        self._due = 0.0
+
+    def __len__(self) -> int:
+        return self._size
+
+    def add(self, calls: RecordedCalls, now: float) -> None:
+        """Add calls of one kind. They count for their own time, because proxies keep reports during an outage."""
+        if now >= self._due:
+            self._expire(now)
+        kind, end = calls.kind, min(calls.last, now)
+        if not (kind.method and end > now - RETENTION):
+            return
+        counters = _counters_of(calls)
+        found = self._find(kind.gateway or kind.service, _route_of(kind)) if counters else None
+        if found is not None:
+            found.last = max(found.last, end)
+            found.slots.add(counters, end - min(max(0.0, calls.last - calls.first), HOUR), end)
+
+    def within(self, target: str, window: Window) -> dict[Route, Counters]:
+        """Return the traffic of each route of a service's host or a gateway's ID, in a window of at most a minute."""
+        routes: dict[Route, Counters] = {}
+        for route, counters in self._targets.get(target, {}).items():
+            for number in window.slots:
+                add_counters(routes.setdefault(route, {}), counters.slots.of(number))
+        return routes
+
+    def _find(self, target: str, route: Route) -> _RouteCounters | None:
+        routes = self._targets.get(target, {})
+        is_full = self._size >= self._limits.routes
+        if route not in routes and (is_full or len(routes) >= self._limits.routes_of_one):
+            route = OTHER
+        if route not in routes:
+            if is_full:
+                return None
+            self._targets[target] = routes
+            routes[route] = _RouteCounters()
+            self._size += 1
+        return routes[route]
+
+    def _expire(self, now: float) -> None:
+        self._due = now + RETENTION / 4
+        recent = (
+            (target, {route: each for route, each in routes.items() if each.last > now - RETENTION})
+            for target, routes in self._targets.items()
+        )
+        self._targets = {target: routes for target, routes in recent if routes}
+        self._size = sum(map(len, self._targets.values()))
+
+
+def _route_of(kind: CallKind) -> Route:
+    return OTHER if kind.path == ANY_PATH else (kind.method, kind.service if kind.gateway else "", kind.path)
+
+
+def _counters_of(calls: RecordedCalls) -> Counters:
+    """Return the counters of calls, with the outcomes of ``telemetry/graph/reporter.py``, and buckets by bits."""
+    status = calls.kind.status
+    counters = {REQUESTS: calls.count}
+    # A denied gRPC call has the status 200.
+    if status in REFUSALS or (calls.kind.refused and status == 200):
+        counters[REFUSED] = calls.count
+    elif status >= 500 or not status:
+        counters[ERRORS] = calls.count
+    for bucket_bound, count in zip(calls.times, calls.counts, strict=True):
+        if bucket_bound in _BITS:
+            add_counters(counters, {FIRST_BUCKET + _BITS[bucket_bound]: count})
+    return {counter: count for counter, count in counters.items() if count}
+
+
+def undelivered_requests(
+    edges: Iterable[ReportedGraphEdge], service: str, window: Window, *, callers_report: bool
+) -> Counters:
+    """Return the requests to a service that callers did not send, and that no route has.
+
+    Args:
+        edges: The service graph.
+        service: The host of the service.
+        window: The time.
+        callers_report: Whether the service has no sidecars, so that its routes come from those of its callers.
+    """
+    total: Counters = {}
+    for edge in edges:
+        has_routes = edge.source.kind == "sidecar" and (callers_report or edge.source.service == service)
+        if edge.target.service == service and edge.protocol != "tcp" and not has_routes:
+            for account in edge.accounts:
+                if account.key.way == LOST:
+                    add_counters(total, account.within(window))
+    return {counter: total.get(counter, 0) for counter in (REQUESTS, ERRORS, REFUSED)}
+
+
+def route_table(routes: Mapping[Route, Counters], undelivered: Counters, seconds: float) -> RouteTable:
+    """Return the rows for the traffic of some seconds, the busiest first."""
+    used = (route for route, counters in routes.items() if route != OTHER and counters.get(REQUESTS))
+    ordered = sorted(used, key=lambda route: (-routes[route][REQUESTS], route))
+    other: Counters = {}
+    for route in (OTHER, *ordered[MAX_ROWS:]):
+        add_counters(other, routes.get(route, {}))
+    return RouteTable(
+        tuple(_traffic(route, routes[route], seconds) for route in ordered[:MAX_ROWS]),
+        _traffic(OTHER, other, seconds) if other.get(REQUESTS) else None,
+        _traffic(OTHER, undelivered, seconds) if undelivered.get(REQUESTS) else None,
+    )
+
+
+def _traffic(route: Route, counters: Counters, seconds: float) -> RouteTraffic:
+    requests = counters[REQUESTS]
+    errors, refused = (min(1.0, counters.get(counter, 0) / requests) for counter in (ERRORS, REFUSED))
+    p50, p99 = (_quantile_range(counters, share) for share in (0.5, 0.99))
+    return RouteTraffic(*route, requests / seconds, errors, refused, p50, p99)
+
+
+def _quantile_range(counters: Counters, share: float) -> tuple[int, ...]:
+    """Return the bounds of a quantile in milliseconds. A single number would claim a precision that it does not have."""
+    buckets = sorted(counter for counter in counters if counter >= FIRST_BUCKET)
+    wanted = share * sum(counters[bucket] for bucket in buckets)
+    for bucket in buckets:
+        wanted -= counters[bucket]
+        if wanted <= 0:
+            bits = bucket - FIRST_BUCKET
+            highest = max(each for each in range(24) if upper_bound(1 << each) == upper_bound(1 << bits))
+            return (1 << bits) // 2, 1 << highest
+    return ()
