@@ -44,14 +44,14 @@ export async function ask(path, { body, signal, patience = TIMEOUT_MS } = {}) {
     text = await response.text();
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new ApiError(0, "silent", "The control plane does not respond.", "Check that `meshd control` is running.");
+    throw new ApiError(0, "silent", "The control plane is not responding.", "Check that `meshd control` is running.");
   }
   let answer;
   try {
     answer = JSON.parse(text);
   } catch {
-    throw new ApiError(response.status, "unreadable", `The response of the control plane is not JSON (status ${response.status}).`);
+    throw new ApiError(response.status, "unreadable", `The control plane's response is not JSON (status ${response.status}).`, "If a proxy is in front of the console, check its log.");
   }
   if (response.ok) return answer;
-  throw new ApiError(response.status, answer.code ?? "", answer.message ?? `The control plane responded with the status ${response.status}.`, answer.mend);
+  throw new ApiError(response.status, answer.code ?? "", answer.message ?? `The control plane responded with status ${response.status}.`, answer.mend);
 }

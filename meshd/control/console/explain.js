@@ -2,12 +2,13 @@
 
 import { ask, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
+import { readable } from "./format.js";
 import { failed, withCode } from "./parts.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 const VERDICTS = {
   allow: "The request is allowed", deny: "The request is denied", "no-route": "No route matches", "no-listener": "No listener matches",
-  "no-healthy-upstream": "No endpoint is healthy", redirect: "The request is redirected", "direct-response": "The proxy responds itself", reset: "The connection is closed",
+  "no-healthy-upstream": "No endpoint is healthy", redirect: "The request is redirected", "direct-response": "The proxy sends a direct response", reset: "The connection is closed",
 };
 // The form keeps its values when another view is shown.
 const asked = { method: "GET", url: "", from: "", headers: "", verbose: null };
@@ -22,9 +23,9 @@ export function explain({ query }, { signal: closed }) {
   const form = h("form.card.asking", { on: { submit } },
     field("method", "Method", h("select", { id: "asked-method", name: "method" }, METHODS.map((each) => h("option", { selected: each === asked.method }, each)))),
     field("url", "URL", input("url", { required: true, placeholder: "http://reviews:9080/reviews/0", inputmode: "url" })),
-    field("from", "From", input("from", { list: "callers", placeholder: "a workload, or a gateway" })),
+    field("from", "From", input("from", { list: "callers", placeholder: "workload or gateway" })),
     field("headers", "Headers, one per line", h("textarea", { id: "asked-headers", name: "headers", rows: 2, placeholder: "end-user: jason", spellcheck: "false" }, asked.headers)),
-    h("div.field", {}, h("label.check", {}, h("input", { type: "checkbox", name: "verbose", checked: asked.verbose !== null }), "Show every checked rule"), h("button.first", {}, "Explain")),
+    h("div.field", {}, h("label.check", {}, h("input", { type: "checkbox", name: "verbose", checked: asked.verbose !== null }), "Show all evaluated rules"), h("button.first", {}, "Explain")),
   );
 
   async function submit(event) {
@@ -37,7 +38,7 @@ export function explain({ query }, { signal: closed }) {
     } catch (error) {
       if (closed.aborted) return;
       if (!(error instanceof ApiError)) throw error;
-      renew(result, failed("The request cannot be explained", error));
+      renew(result, failed("Cannot explain this request", error));
     }
   }
 
@@ -53,7 +54,7 @@ export function explain({ query }, { signal: closed }) {
   return {
     title: "Explain",
     element: h("div.page", {},
-      h("header.title", {}, h("h1", {}, "Explain a request"), h("p", {}, "Shows what happens to a request, and which line of the configuration decides it. No request is sent.")), form, callers, result),
+      h("header.title", {}, h("h1", {}, "Explain a request"), h("p", {}, "See how the mesh would handle a request, and which configuration decides. Nothing is sent.")), form, callers, result),
     async refresh(signal) {
       const { nodes } = await ask("debug/nodes", { signal });
       const inside = nodes.filter((node) => node.kind === "sidecar");
@@ -68,8 +69,8 @@ export function explain({ query }, { signal: closed }) {
 function explanationView({ served, explanation: { verdict, status, decided_by: decider }, rows }) {
   return [
     h(`section.card.finding.${served ? "good" : "bad"}`, {},
-      h("h2", {}, VERDICTS[verdict] ?? verdict, status > 0 && `, with ${status}`),
-      h("p", {}, withCode(sentence(rows.outcome))),
+      h("h2", {}, VERDICTS[verdict] ?? verdict, status > 0 && ` (${status})`),
+      h("p", {}, withCode(sentence(readable(rows.outcome)))),
       !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
     h("ol.way", {}, rows.hops.map((hop, at) => h("li.card", {},
       h("h2", {}, `${at + 1}. `, named(hop.proxy)),
@@ -86,6 +87,6 @@ function line({ label, text, file, mark }) {
   const [state, meaning] = MARKS[mark];
   return h(`li.${state}`, {},
     h("span.what", {}, label.replace(/^[a-z](?![A-Z])/, (letter) => letter.toUpperCase()), meaning && h("span.unseen", {}, ` (${meaning})`)),
-    h("span.because", {}, named(text)),
+    h("span.because", {}, named(readable(text))),
     file && h("span.code.place", {}, named(file)));
 }

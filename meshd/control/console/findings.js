@@ -36,7 +36,7 @@ const counts = (found) => LEVELS
 
 const well = (others) => h("section.card", {},
   h("h2", {}, others ? "No findings in the configuration" : "No findings"),
-  h("p", {}, "The configuration in force has no known problems."));
+  h("p", {}, "meshd found no problems in the current configuration."));
 
 /** A problem of proxies, or of the certificates that they serve. */
 function proxyCard({ level, title, details, fix }) {

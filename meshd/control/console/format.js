@@ -12,9 +12,11 @@ export function rate(value) {
 
 /** The same for screen readers. */
 export function spokenRate(value, what = "requests") {
-  if (value >= 0.1) return `${digits(value, value < 10 ? 1 : 0)} ${what} a second`;
-  return value > 0 ? `${digits(value * 60, 1)} ${what} a minute` : `no ${what}`;
+  if (value >= 0.1) return `${counted(digits(value, value < 10 ? 1 : 0), what)} per second`;
+  return value > 0 ? `${counted(digits(value * 60, 1), what)} per minute` : `no ${what}`;
 }
+
+const counted = (text, many) => `${text} ${text === "1" ? many.slice(0, -1) : many}`;
 
 export function milliseconds(value) {
   if (value >= 10_000) return `${digits(value / 1000, 0)} s`;
@@ -36,6 +38,27 @@ export const shareOf = (measured, key) => (measured.rate ? percent(measured[key]
 
 /** A measured duration, which is 0 only if there is no data. */
 export const latency = (value) => (value ? milliseconds(value) : NO_DATA);
+
+/** The two bounds of a duration, in milliseconds: "16–32 ms". */
+export function latencyRange([low, high] = []) {
+  if (!high) return NO_DATA;
+  if (!low) return `<${milliseconds(high)}`;
+  return high < 1000 ? `${low}–${high} ms` : `${digits(low / 1000, low < 1000 ? 1 : 0)}–${digits(high / 1000, 0)} s`;
+}
+
+const CLUSTER = /\b(?:outbound|inbound(?:-vip)?)\|(\d+)\|([\w./-]*)\|((?:[\w*.-]*\w)?)/g;
+const SERVER_NAME = /\boutbound_\.(\d+)_\.([a-z0-9.-]*)_\.([\w*.-]*\w)/gi;
+const INBOUND_HOST = /\binbound\|http\|(\d+)/g;
+const POLICY = /ns\[([^\]]*)\]-policy\[([^\]]*)\]/g;
+const SPECIAL = /\b(?:BlackHole|Passthrough|InboundPassthrough)Cluster\b/g;
+const SPECIALS = { BlackHoleCluster: "no destination", PassthroughCluster: "the original destination", InboundPassthroughCluster: "the application's original port" };
+
+const destination = (_, port, subset, host) => (host ? `${host} port ${port}${subset ? `, subset ${subset}` : ""}` : `the application at port ${port}`);
+
+/** A text with Istio's names of clusters, server names and policies as `meshd tap` prints them (`cluster_text` in names.py). */
+export const readable = (text) =>
+  text.replace(CLUSTER, destination).replace(SERVER_NAME, destination).replace(INBOUND_HOST, "inbound port $1")
+    .replace(SPECIAL, (name) => SPECIALS[name]).replace(POLICY, "AuthorizationPolicy $1/$2");
 
 export function bytes(value) {
   const units = ["B", "kB", "MB", "GB", "TB"];

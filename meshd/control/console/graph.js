@@ -1,5 +1,7 @@
 // Groups workloads into services for the map and its tables. Pure functions.
 
+import { readable } from "./format.js";
+
 /** From this share of failed requests, the state is "bad". */
 const BAD_ERROR_SHARE = 0.05;
 
@@ -28,7 +30,7 @@ export function services({ nodes = [], edges = [], silent = 0, left_out: leftOut
     owner.set(node.id, key);
     if (!boxes.has(key)) boxes.set(key, boxOf(key, node));
     // Requests that reached no workload still count for the service, and for the version that they were meant for.
-    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || node.name, workload: node.name, away: away.has(node.id) });
+    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || readable(node.name), workload: node.name, away: away.has(node.id) });
   }
   const between = new Map();
   for (const edge of edges) {
@@ -51,8 +53,8 @@ export const callId = (source, target) => `${encodeURIComponent(source)}/${encod
 
 function boxOf(key, node) {
   // Of a host outside the mesh, the first part says little: "api" or "www".
-  const short = node.service && node.kind !== "outside";
-  const name = node.kind === "unknown" ? "clients" : short ? node.service.split(".")[0] : node.name;
+  const short = node.service && node.kind !== "outside" && readable(node.service) === node.service;
+  const name = node.kind === "unknown" ? "clients" : short ? node.service.split(".")[0] : readable(node.name);
   return { id: key, name, namespace: node.namespace, kind: node.kind === "service" ? "sidecar" : node.kind, host: node.service ?? "", versions: [] };
 }
 

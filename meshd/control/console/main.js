@@ -86,7 +86,7 @@ async function countFindings(signal) {
   const errors = found.filter((finding) => finding.level === "Error").length;
   const bad = found.filter((finding) => finding.level !== "Info").length;
   badge.className = errors ? "badge bad" : "badge";
-  renew(badge, bad > 0 && [String(bad), h("span.unseen", {}, errors ? ` with ${number(errors, "error")}` : " warnings")]);
+  renew(badge, bad > 0 && [String(bad), h("span.unseen", {}, errors ? ` with ${number(errors, "error")}` : bad === 1 ? " warning" : " warnings")]);
 }
 
 async function refresh() {
@@ -104,7 +104,7 @@ async function refresh() {
     if (signal.aborted) return;
     if (!(error instanceof ApiError)) console.error(error);
     showError(error);
-    state.textContent = "No connection";
+    state.textContent = error.status ? "Not updating" : "No connection";
   }
   later();
 }
@@ -120,7 +120,7 @@ function showError(error) {
   const wants = error instanceof ApiError && error.wantsCredential;
   // The control plane explains problems with a credential.
   const asks = wants && !credential.get();
-  const who = ["localhost", "127.0.0.1", "[::1]"].includes(location.hostname) ? "This console" : `As ${location.host}, this console`;
+  const who = ["localhost", "127.0.0.1", "[::1]"].includes(location.hostname) ? "This console" : `At ${location.host}, this console`;
   renew(
     banner,
     h("div.banner", {},
@@ -133,11 +133,11 @@ function showError(error) {
 function credentialForm() {
   const open = !isSecureContext;
   return h("form", { id: "credential" },
-    h("label", { for: "secret" }, "Operator's credential"),
+    h("label", { for: "secret" }, "Operator credential"),
     h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
     h("button.first", {}, "Log in"),
     h("p.hint", {}, withCode("Create a credential with `meshd operator add NAME --role viewer`. The browser stores it until you close this tab.")),
-    open && h("p.hint.warning", {}, "This connection is not encrypted, so others on the network can read the credential. Use an SSH tunnel to the machine."),
+    open && h("p.hint.warning", {}, "This connection is not encrypted, so others on the network can read the credential. Use an SSH tunnel or a TLS proxy."),
   );
 }
 

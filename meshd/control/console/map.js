@@ -7,6 +7,8 @@ import { layout } from "./layout.js";
 
 const MOST_VERSIONS = 4;
 const MARGIN = 24;
+const MAX_BOX_WIDTH = 260; // Fits a phone. Longer names continue on further lines.
+const MAX_NAME_LINES = 4;
 const MANY = 36; // Calls; with more of them boxes and labels say less.
 const ZOOM = { least: 0.35, most: 1.6, readable: 0.75, step: 1.25 };
 
@@ -168,20 +170,34 @@ function place(graph, busy, { down, brief, several }) {
 
 function sizeOf(box, brief, several) {
   const shown = brief ? 0 : versionsOf(box).length + (box.versions.length > MOST_VERSIONS ? 1 : 0);
-  return { width: brief ? 150 : 180, height: 46 + (several ? 15 : 0) + shown * 20 + (shown ? 4 : 0) };
+  // The padding, the border and the icon.
+  const around = brief && box.kind === "sidecar" ? 28 : 52;
+  const text = widthOf(box.name);
+  const width = Math.min(MAX_BOX_WIDTH, Math.max(brief ? 150 : 168, text + around));
+  // A line may end up to one letter early.
+  const more = text + around > width ? Math.min(MAX_NAME_LINES, Math.ceil(text / (width - around - 12))) - 1 : 0;
+  return { width, height: 46 + more * 17 + (several ? 15 : 0) + shown * 20 + (shown ? 4 : 0) };
+}
+
+const ruler = document.createElement("canvas").getContext("2d");
+
+/** The width of a name in the font of `.box .name`. */
+function widthOf(name) {
+  ruler.font = `650 13.5px ${getComputedStyle(document.body).fontFamily}`;
+  return Math.ceil(ruler.measureText(name).width);
 }
 
 /** The services without calls, below the others. */
 function inRows(quiet, sizes, placed, width) {
   const tall = Math.max(0, ...quiet.map((box) => sizes.get(box.id).height));
-  quiet.forEach((box, at) => {
+  const room = Math.max(width, placed.down ? 420 : 800);
+  let [left, top] = [0, placed.quiet + 34];
+  for (const box of quiet) {
     const size = sizes.get(box.id);
-    const step = size.width + 16;
-    const columns = Math.max(placed.down ? 2 : 4, Math.floor(width / step));
-    const [column, row] = [at % columns, Math.floor(at / columns)];
-    const top = placed.quiet + 34 + row * (tall + 16);
-    placed.boxes.set(box.id, { ...size, x: MARGIN + size.width / 2 + column * step, y: top + size.height / 2 });
-  });
+    if (left && left + size.width > room) [left, top] = [0, top + tall + 16];
+    placed.boxes.set(box.id, { ...size, x: MARGIN + left + size.width / 2, y: top + size.height / 2 });
+    left += size.width + 16;
+  }
 }
 
 function lines(graph, placed) {
@@ -239,7 +255,7 @@ function things(graph, placed, how) {
   const quiet = graph.boxes.some((box) => !how.busy.has(box.id));
   return [
     rows,
-    quiet && h("p.quiet", { "data-key": "quiet", style: { top: `${placed.quiet}px` } }, "Services without calls in this period"),
+    quiet && h("p.quiet", { "data-key": "quiet", style: { top: `${placed.quiet}px` } }, "No traffic in this period"),
   ];
 }
 
@@ -248,20 +264,20 @@ function boxOf(box, placed, { brief, several, busy }) {
   const shown = brief ? [] : versionsOf(box);
   const failing = lostOf(box);
   const where = box.namespace ? ` in ${box.namespace}` : "";
-  const load = box.rate || !box.calls ? format.spokenRate(box.rate) : `makes ${format.spokenRate(box.calls)}`;
+  const load = box.rate || !box.calls ? format.spokenRate(box.rate) : `sends ${format.spokenRate(box.calls)}`;
   return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}`, {
     "data-key": box.id,
     href: `#/service/${encodeURIComponent(box.id)}`,
     "aria-label": `${box.name}, ${KINDS[box.kind] ?? "service"}${where}: ${box.away ? "not connected" : load}${failing}`,
-    title: box.host || box.name,
+    title: format.readable(box.host) || box.name,
     style: at(placed.boxes.get(box.id)),
   },
     h("span.name", {}, !(brief && box.kind === "sidecar") && icon(box.kind), named(box.name)),
     several && h("span.namespace", {}, named(box.namespace)),
-    h("span.now", {}, box.away ? h("strong", {}, "not connected") : box.rate || !box.calls ? format.rate(box.rate) : `calls ${format.rate(box.calls)}`,
-      box.away ? null : box.errors > 0 ? h("strong", {}, ` ${format.percent(box.errors)} fail`) : box.refused > 0 && h("strong", {}, ` ${format.percent(box.refused)} denied`)),
+    h("span.now", {}, box.away ? h("strong", {}, "not connected") : box.rate || !box.calls ? format.rate(box.rate) : `sends ${format.rate(box.calls)}`,
+      box.away ? null : box.errors > 0 ? h("strong", {}, ` ${format.percent(box.errors)} errors`) : box.refused > 0 && h("strong", {}, ` ${format.percent(box.refused)} refused`)),
     shown.map((version) => h(`span.version.${version.away ? "bad" : health(version.errors, version.refused)}`, {},
-      named(version.name), h("span.share", {}, version.away ? "not connected" : version.errors > 0 ? `${format.percent(version.errors)} fail` : format.rate(version.rate)))),
+      named(version.name), h("span.share", {}, version.away ? "not connected" : version.errors > 0 ? `${format.percent(version.errors)} errors` : format.rate(version.rate)))),
     !brief && box.versions.length > MOST_VERSIONS && h("span.version", {}, `${box.versions.length - MOST_VERSIONS} more`),
   );
 }
@@ -270,11 +286,11 @@ const KINDS = { gateway: "gateway", outside: "outside the mesh", unknown: "calle
 
 /** The shares of failed and denied requests in words. */
 const lostOf = ({ errors, refused }) =>
-  [[errors, "failed"], [refused, "denied"]].map(([share, how]) => (share > 0 ? `, ${format.percent(share)} ${how}` : "")).join("");
+  [[errors, "failed"], [refused, "refused"]].map(([share, how]) => (share > 0 ? `, ${format.percent(share)} ${how}` : "")).join("");
 
 /** How calls are protected: the icon ("" if there is no data), and the same in words. */
 export function lockOf({ mutual_tls: mutual, tls, tls_unknown: unknown }) {
-  if (unknown) return { lock: "", text: "no data on TLS" };
+  if (unknown) return { lock: "", text: "TLS unknown" };
   if (mutual > 0.999) return { lock: "locked", text: "mutual TLS" };
   if (mutual + tls > 0.999) return { lock: "encrypted", text: "TLS" };
   if (mutual + tls > 0) return { lock: "mixed", text: tls ? "partly TLS" : "partly mutual TLS" };
@@ -286,7 +302,7 @@ function labelOf(call, names, placed, { brief }) {
   const tcp = call.protocol === "tcp";
   const failing = lostOf(call);
   const { lock, text } = lockOf(call);
-  const slow = tcp || !call.p50_ms ? "" : `, half within ${format.milliseconds(call.p50_ms)}, 99% within ${format.milliseconds(call.p99_ms)}`;
+  const slow = tcp || !call.p50_ms ? "" : `, p50 ${format.milliseconds(call.p50_ms)}, p99 ${format.milliseconds(call.p99_ms)}`;
   const what = tcp ? "connections" : "requests";
   const description = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenRate(call.rate, what)}${failing}${slow}; ${text}`;
   const size = { ...placed.calls.get(call.id).label, ...placed.label };

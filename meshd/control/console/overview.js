@@ -15,7 +15,7 @@ const chosen = { text: "", namespace: "", seconds: 60 };
 export function overview({ name }, { ask: refresh }) {
   const asTable = name === "table";
   const map = asTable ? null : new ServiceMap();
-  const field = h("input", { type: "search", id: "filter", placeholder: "Name", value: chosen.text, autocomplete: "off", spellcheck: "false" });
+  const field = h("input", { type: "search", id: "filter", placeholder: "Filter by name", value: chosen.text, autocomplete: "off", spellcheck: "false" });
   const namespaces = h("select", { id: "namespace" }, h("option", { value: "" }, "All namespaces"));
   const times = h("select", { id: "seconds" }, TIMES.map(([value, text]) => h("option", { value, selected: value === chosen.seconds }, text)));
   const summary = h("p.summary");
@@ -39,7 +39,7 @@ export function overview({ name }, { ask: refresh }) {
     }
   }
 
-  const zoom = (way, text, label) => h("button", { type: "button", "aria-label": label, on: { click: () => graph && map.step(way) } }, text);
+  const zoom = (way, text, label) => h("button", { type: "button", "aria-label": label, on: { click: () => map.placed && map.step(way) } }, text);
   field.addEventListener("input", () => ((chosen.text = field.value), draw()));
   namespaces.addEventListener("change", () => ((chosen.namespace = namespaces.value), draw()));
   times.addEventListener("change", () => ((chosen.seconds = Number(times.value)), refresh()));
@@ -50,9 +50,9 @@ export function overview({ name }, { ask: refresh }) {
         h("a", { href: "#/", "aria-current": !asTable && "true" }, "Map"), h("a", { href: "#/table", "aria-current": asTable && "true" }, "Table")),
       h("label.unseen", { for: "filter" }, "Filter by name"), field,
       h("label.unseen", { for: "namespace" }, "Namespace"), namespaces,
-      h("label.unseen", { for: "seconds" }, "Time"), times,
+      h("label.unseen", { for: "seconds" }, "Period"), times,
       summary,
-      map && h("div.zoom", { role: "group", "aria-label": "Size" }, zoom(-1, "−", "Smaller"), zoom(0, "Fit", "Fit to window"), zoom(1, "+", "Larger")),
+      map && h("div.zoom", { role: "group", "aria-label": "Zoom" }, zoom(-1, "−", "Zoom out"), zoom(0, "Fit", "Fit to window"), zoom(1, "+", "Zoom in")),
     ),
     body,
     map && legend(),
@@ -70,10 +70,10 @@ export function overview({ name }, { ask: refresh }) {
 }
 
 const legend = () => h("p.legend", {},
-  h("span", {}, "On each line: the requests per second and their median duration"),
-  h("span", {}, icon("locked"), " mutual TLS"), h("span", {}, icon("encrypted"), " TLS"), h("span", {}, icon("mixed"), " partly"), h("span", {}, icon("open"), " none"),
-  h("span.bad", {}, icon("failed"), " failed requests"),
-  h("span.fair", {}, icon("refused"), " requests denied by a policy"),
+  h("span", {}, "Lines show requests per second and p50 latency"),
+  h("span", {}, icon("locked"), " mutual TLS"), h("span", {}, icon("encrypted"), " TLS"), h("span", {}, icon("mixed"), " partly encrypted"), h("span", {}, icon("open"), " no mutual TLS"),
+  h("span.bad", {}, icon("failed"), " errors"),
+  h("span.fair", {}, icon("refused"), " refused (401, 403, 429)"),
 );
 
 function sums(graph, shown) {
@@ -82,18 +82,18 @@ function sums(graph, shown) {
   const away = shown.boxes.filter((box) => box.away).length;
   return [
     some < all ? `${some} of ` : "", format.count(all, "service"),
-    graph.silent > 0 && `, ${format.count(graph.silent, "proxy", "proxies")} without calls`,
-    graph.leftOut > 0 && `, ${format.count(graph.leftOut, "call")} left out`,
+    graph.silent > 0 && `, ${format.count(graph.silent, "proxy", "proxies")} without traffic`,
+    graph.leftOut > 0 && `, ${format.count(graph.leftOut, "call")} omitted`,
     away > 0 && [", ", h("a.bad", { href: "#/findings" }, `${format.number(away)} not connected`)],
-    bad > 0 && [", ", h("a.bad", { href: "#/table" }, format.count(bad, "call fails", "calls fail"))],
+    bad > 0 && [", ", h("a.bad", { href: "#/table" }, format.count(bad, "failing call"))],
   ];
 }
 
 function empty(graph) {
-  if (graph.boxes.length) return h("div.empty", {}, h("p", {}, "No service matches the filter."));
+  if (graph.boxes.length) return h("div.empty", {}, h("p", {}, "No service matches the filter. Try another name or namespace."));
   return h("div.empty", {},
-    h("h2", {}, "No service is registered now"),
-    h("p", {}, "A service appears on the map when its sidecar starts:"),
+    h("h2", {}, "No services yet"),
+    h("p", {}, "Start a sidecar next to your application, and its service appears here:"),
     h("pre", {}, "meshd sidecar --upstream :8080 --service reviews"),
   );
 }
@@ -102,10 +102,12 @@ function tables({ boxes, calls }) {
   const names = new Map(boxes.map((box) => [box.id, box.name]));
   const worst = (one, other) => other.errors - one.errors || other.rate - one.rate;
   return [
-    table("Services", ["Service", "Namespace", "Versions", "#Requests", "#Errors", "#99% within"], [...boxes].sort(worst).map((box) => [
+    table("Services", ["Service", "Namespace", "Versions", "#Requests", "#Errors", "#p50", "#p99"], [...boxes].sort(worst).map((box) => [
       serviceLink(box), named(box.namespace), box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)]),
-      box.away ? h("span.bad", {}, "not connected") : format.rate(box.rate), errorShare(box), format.latency(box.p99_ms),
+      box.away ? h("span.bad", {}, "not connected") : format.rate(box.rate), errorShare(box), format.latency(box.p50_ms), format.latency(box.p99_ms),
     ])),
-    callTable("Calls", [...calls].sort(worst), names),
+    calls.length
+      ? callTable("Calls", [...calls].sort(worst), names)
+      : h("section.card", {}, h("h2", {}, "Calls"), h("p", {}, "No traffic in this period. Select a longer one, or check that your applications send requests through their sidecars.")),
   ];
 }

@@ -11,13 +11,6 @@ export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h(
 /** A card with an error of the control plane. */
 export const failed = (title, error) => h("section.card.finding.bad", {}, h("h2", {}, title), h("p", {}, withCode(error.message), " ", error.mend && withCode(error.mend)));
 
-/** "outbound|9080|v2|reviews.default.svc.cluster.local" in readable form. */
-export function hostOf(cluster) {
-  const [way, port, subset, host] = cluster.split("|");
-  if (host === undefined) return cluster;
-  return way === "inbound" ? `the application at port ${port}` : `${host}:${port}${subset ? `, ${subset}` : ""}`;
-}
-
 export const figure = (name, value, state = "") => h("div", { class: state || null }, h("dt", {}, name), h("dd", {}, value));
 
 /** The figures of a service or a call. */
@@ -27,9 +20,9 @@ export function figures(measured, ...more) {
     figure(tcp ? "Connections" : "Requests", format.rate(measured.rate)),
     figure("Errors", format.shareOf(measured, "errors"), measured.rate ? health(measured.errors) : ""),
     measured.refused > 0 && figure("Refused", format.percent(measured.refused), health(0, measured.refused)),
-    !tcp && figure("Half within", format.latency(measured.p50_ms)),
-    !tcp && figure("99% within", format.latency(measured.p99_ms)),
-    figure("Bytes", `${format.bytes(measured.bytes_rate)}/s`),
+    !tcp && figure("p50", format.latency(measured.p50_ms)),
+    !tcp && figure("p99", format.latency(measured.p99_ms)),
+    figure("Throughput", `${format.bytes(measured.bytes_rate)}/s`),
     more,
   );
 }
@@ -42,33 +35,39 @@ export function protection(call) {
 /** The share of failed requests, in the colour of its state. */
 export const errorShare = (measured) => h(`span.${health(measured.errors)}`, {}, format.shareOf(measured, "errors"));
 
+/** The same for refused requests. */
+export const refusedShare = (measured) => h(`span.${health(0, measured.refused)}`, {}, format.shareOf(measured, "refused"));
+
 /**
- * A table that scrolls by itself on small screens.
+ * A table. On a phone, each row is a block in which the cells have the names of their columns.
  *
  * @param name What it is a table of.
  * @param heads Names of columns; one that begins with "#" has numbers.
  * @param rows Lists of cells.
+ * @param notes Paragraphs below the rows.
  */
-export function table(name, heads, rows) {
+export function table(name, heads, rows, ...notes) {
   const numeric = heads.map((head) => head.startsWith("#"));
+  const labels = heads.map((head) => head.replace("#", ""));
   return h("div.scrolled", { tabindex: "0", role: "region", "aria-label": name },
     h("table", {},
       h("caption", {}, name),
-      h("thead", {}, h("tr", {}, heads.map((head, at) => h(`th${numeric[at] ? ".number" : ""}`, { scope: "col" }, head.replace("#", ""))))),
+      h("thead", {}, h("tr", {}, heads.map((head, at) => h(`th${numeric[at] ? ".number" : ""}`, { scope: "col" }, labels[at])))),
       h("tbody", {}, rows.map((cells) =>
-        h("tr", {}, cells.map((cell, at) => (at ? h(`td${numeric[at] ? ".number" : ""}`, {}, cell) : h("th", { scope: "row" }, cell)))))),
+        h("tr", {}, cells.map((cell, at) => (at ? h(`td${numeric[at] ? ".number" : ""}`, { "data-label": labels[at] }, cell) : h("th", { scope: "row" }, cell)))))),
     ),
+    notes,
   );
 }
 
 /** A table of calls. */
 export function callTable(name, calls, names) {
-  const heads = ["Call", "#Requests", "#Errors", "#Refused", "#Half within", "#99% within", "Protection"];
+  const heads = ["Call", "#Requests", "#Errors", "#Refused", "#p50", "#p99", "Encryption"];
   return table(name, heads, calls.map((call) => [
     h("a", { href: `#/call/${call.id}` }, named(names.get(call.source)), " → ", named(names.get(call.target))),
     format.rate(call.rate),
     errorShare(call),
-    h(`span.${health(0, call.refused)}`, {}, format.shareOf(call, "refused")),
+    refusedShare(call),
     call.protocol === "tcp" ? "" : format.latency(call.p50_ms),
     call.protocol === "tcp" ? "" : format.latency(call.p99_ms),
     protection(call),
@@ -89,7 +88,7 @@ const SIZE = { width: 480, height: 120, left: 48, bottom: 18, top: 8 };
 export function lastHour(minutes, now, { tcp = false } = {}) {
   const begin = Math.floor(now / 60) - HOUR + 1;
   const slots = minutes.map((minute) => ({ ...minute, slot: Math.floor(minute.at / 60) - begin })).filter((minute) => minute.slot >= 0 && minute.slot < HOUR);
-  if (!slots.length) return h("p.empty", {}, "There was no traffic in the last hour.");
+  if (!slots.length) return h("p.empty", {}, "No traffic in the last hour.");
   const all = slots.reduce((sum, minute) => sum + minute.requests, 0);
   const failed = slots.reduce((sum, minute) => sum + minute.errors, 0);
   const refused = slots.reduce((sum, minute) => sum + minute.refused, 0);
@@ -98,11 +97,11 @@ export function lastHour(minutes, now, { tcp = false } = {}) {
   return h("div.charts", {},
     h("figure", {},
       h("figcaption", {}, `${format.count(all, what)} in the last hour, `, h(`span.${health(all ? failed / all : 0)}`, {}, `${format.count(failed, "error")}`),
-        refused > 0 && h("span.fair", {}, `, ${refused} refused`)),
-      bars(slots),
+        refused > 0 && h("span.fair", {}, `, ${format.number(refused)} refused`)),
+      bars(slots, what),
     ),
     timed.length > 0 && h("figure", {},
-      h("figcaption", {}, "Response time: ", h("span.middle", {}, "median"), ", ", h("span.slow", {}, "99% within")),
+      h("figcaption", {}, "Latency: ", h("span.middle", {}, "p50"), ", ", h("span.slow", {}, "p99")),
       curves(timed),
     ),
   );
@@ -128,7 +127,7 @@ function frame(most, text, label, ...drawn) {
 
 const height = (value, most) => ((SIZE.height - SIZE.bottom - SIZE.top) * value) / most;
 
-function bars(slots) {
+function bars(slots, what) {
   const most = round(Math.max(...slots.map((minute) => minute.requests)));
   const width = (SIZE.width - SIZE.left) / HOUR - 1.5;
   const bar = (minute, value, from, kind) => h(`rect.${kind}`, {
@@ -141,17 +140,19 @@ function bars(slots) {
     minute.errors > 0 && bar(minute, minute.errors, 0, "failed"),
   ]);
   const peak = Math.max(...slots.map((minute) => minute.requests));
-  return frame(most, format.number, `Each minute of the last hour; at most ${peak} in one.`, drawn);
+  return frame(most, format.number, `Each minute of the last hour, with a peak of ${format.count(peak, what)}.`, drawn);
 }
 
 function curves(slots) {
   const most = round(Math.max(1, ...slots.map((minute) => minute.p99_ms)));
   const path = (key) => slots.map((minute, at) => {
     const together = at && slots[at - 1].slot === minute.slot - 1;
-    return `${together ? "L" : "M"}${(x(minute.slot) + 2.5).toFixed(1)} ${(SIZE.height - SIZE.bottom - height(minute[key], most)).toFixed(1)}${together ? "" : "h.1"}`;
+    const y = (SIZE.height - SIZE.bottom - height(minute[key], most)).toFixed(1);
+    // A single minute is a short line, because a point would be invisible.
+    return together ? `L${(x(minute.slot) + 5).toFixed(1)} ${y}` : `M${x(minute.slot).toFixed(1)} ${y}h5`;
   }).join("");
   const last = slots.at(-1);
-  const label = `Last: half within ${format.milliseconds(last.p50_ms)}, 99% within ${format.milliseconds(last.p99_ms)}.`;
+  const label = `Latest latency: p50 ${format.milliseconds(last.p50_ms)}, p99 ${format.milliseconds(last.p99_ms)}.`;
   return frame(most, format.milliseconds, label, h("path.slow", { d: path("p99_ms") }), h("path.middle", { d: path("p50_ms") }));
 }
 

@@ -22,7 +22,7 @@ export function preview(_, { signal: closed }) {
   const button = h("button.first", {}, "Preview");
   const field = (label, control) => h("div.field", {}, h("label", { for: control.id }, label), control);
   const form = h("form.card.changing", { on: { submit } },
-    field("New or changed resources (YAML)", text), h("div.filters", {}, field("Read them from a file", file), field("Recorded requests", seconds), button));
+    field("New or changed resources (YAML)", text), h("div.filters", {}, field("Or load a file", file), field("Test with requests from the", seconds), button));
 
   async function open() {
     const [given] = file.files;
@@ -35,20 +35,20 @@ export function preview(_, { signal: closed }) {
     event.preventDefault();
     const texts = [{ name: chosen.name, text: text.value }];
     button.disabled = true;
-    renew(result, h("p.hint", {}, "The control plane evaluates the recorded requests …"));
+    renew(result, h("p.hint", {}, "Evaluating the recorded requests…"));
     const request = (path, body) => ask(path, { body, signal: closed, patience: PATIENCE }).catch(problem);
     const [changed, traffic] = await Promise.all([
       request("debug/apply", { texts, dry_run: true }),
       request("debug/traffic", { files: texts, seconds: Number(seconds.value) }),
     ]);
     button.disabled = false;
-    if (!closed.aborted) renew(result, changed instanceof ApiError ? failed("The change is not valid", changed) : [changes(changed), effect(traffic)]);
+    if (!closed.aborted) renew(result, changed instanceof ApiError ? failed("Cannot preview this change", changed) : [changes(changed), effect(traffic)]);
   }
 
   return {
     title: "Preview a change",
     element: h("div.page", {},
-      h("header.title", {}, h("h1", {}, "Preview a change"), h("p", {}, "Shows what new resources would do to the recorded requests. Nothing is applied.")), form, result),
+      h("header.title", {}, h("h1", {}, "Preview a change"), h("p", {}, "See how a configuration change would affect recent requests. Nothing is applied.")), form, result),
   };
 }
 
@@ -59,7 +59,7 @@ function problem(error) {
 
 function changes({ changes: found = [], findings = [] }) {
   return h("section.card", {},
-    h("h2", {}, found.length ? "Changed resources" : "No resource changes"),
+    h("h2", {}, found.length ? "Changed resources" : "No resources would change"),
     h("ul.steps", {}, found.map((each) => h("li.seen", {}, h("span.what", {}, each.action), h("span.because", {}, named(each.object), each.problem && h("span.bad", {}, ` ${each.problem}`))))),
     findings.map((each) => h("p", {}, h("strong", {}, each.level), " ", named(each.origin ?? ""), ": ", withCode(each.message))),
     found.length > 0 && h("p.hint", {}, withCode("To apply the change, run `meshd apply -f FILE --wait`.")));
@@ -67,12 +67,12 @@ function changes({ changes: found = [], findings = [] }) {
 
 /** The text of `meshd diff --traffic`. The ID of the example leads to the recorded request. */
 function effect(answer) {
-  if (answer instanceof ApiError) return failed("The recorded requests cannot be evaluated", answer);
+  if (answer instanceof ApiError) return failed("Cannot evaluate the recorded requests", answer);
   const { text, failing = 0, silent = [] } = answer;
   return h(`section.card.finding.${failing ? "bad" : "good"}`, {},
-    h("h2", {}, failing ? "Requests that succeed now would fail" : "No request that succeeds now would fail"),
+    h("h2", {}, failing ? "Some successful requests would fail" : "No successful request would fail"),
     text.split("\n").map((line) => h("p", {}, linked(line))),
-    silent.length > 0 && h("p.fair", {}, "Some proxies of ", named(silent.join(", ")), " do not report their requests, so they are missing here."));
+    silent.length > 0 && h("p.fair", {}, "Some proxies of ", named(silent.join(", ")), " do not report their requests, so this preview omits them."));
 }
 
 function linked(line) {

@@ -1,6 +1,6 @@
 // The problems of proxies and of the certificates that they serve, as `meshd check` reports them. Pure functions.
 
-import { count } from "./format.js";
+import { count, dateOf, readable } from "./format.js";
 
 const MOST = 5;
 const key = ({ name, namespace, service_account: account }) => JSON.stringify([name, namespace, account]);
@@ -23,17 +23,17 @@ export function proxyProblems(answer, now) {
   const healthProblems = new Map(unhealthy.map((each) => [key(each), each.trouble]));
   const connected = nodes.filter((node) => !absence(reasons, node));
   const away = nodes.filter((node) => absence(reasons, node));
-  const of = (list, why) => list.map((node) => `${called(node)}: ${why(node)}`);
+  const of = (list, why) => list.map((node) => `${called(node)}: ${readable(why(node))}`);
   const each = (state) => certificates.filter((certificate) => certificate.state === state)
     .map(({ name, problem, fix, proxies = [] }) => `${name}: ${problem}${fix ? `; ${fix}` : ""}${name.startsWith("file ") ? "" : ` (${listed(proxies)})`}`);
   return [
-    problem("Error", "silent proxy", "silent proxies", silent.map(({ node, since }) => `${called(node)}: no request since ${new Date(since * 1000).toLocaleString("en-GB")}`), "Start them again, or remove them with `meshd forget NAME`."),
-    problem("Error", "proxy is not connected", "proxies are not connected", of(away, (node) => absence(reasons, node)), "If they run, they connect again within 30 seconds."),
-    problem("Error", "proxy could not apply its configuration", "proxies could not apply their configuration", of(connected.filter((node) => node.status === "REFUSED"), (node) => node.reason), "Correct the errors in their reasons. Until then they keep the old configuration."),
-    problem("Error", "unhealthy service", "unhealthy services", of(connected.filter((node) => !node.healthy && node.namespace), (node) => healthProblems.get(key(node)) ?? "the service does not respond"), "Check the service. Until then callers use other workloads."),
-    problem("Error", "expired mesh certificate", "expired mesh certificates", of(connected.filter((node) => node.certificate_expiry > 0 && node.certificate_expiry <= now), () => "it has expired"), "The logs of the proxies say why they cannot renew it."),
-    problem("Error", "certificate that clients refuse", "certificates that clients refuse", each("error")),
-    problem("Warning", "certificate that some clients refuse, now or soon", "certificates that some clients refuse, now or soon", each("warning")),
+    problem("Error", "silent proxy", "silent proxies", silent.map(({ node, since }) => `${called(node)}: no contact since ${dateOf(since)}`), "Restart the proxy, or remove it with `meshd forget NAME`."),
+    problem("Error", "proxy is not connected", "proxies are not connected", of(away, (node) => absence(reasons, node)), "A running proxy reconnects within 30 seconds. Otherwise, check its log."),
+    problem("Error", "proxy rejected its configuration", "proxies rejected their configuration", of(connected.filter((node) => node.status === "REFUSED"), (node) => node.reason), "Fix the reported error. Until then, the proxy keeps its previous configuration."),
+    problem("Error", "unhealthy workload", "unhealthy workloads", of(connected.filter((node) => !node.healthy && node.namespace), (node) => healthProblems.get(key(node)) ?? "the application is not responding"), "Check the application. It gets no requests until it is healthy again."),
+    problem("Error", "expired mesh certificate", "expired mesh certificates", of(connected.filter((node) => node.certificate_expiry > 0 && node.certificate_expiry <= now), (node) => `expired on ${dateOf(node.certificate_expiry)}`), "Check the proxy's log for why the renewal fails."),
+    problem("Error", "missing or invalid certificate", "missing or invalid certificates", each("error")),
+    problem("Warning", "certificate needs attention", "certificates need attention", each("warning")),
   ].filter((found) => found.details.length);
 }
 

@@ -3,11 +3,10 @@
 import { ask, credential, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { hostOf, table, withCode } from "./parts.js";
+import { table, withCode } from "./parts.js";
 
 const EVERY = 2;
 const LONG = 7 * 86400;
-const WAYS = { inbound: "in", outbound: "out", gateway: "gateway" };
 
 // The filters keep their values when another view is shown.
 const chosen = { proxy: "", status: "", path: "" };
@@ -17,7 +16,10 @@ const began = ({ record }) => record.ended - record.duration_ms / 1000;
 /** The records, each with its proxy. */
 const flat = (answer) => answer.proxies.flatMap((proxy) => proxy.requests.map((record) => ({ proxy, record })));
 
-const what = (record) => (record.method ? `${record.method} ${record.authority}${record.path}` : `TCP ${record.authority || record.cluster || record.local}`);
+/** As `request_summary` of `meshd tap`. Only clusters of services and ports have "|" in their names. */
+function what({ method, authority, path, cluster, local }) {
+  return method ? `${method} ${authority}${path}` : `TCP ${format.readable(authority || (cluster.includes("|") ? cluster : local))}`;
+}
 
 /** "bad" for server errors, "fair" for other errors, which may be intended. */
 function stateOf(record) {
@@ -36,15 +38,15 @@ export function requests({ names: [id] }, { ask: refresh }) {
 function refusal(error) {
   if (!(error instanceof ApiError)) throw error;
   if (error.status === 404 || error.status === 405) {
-    return h("section.card", {}, h("h2", {}, "This control plane does not show requests"), h("p", {}, withCode("Use `meshd tap` on each machine to see the requests of its proxies.")));
+    return h("section.card", {}, h("h2", {}, "This control plane does not show requests"), h("p", {}, withCode("Run `meshd tap` on each host to see its proxies' requests.")));
   }
   if (!error.wantsCredential) throw error;
   return h("section.card", {},
     h("h2", {}, "Only editors can see requests"),
     h("p", {}, "Requests may contain personal data. The audit log records who reads them."),
-    h("p", {}, withCode("Run `meshd operator add NAME --role editor` on the control plane's machine, and enter the printed credential:")),
+    h("p", {}, withCode("Run `meshd operator add NAME --role editor` on the control plane host, and enter the credential that it prints:")),
     h("form.credential", { id: "editor" },
-      h("label", { for: "secret" }, "Editor's credential"),
+      h("label", { for: "secret" }, "Editor credential"),
       h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
       h("button.first", {}, "Log in"),
       h("p.hint", {}, "The browser stores it until you close this tab.")),
@@ -69,11 +71,11 @@ function list(refresh) {
     h("label.unseen", { for: `of-${name}` }, label),
     h("input", { id: `of-${name}`, type: "search", placeholder, value: chosen[name], autocomplete: "off", spellcheck: "false", on: { change: (event) => ((chosen[name] = event.target.value.trim()), refresh()) } }),
   ];
-  const statuses = [["", "All answers"], ["5xx", "5xx"], ["4xx", "4xx"], ["3xx", "3xx"], ["2xx", "2xx"]];
+  const statuses = [["", "All statuses"], ["5xx", "5xx"], ["4xx", "4xx"], ["3xx", "3xx"], ["2xx", "2xx"]];
   const status = h("select", { id: "of-status", on: { change: (event) => ((chosen.status = event.target.value), refresh()) } },
     statuses.map(([value, text]) => h("option", { value, selected: value === chosen.status }, text)));
   const filters = h("div.filters", {}, field("proxy", "Service or proxy", "Service"), h("label.unseen", { for: "of-status" }, "Status"), status, field("path", "Path", "/path"));
-  element.append(h("header.title", {}, h("h1", {}, "Requests"), h("p", {}, "The last requests of all proxies, without headers and bodies.")), filters, body);
+  element.append(h("header.title", {}, h("h1", {}, "Requests"), h("p", {}, "Recent requests from all proxies, without headers or bodies.")), filters, body);
   listens(element, () => ((refused = null), refresh()));
   return {
     title: "Requests",
@@ -100,19 +102,21 @@ function rows(answer) {
   const missing = answer.silent + answer.older;
   return [
     found.length
-      ? table("The last minute", ["Time", "Status", "Request", "Proxy", "Way", "#Took"], found.map(({ proxy, record }) => [
+      ? table("Last minute", ["Time", "Status", "Request", "Proxy", "Direction", "#Duration"], found.map(({ proxy, record }) => [
         h("span.code", {}, format.timeOf(record.ended)), statusOf(record),
         record.id ? h("a", { href: `#/requests/${encodeURIComponent(record.id)}` }, named(what(record))) : named(what(record)),
-        named(proxy.workload || proxy.name), WAYS[record.direction] ?? "", format.milliseconds(record.duration_ms),
+        h("span.proxy", {}, named(proxy.workload || proxy.name)), record.direction, format.milliseconds(record.duration_ms),
       ]))
-      : h("section.card", {}, h("p", {}, "No matching request has ended in the last minute.")),
-    missing > 0 && h("p.hint", {}, `${format.count(missing, "proxy", "proxies")} of ${answer.asked + answer.older} did not respond.`),
+      : h("section.card", {}, h("p", {}, Object.values(chosen).some(Boolean)
+        ? "No request in the last minute matches the filters."
+        : "No requests in the last minute. Send one through a sidecar or gateway, and it appears here.")),
+    missing > 0 && h("p.hint", {}, `${missing} of ${format.count(answer.asked + answer.older, "proxy", "proxies")} did not respond.`),
   ];
 }
 
 function requestView(id) {
-  const element = h("div.page", {}, h("h1", {}, "A request"));
-  const view = { title: "A request", element };
+  const element = h("div.page", {}, h("h1", {}, "Request"));
+  const view = { title: "Request", element };
   view.refresh = async (signal) => {
     try {
       const answer = await ask("debug/requests", { body: { id, since: LONG, limit: 1000 }, signal });
@@ -120,7 +124,7 @@ function requestView(id) {
       renew(element, hops.length ? hopDetails(hops) : forgotten(id));
     } catch (error) {
       if (signal.aborted) throw error;
-      renew(element, h("h1", {}, "A request"), refusal(error));
+      renew(element, h("h1", {}, "Request"), refusal(error));
     }
   };
   listens(element, () => view.refresh(new AbortController().signal));
@@ -128,19 +132,21 @@ function requestView(id) {
 }
 
 const forgotten = (id) => [
-  h("h1", {}, "A request"),
-  h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy records only its last requests, some hundreds."), h("a", { href: "#/requests" }, "The last requests")),
+  h("h1", {}, "Request"),
+  h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy keeps only its last few hundred requests."), h("a", { href: "#/requests" }, "Show recent requests")),
 ];
 
 function hopDetails(hops) {
   const first = hops[0].record;
-  const deciding = hops.filter(decides);
+  const reasons = hops.filter(decides).map(({ proxy, record }) => [proxy.workload || proxy.name, record.reason || record.failure || record.detail]);
+  // Retries often fail for the same reason.
+  const deciding = [...new Map(reasons.map((each) => [each.join(), each])).values()];
   const whole = { begin: began(hops[0]), end: Math.max(...hops.map(({ record }) => record.ended)) };
   return [
     h("header.title", {}, h("h1", {}, named(what(first))), h("p.code", {}, named(first.id))),
     h(`section.card.finding.${stateOf(first) || (deciding.length ? "fair" : "good")}`, {},
       h("h2", {}, statusOf(first), ` after ${format.milliseconds(first.duration_ms)}`),
-      deciding.map(({ proxy, record }) => h("p", {}, h("strong", {}, named(proxy.workload || proxy.name)), ": ", named(readable(record.reason || record.failure || record.detail))))),
+      deciding.map(([proxy, reason]) => h("p", {}, h("strong", {}, named(proxy)), ": ", named(format.readable(reason))))),
     h("ol.card.hops", {}, hops.map((hop) => h("li", {}, hopOf(hop, whole)))),
   ];
 }
@@ -156,32 +162,30 @@ function hopOf(hop, { begin, end }) {
   });
   return h("details", { open: decides(hop) },
     h("summary", {},
-      h("span.who", {}, named(proxy.workload || proxy.name), proxy.kind !== "gateway" && h("span.hint", {}, ` ${WAYS[record.direction]}`)),
+      h("span.who", {}, named(proxy.workload || proxy.name), proxy.kind !== "gateway" && h("span.hint", {}, ` ${record.direction}`)),
       h("span.asked", {}, named(what(record))), statusOf(record), h("span.track", { "aria-hidden": "true" }, bar),
       h("span.number", {}, format.milliseconds(record.duration_ms))),
     h("ul.steps", {}, facts(record).filter(([, fact]) => fact).map(([name, fact]) => h("li.seen", {}, h("span.what", {}, name), h("span.because", {}, named(fact))))),
   );
 }
 
-const readable = (text) => text.replace(/ns\[([^\]]*)\]-policy\[([^\]]*)\]/g, "AuthorizationPolicy $1/$2");
-
 /** The details of a hop in chronological order. */
 function facts(record) {
   const caller = record.principal || record.caller;
   const rule = record.rule >= 0 ? `, rule ${record.rule}` : "";
-  const sure = record.upstream_mtls ? ", by mutual TLS" : "";
+  const sure = record.upstream_mtls ? ", mutual TLS" : "";
   const took = record.service_time_ms >= 0 ? `; it responded in ${record.service_time_ms} ms` : "";
   return [
     ["Time", `${format.timeOf(record.ended - record.duration_ms / 1000)}, for ${format.milliseconds(record.duration_ms)}`],
-    ["From", `${record.client}${caller ? ` (${caller})` : ""}${record.mtls ? ", by mutual TLS" : ""}`],
-    ["Request", `${what(record)}${record.sent_path === record.path ? "" : `, sent on as ${record.sent_path}`}`],
-    ["Response by", record.answered_by && `${record.answered_by}, instead of an endpoint`],
-    ["Rule", record.document && `${record.document}${rule}`],
-    ["Goes to", record.cluster && hostOf(record.cluster)],
-    ...record.tries.map((tried, at) => [`Attempt ${at + 1}`, `${tried.host || "no host"}: ${tried.outcome}, after ${format.milliseconds(tried.duration_ms)}`]),
-    ["Host", record.host && `${record.host}${sure}${took}`],
-    ["Failure", record.failure],
-    ["Response", [record.status || "none", ...record.flags].join(" ")],
-    ["Because", readable(record.reason)],
+    ["From", `${record.client}${caller ? ` (${caller})` : ""}${record.mtls ? ", mutual TLS" : ""}`],
+    ["Request", `${what(record)}${record.sent_path === record.path ? "" : `, forwarded as ${record.sent_path}`}`],
+    ["Filter", record.answered_by && `${record.answered_by} responded instead of the service`],
+    ["Route", record.document && `${record.document}${rule}`],
+    ["Destination", format.readable(record.cluster)],
+    ...record.tries.map((tried, at) => [`Attempt ${at + 1}`, `${tried.host || "no endpoint"}: ${format.readable(tried.outcome)}, after ${format.milliseconds(tried.duration_ms)}`]),
+    ["Endpoint", record.host && `${record.host}${sure}${took}`],
+    ["Failure", format.readable(record.failure)],
+    ["Response", [record.method && (record.status || "none"), ...record.flags].join(" ").trim()],
+    ["Reason", format.readable(record.reason)],
   ];
 }

@@ -4,38 +4,41 @@ import { ask, ApiError } from "./api.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
-import { callTable, errorShare, figures, hostOf, lastHour, protection, serviceLink, table } from "./parts.js";
+import { callTable, errorShare, figures, lastHour, protection, refusedShare, serviceLink, table } from "./parts.js";
 import { absence, absences } from "./proxies.js";
+import { routeTraffic } from "./routes.js";
 
 const EVERY = 10;
 
 /** A view of a part of the graph, updated with each response. */
-function page(title, draw) {
+function page(title, draw, query = "") {
   const element = h("div.page", {}, h("h1", {}, named(title)));
   return {
     title,
     element,
     every: EVERY,
     async refresh(signal) {
-      const answer = await ask("debug/graph?seconds=60&history=1", { signal });
-      renew(element, await draw(services(answer), answer.at, signal));
+      const answer = await ask(`debug/graph?seconds=60&history=1${query}`, { signal });
+      renew(element, await draw({ ...services(answer), routes: answer.routes }, answer.at, signal));
     },
   };
 }
 
 const gone = (title, what) => [
   h("header.title", {}, h("h1", {}, named(title))),
-  h("section.card", {}, h("p", {}, `${what} It may have left the mesh, or it had no traffic in the last minute.`), h("a", { href: "#/" }, "Back to the map")),
+  h("section.card", {}, h("p", {}, what), h("a", { href: "#/" }, "Back to the map")),
 ];
 
-const TRAFFIC = ["#Requests", "#Errors", "#Half within", "#99% within"];
-const traffic = (measured) => [format.rate(measured.rate), errorShare(measured), format.latency(measured.p50_ms), format.latency(measured.p99_ms)];
+const TRAFFIC = ["#Requests", "#Errors", "#Refused", "#p50", "#p99"];
+const traffic = (measured) => [format.rate(measured.rate), errorShare(measured), refusedShare(measured), format.latency(measured.p50_ms), format.latency(measured.p99_ms)];
 
-export function service({ names: [id] }) {
-  const short = id.split(".")[0].split("/").at(-1);
-  return page(short, async (graph, now, signal) => {
+/** The name of a service until the graph is there. */
+const short = (id = "") => format.readable(id).split(".")[0].split("/").at(-1);
+
+export function service({ names: [id = ""] }) {
+  return page(short(id), async (graph, now, signal) => {
     const box = graph.boxes.find((each) => each.id === id);
-    if (!box) return gone(short, "This service is not in the mesh now.");
+    if (!box) return gone(short(id), "This service has no proxy, and had no traffic in the last hour.");
     const titles = new Map(graph.boxes.map((each) => [each.id, each.name]));
     const callers = graph.calls.filter((call) => call.target === id);
     const callees = graph.calls.filter((call) => call.source === id);
@@ -44,19 +47,21 @@ export function service({ names: [id] }) {
     ]);
     const tcp = callers.length > 0 && callers.every((call) => call.protocol === "tcp");
     return [
-      h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(box.host || box.namespace))),
-      h("section.card", {}, h("h2", {}, "Now and in the last hour"), figures(box), lastHour(box.minutes, now, { tcp })),
+      h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(format.readable(box.host) || box.namespace))),
+      box.kind !== "unknown" && h("section.card", {},
+        h("h2", {}, "Inbound traffic in the last minute"), figures({ ...box, protocol: tcp ? "tcp" : "" }), lastHour(box.minutes, now, { tcp })),
       rollouts.filter((each) => each.service === box.host).map((each) => rolloutCard(each, now)),
+      !tcp && routeTraffic(graph.routes, box, callers),
       box.versions.length > 1 && table("Versions", ["Version", ...TRAFFIC], box.versions.map((version) => [named(version.name), ...traffic(version)])),
       settings && warningsCard(settings),
       settings && findingsCard(settings, findings),
-      callers.length > 0 && callTable("Callers", callers, titles),
-      callees.length > 0 && callTable("Called services", callees, titles),
+      callers.length > 0 && callTable("Inbound calls", callers, titles),
+      callees.length > 0 && callTable("Outbound calls", callees, titles),
       endpoints(box, nodes, settings, now),
       settings && [routes(settings), mutualTls(settings), policies(settings)],
-      settings?.ports.length > 0 && h("p", {}, h("a", { href: `#/explain?url=${encodeURIComponent(urlOf(box, settings))}` }, "Explain a request to it")),
+      !tcp && settings?.ports.length > 0 && h("p", {}, h("a", { href: `#/explain?url=${encodeURIComponent(urlOf(box, settings))}` }, "Explain a request to this service")),
     ];
-  });
+  }, `&routes=${encodeURIComponent(id)}`);
 }
 
 /** Its configuration; null if there is none, for example for a host outside the mesh. */
@@ -83,7 +88,7 @@ function rolloutCard({ phase, message, since, warning, hint }, now) {
 /** Surprising effects of several resources together. */
 function warningsCard({ surprises: found }) {
   if (!found.length) return null;
-  return h("section.card.finding.fair", {}, h("h2", {}, found.length > 1 ? "Unexpected effects" : "Unexpected effect"), found.map((text) => h("p", {}, named(text))));
+  return h("section.card.finding.fair", {}, h("h2", {}, found.length > 1 ? "Unexpected effects" : "Unexpected effect"), found.map((text) => h("p", {}, named(format.readable(text)))));
 }
 
 /** The findings about resources that affect this service. */
@@ -110,9 +115,9 @@ function endpoints(box, answer, settings, now) {
   rows.push(...own.filter((node) => !listed.has(node.address)).map((node) => [null, node]));
   const shown = new Set(own.map((node) => node.name));
   const unhealthy = (settings?.workloads ?? []).filter((each) => each.trouble && !shown.has(each.name));
-  if (!rows.length && !unhealthy.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints."));
-  return table("Endpoints", ["Workload", "Address", "Health", "Place", "Identity", "Certificate until"], [...rows.map(([endpoint, node]) => [
-    named(endpoint?.name || node?.name || "without a name"),
+  if (!rows.length && !unhealthy.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints. Start a workload with a sidecar, or check the service's selector."));
+  return table("Endpoints", ["Workload", "Address", "Health", "Locality", "Identity", "Certificate expires"], [...rows.map(([endpoint, node]) => [
+    named(endpoint?.name || node?.name || "unnamed"),
     named(endpoint?.address ?? node.address),
     endpointHealth(endpoint, node, settings !== null && box.kind === "sidecar", node ? absence(reasons, node) : ""),
     [endpoint?.locality, endpoint?.cluster && `cluster ${endpoint.cluster}`].filter(Boolean).join(", "),
@@ -128,27 +133,27 @@ function endpointHealth(endpoint, node, listed, away) {
   if (endpoint?.ejected.length) {
     const [first] = endpoint.ejected;
     const others = endpoint.ejected.length > 1 ? ` and ${endpoint.ejected.length - 1} more` : "";
-    return h("span.bad", {}, `ejected by ${first.by}${others} because of ${first.why}, for another ${format.duration(first.seconds)}`);
+    return h("span.bad", {}, `ejected by ${first.by}${others} after ${first.why}, for another ${format.duration(first.seconds)}`);
   }
   if (node && !node.healthy) return h("span.bad", {}, "unhealthy");
-  if (node?.status === "REFUSED") return h("span.bad", {}, `rejected its configuration: ${node.reason}`);
+  if (node?.status === "REFUSED") return h("span.bad", {}, `rejected its configuration: ${format.readable(node.reason)}`);
   if (!endpoint && listed) return h("span.bad", {}, "gets no requests");
-  return node?.status === "STALE" ? h("span.fair", {}, "healthy; has an older configuration") : "healthy";
+  return node?.status === "STALE" ? h("span.fair", {}, "healthy, but its configuration is stale") : "healthy";
 }
 
 function expiry(until, now) {
   const left = until - now;
-  return h(left < 600 ? "span.bad" : "span", {}, left > 0 ? `${format.dateOf(until)} (${format.duration(left)})` : `${format.dateOf(until)}: expired`);
+  return h(left < 600 ? "span.bad" : "span", {}, left > 0 ? `${format.dateOf(until)} (in ${format.duration(left)})` : `${format.dateOf(until)} (expired)`);
 }
 
 const place = (file) => file && h("div.code.place", {}, named(file));
 
 function routes({ routes: found }) {
   if (!found.length) return null;
-  return table("Routes", ["Request", "Goes to", "Said by"], found.map((route) => [
-    [route.match === "matches every request" ? "everything" : route.match, route.at !== "sidecars" && h("div.hint", {}, "at ", named(route.at), " for ", named(route.hosts.slice(0, 5).join(", ")))],
+  return table("Routing rules", ["Match", "Destination", "Source"], found.map((route) => [
+    [route.match === "matches every request" ? "all requests" : route.match, route.at !== "sidecars" && h("div.hint", {}, "at ", named(route.at), " for ", named(route.hosts.slice(0, 5).join(", ")))],
     [
-      route.instead || route.to.map((share) => h("div", {}, route.to.length > 1 && `${format.percent(share.percent / 100)} to `, named(hostOf(share.cluster)))),
+      route.instead || route.to.map((share) => h("div", {}, route.to.length > 1 && `${format.percent(share.percent / 100)} to `, named(format.readable(share.cluster)))),
       route.faults.map((fault) => h("div", {}, h("span.fair", {}, fault))),
     ],
     route.resource ? [named(route.resource), place(route.file)] : "default",
@@ -157,9 +162,9 @@ function routes({ routes: found }) {
 
 function mutualTls({ mutual_tls: found }) {
   if (!found.length) return null;
-  return table("Mutual TLS", ["Port", "Takes", "Said by"], found.map(({ port, mode, resource, file }) => [
+  return table("Mutual TLS", ["Port", "Accepts", "Source"], found.map(({ port, mode, resource, file }) => [
     port,
-    { STRICT: "mutual TLS only", PERMISSIVE: "mutual TLS and plain text", DISABLE: "plain text only" }[mode] ?? mode,
+    { STRICT: "mutual TLS only", PERMISSIVE: "mutual TLS and plaintext", DISABLE: "plaintext only" }[mode] ?? mode,
     resource ? [named(resource), place(file)] : "default",
   ]));
 }
@@ -167,30 +172,29 @@ function mutualTls({ mutual_tls: found }) {
 function policies({ policies: found, destinations }) {
   if (!found.length) return null;
   const subsets = new Map(destinations.map((rule) => [rule.resource, rule.subsets.map((each) => `${each.name}: ${format.count(each.workloads, "workload")}`).join(", ")]));
-  return table("Settings and policies", ["Resource", "For", "Place"], found.map(({ resource, file, whom, does, everybody }) => {
+  return table("Settings and policies", ["Resource", "Applies to", "File"], found.map(({ resource, file, whom, does, everybody }) => {
     const more = does || subsets.get(resource);
     return [
       [named(resource), more && h("div.hint", {}, named(more))],
-      whom[0] === "callers" ? "callers" : everybody ? "every endpoint" : named(whom.join(", ")),
+      whom[0] === "callers" ? "callers" : everybody ? "all endpoints" : named(whom.join(", ")),
       place(file),
     ];
   }));
 }
 
 export function call({ names: [source, target] }) {
-  const short = (id) => (id ?? "").split(".")[0].split("/").at(-1);
   const title = `${short(source)} → ${short(target)}`;
   return page(title, (graph, now) => {
     const found = graph.calls.find((each) => each.id === callId(source, target));
-    if (!found) return gone(title, "There are no such calls now.");
+    if (!found) return gone(title, "There was no traffic between these services in the last hour.");
     const [from, to] = [source, target].map((id) => graph.boxes.find((box) => box.id === id));
-    const versions = new Map([...from.versions, ...to.versions].map((version) => [version.id, version.workload]));
+    const versions = new Map([...from.versions, ...to.versions].map((version) => [version.id, format.readable(version.workload)]));
     const tcp = found.protocol === "tcp";
     return [
-      h("header.title", {}, h("h1", {}, serviceLink(from), " → ", serviceLink(to)), h("p", {}, found.protocol, ", ", protection(found))),
-      h("section.card", {}, h("h2", {}, "Now and in the last hour"), figures(found), lastHour(found.minutes, now, { tcp })),
-      found.parts.length > 1 && table("Each version", ["Call", ...TRAFFIC], found.parts.map((part) => [
-        [named(versions.get(part.source) ?? from.name), " → ", named(versions.get(part.target) ?? `${to.name} (no instance)`)],
+      h("header.title", {}, h("h1", {}, serviceLink(from), " → ", serviceLink(to)), h("p", {}, found.protocol.toUpperCase().replace("GRPC", "gRPC"), ", ", protection(found))),
+      h("section.card", {}, h("h2", {}, "Traffic in the last minute"), figures(found), lastHour(found.minutes, now, { tcp })),
+      found.parts.length > 1 && table("By version", ["Call", ...TRAFFIC], found.parts.map((part) => [
+        [named(versions.get(part.source) ?? from.name), " → ", named(versions.get(part.target) ?? `${to.name} (no endpoint)`)],
         ...traffic(part),
       ])),
     ];

@@ -24,7 +24,7 @@ from meshd.control.api.requests import Response
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import write
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
-from tests.control.console.meshes import FINDINGS, MESHES, NODES, REQUESTS
+from tests.control.console.meshes import FINDINGS, MESHES, NODES, REQUESTS, ROUTES, with_routes
 from tests.support.builders.analysis import HOST as REVIEWS
 from tests.support.builders.analysis import described_configuration
 from tests.support.system.http import Handler, ThreadedServer
@@ -81,7 +81,7 @@ ROLLOUT = RolloutRow("reviews", "default", REVIEWS, "failed", "v4 was rolled bac
 def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
     """What a mesh says of itself; explanations and the like are meshd's own."""
     return {
-        "/debug/graph": (200, MESHES[mesh]),
+        "/debug/graph": (200, with_routes(MESHES[mesh], ROUTES)),
         "/debug/nodes": (200, NODES),
         "/debug/findings": (200, [each.to_json() for each in FINDINGS]),
         "/debug/rollouts": (200, RolloutsResponse((ROLLOUT,))),

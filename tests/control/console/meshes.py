@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 from random import Random
 from typing import Any
 
@@ -11,8 +12,9 @@ import attrs
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
+from meshd.control.graph.routes import RouteTable, RouteTraffic
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse, Minute
-from meshd.protocol.messages.proxy import NodesResponse, NodeStatus
+from meshd.protocol.messages.proxy import NodesResponse, NodeStatus, write
 
 NOW = 1_797_750_000
 DOMAIN = "svc.cluster.local"
@@ -174,6 +176,21 @@ MESHES = {
     "empty": reported([], []),
     "strange": strange(),
 }
+
+ROUTES = RouteTable(
+    (
+        RouteTraffic("GET", "", "/reviews/*", 9.8, 0.16, 0.0, (4, 8), (32, 64)),
+        RouteTraffic("POST", "", "/reviews", 1.5, 0.0, 0.0, (8, 16), (32, 64)),
+        RouteTraffic("GET", "", "/reviews/*/photos", 0.8, 0.0, 0.0, (2, 4), (8, 16)),
+    ),
+    other=RouteTraffic("", "", "", 0.2, 0.0, 0.0, (0, 1), (2, 4)),
+)
+"""Of the reviews in the mesh ``failing``."""
+
+
+def with_routes(graph: GraphResponse, routes: RouteTable) -> dict[str, Any]:
+    """The response to ``GET /debug/graph?routes=HOST``."""
+    return {**json.loads(write(graph)), "routes": json.loads(write(routes))}
 
 
 def seen(workload: str, way: str, ago: float, **others: Any) -> dict[str, Any]:

@@ -15,8 +15,8 @@ from tests.support.system.browser import FLAGS
 PLACE = Path(__file__).parents[3] / "docs" / "observe" / "console"
 PICTURES = {
     "map.png": ("", (1180, 470), "light"),
-    "service.png": ("service/reviews.default.svc.cluster.local", (1180, 640), "light"),
-    "request.png": ("requests/88875c58", (1180, 560), "dark"),
+    "service.png": ("service/reviews.default.svc.cluster.local", (1180, 690), "light"),
+    "request.png": ("requests/88875c58", (1180, 590), "dark"),
 }
 
 
@@ -27,12 +27,13 @@ def main() -> None:
         # Tests have a path that tries to be HTML.
         plain = json.dumps(REQUESTS).replace("<i>0</i>", "reviews/0")
         control.answers["/debug/requests"] = (200, json.loads(plain))
+        control.answers["/debug/rollouts"] = (200, {})
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
         for name, (place, (width, height), scheme) in PICTURES.items():
             page = browser.new_page(viewport={"width": width, "height": height}, color_scheme=scheme)  # type: ignore[arg-type]
             page.goto(f"{control.url}/#/{place}")
             page.locator(".box, .chart, .hops").first.wait_for()
-            page.get_by_role("link", name="Findings 2").wait_for()
+            page.get_by_role("link", name="Findings 3").wait_for()
             page.screenshot(path=PLACE / name)
         browser.close()
 

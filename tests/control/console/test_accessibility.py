@@ -36,7 +36,7 @@ def test_every_page(look: Open, size: tuple[int, int], scheme: str) -> None:
 def test_a_page_for_editors(look: Open, control: FakeControl) -> None:
     control.credential = "meshdop1.anna.secret"
     page = look("requests", PHONE)
-    page.get_by_label("Editor's credential").wait_for()
+    page.get_by_label("Editor credential").wait_for()
     assert accessibility_violations(page) == []
 
 

@@ -32,9 +32,9 @@ def test_from_the_first_proxy_that_is_missing_to_an_operators_look(tmp_path: Pat
         assert code == 0
         page = look(at=url)
         page.get_by_text("This console is only available to operators.").wait_for()
-        page.get_by_label("Operator's credential").fill(credential.partition('"credential": "')[2].partition('"')[0])
+        page.get_by_label("Operator credential").fill(credential.partition('"credential": "')[2].partition('"')[0])
         page.get_by_role("button", name="Log in").click()
-        page.get_by_text("No service is registered now").wait_for()
+        page.get_by_text("No services yet").wait_for()
         page.get_by_role("link", name="Findings").click()
         page.locator(".finding", has_text="VirtualService default/reviews").first.wait_for()
         page.get_by_role("link", name="Explain").click()
@@ -42,4 +42,4 @@ def test_from_the_first_proxy_that_is_missing_to_an_operators_look(tmp_path: Pat
         page.get_by_role("button", name="Explain").click()
         page.locator(".way").wait_for()
         page.get_by_role("link", name="Requests").click()
-        page.get_by_text("No matching request has ended in the last minute.").wait_for()
+        page.get_by_text("No requests in the last minute.").wait_for()

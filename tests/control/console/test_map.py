@@ -10,7 +10,7 @@ import pytest
 
 from meshd.protocol.messages.proxy import write
 from tests.control.console.fake import FakeControl
-from tests.control.console.meshes import MESHES, bookinfo
+from tests.control.console.meshes import MESHES, bookinfo, edge, node, reported
 from tests.support.system.browser import PHONE, Open
 
 pytestmark = pytest.mark.slow
@@ -33,13 +33,13 @@ PLACES = """async ([answer, down]) => {
 def test_it_shows_who_calls_whom_and_what_fails(look: Open) -> None:
     page = look()
     call = page.get_by_role("link", name="productpage calls reviews")
-    reported = call.get_attribute("aria-label")
-    assert reported is not None
-    assert "12 requests a second" in reported
-    assert "13% failed" in reported
-    assert "mutual TLS" in reported
+    label = call.get_attribute("aria-label")
+    assert label is not None
+    assert "12 requests per second" in label
+    assert "13% failed" in label
+    assert "mutual TLS" in label
     assert "bad" in (page.get_by_role("link", name="reviews, service").get_attribute("class") or "")
-    page.get_by_text("4 calls fail").wait_for()
+    page.get_by_text("4 failing calls").wait_for()
 
 
 def test_it_shows_who_is_refused(look: Open, control: FakeControl) -> None:
@@ -49,7 +49,7 @@ def test_it_shows_who_is_refused(look: Open, control: FakeControl) -> None:
         attrs.evolve(mesh, edges=tuple(attrs.evolve(each, refused=0.25) for each in mesh.edges)),
     )
     call = look().get_by_role("link", name="productpage calls reviews")
-    assert "25% denied" in (call.get_attribute("aria-label") or "")
+    assert "25% refused" in (call.get_attribute("aria-label") or "")
     assert "fair" in (call.get_attribute("class") or "")
 
 
@@ -58,7 +58,7 @@ def test_it_lives_and_the_reader_keeps_their_place(look: Open, control: FakeCont
     page.get_by_role("link", name="ratings, service").focus()
     control.answers["/debug/graph"] = (200, bookinfo())
     page.clock.fast_forward(5000)
-    page.get_by_text("4 calls fail").wait_for(state="detached")
+    page.get_by_text("4 failing calls").wait_for(state="detached")
     assert "ratings, service" in str(page.evaluate("document.activeElement.ariaLabel"))
     assert page.locator(".box.near").count() == 2
     page.get_by_role("button", name="Pause").click()
@@ -125,10 +125,22 @@ def test_names_are_text_wherever_they_are_shown(look: Open, control: FakeControl
     assert page.locator("script").count() == 1
 
 
+def test_long_names_are_not_cut(look: Open, control: FakeControl) -> None:
+    names = ("istio-ingressgateway", "public-gateway-of-the-shop-meshd", "w" * 63)
+    gateways, shop = [node(name, "edge", "gateway") for name in names], node("shop-v1")
+    control.answers["/debug/graph"] = (200, reported([*gateways, shop], [edge(each, shop, 1.0) for each in gateways]))
+    page = look()
+    page.locator(".box").first.wait_for()
+    is_cut = "(each) => each.scrollWidth > each.clientWidth + 1 || each.scrollHeight > each.clientHeight + 1"
+    assert page.locator(".box, .name bdi").evaluate_all(f"(all) => all.filter({is_cut}).map((e) => e.innerText)") == []
+
+
 def test_an_empty_mesh_says_what_to_do(look: Open, control: FakeControl) -> None:
     control.answers["/debug/graph"] = (200, MESHES["empty"])
     page = look(size=PHONE)
     page.get_by_text("meshd sidecar --upstream").wait_for()
+    assert page.evaluate("document.documentElement.scrollWidth") <= PHONE[0]
+    page.get_by_role("button", name="Zoom in").click()
     control.answers["/debug/graph"] = (200, MESHES["bookinfo"])
     page.clock.fast_forward(5000)
     page.get_by_role("link", name="reviews, service").wait_for()
@@ -139,13 +151,13 @@ def test_a_private_console_asks_for_a_credential_and_keeps_it_in_the_tab(look: O
     page = look()
     page.get_by_text("This console is only available to operators.").wait_for()
     assert page.locator(".box").count() == 0
-    page.get_by_label("Operator's credential").fill("meshdop1.anna.wrong")
+    page.get_by_label("Operator credential").fill("meshdop1.anna.wrong")
     page.get_by_role("button", name="Log in").click()
     page.get_by_text("send the credential from").wait_for()
-    page.get_by_label("Operator's credential").fill("meshdop1.anna.secret")
+    page.get_by_label("Operator credential").fill("meshdop1.anna.secret")
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("link", name="reviews, service").wait_for()
-    assert page.get_by_label("Operator's credential").count() == 0
+    assert page.get_by_label("Operator credential").count() == 0
     assert page.evaluate("[localStorage.length, document.cookie]") == [0, ""]
     page.reload()
     page.get_by_role("link", name="reviews, service").wait_for()

@@ -35,9 +35,9 @@ def test_the_effect_of_a_change(look: Open, control: FakeControl, size: tuple[in
     control.answers["/debug/traffic"] = (200, evaluated)
     page = look("preview", size, scheme)
     new = {"name": "strict.yaml", "mimeType": "text/yaml", "buffer": policy("[]").replace("\n", "\r\n").encode()}
-    page.get_by_label("Read them from a file").set_input_files(new)  # type: ignore[arg-type]
+    page.get_by_label("Or load a file").set_input_files(new)  # type: ignore[arg-type]
     page.get_by_role("button", name="Preview").click()
-    page.get_by_role("heading", name="Requests that succeed now would fail").wait_for()
+    page.get_by_role("heading", name="Some successful requests would fail").wait_for()
     page.get_by_text("created").wait_for()
     line = "100 would get 403: page → reviews GET /reviews/*, AuthorizationPolicy default/reviews (strict.yaml:"
     assert line in page.locator(".finding").inner_text()
@@ -62,4 +62,4 @@ def test_problems_of_a_change(look: Open, control: FakeControl) -> None:
     control.answers["/debug/traffic"] = (200, silent)
     page.get_by_role("button", name="Preview").click()
     page.get_by_text("Some proxies of old.example do not report their requests").wait_for()
-    page.get_by_role("heading", name="No request that succeeds now would fail").wait_for()
+    page.get_by_role("heading", name="No successful request would fail").wait_for()

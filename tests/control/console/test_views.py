@@ -5,10 +5,12 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.control.graph.routes import RouteTable
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, CertificateStatus, NodesResponse, SilentNode
+from meshd.protocol.snapshot.names import cluster_text
 from tests.control.console.fake import FakeControl
-from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS
+from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS, ROUTES, seen, with_routes
 from tests.support.system.browser import Open
 
 pytestmark = pytest.mark.slow
@@ -51,10 +53,10 @@ def test_proxies_and_certificates_with_problems_are_findings(look: Open, control
     page.get_by_role("heading", name="Error 1 silent proxy").wait_for()
     content = page.locator(".page").inner_text()
     for text in (
-        "ratings-v1.web-1.9080.default: no request since",
+        "ratings-v1.web-1.9080.default: no contact since",
         "Error 1 proxy is not connected\n\nreviews-v2.web-1.9080.default: its connection ended",
-        "Error 1 certificate that clients refuse\n\nSecret edge/old: it has expired; renew it (gw.edge)",
-        "Warning 1 certificate that some clients refuse, now or soon",
+        "Error 1 missing or invalid certificate\n\nSecret edge/old: it has expired; renew it (gw.edge)",
+        "Warning 1 certificate needs attention",
         "3 errors, 1 warning",
     ):
         assert text in content, content
@@ -81,14 +83,51 @@ def test_services_without_connected_proxies_are_marked(look: Open, control: Fake
 def test_a_service_shows_what_is_set_for_it(look: Open) -> None:
     page = look("service/reviews.default.svc.cluster.local")
     page.get_by_role("row", name="uri prefix '/old' a redirect VirtualService default/reviews").wait_for()
-    page.get_by_role("row", name="90% to reviews.default.svc.cluster.local:9080, v1").wait_for()
+    page.get_by_role("row", name="90% to reviews.default.svc.cluster.local port 9080, subset v1").wait_for()
     page.locator(".finding", has_text="2 findings").wait_for()
     page.get_by_role("row", name="AuthorizationPolicy default/second allows all requests reviews-v2").wait_for()
     page.get_by_role("row", name="DestinationRule default/versions v1: 1 workload, v2: 1 workload").wait_for()
     page.get_by_role("row", name="9080 mutual TLS only PeerAuthentication istio-system/strict").wait_for()
     page.get_by_role("row", name="reviews-v3.web-1.9080 10.0.0.3:9080 unhealthy").wait_for()
-    page.get_by_role("link", name="Explain a request to it").click()
+    page.get_by_role("link", name="Explain a request to this service").click()
     page.get_by_role("heading", name="The request is allowed").wait_for()
+
+
+def test_a_service_shows_the_traffic_of_each_route(look: Open, control: FakeControl) -> None:
+    page = look("service/reviews.default.svc.cluster.local")
+    routes = page.get_by_role("region", name="Routes in the last minute")
+    routes.get_by_role("row", name="GET /reviews/* 9.8/s 16% 0% 4\u20138 ms 32\u201364 ms").wait_for()
+    routes.get_by_role("row", name="All other routes").wait_for()
+    assert routes.locator(".hint .fair").count() == 0
+    assert any(path.endswith("&routes=reviews.default.svc.cluster.local") for _, path, _ in control.asked)
+
+    def show(table: RouteTable, text: str) -> None:
+        control.answers["/debug/graph"] = (200, with_routes(MESHES["failing"], table))
+        page.reload()
+        page.get_by_text(text).wait_for()
+
+    first = ROUTES.rows[0]
+    show(RouteTable((attrs.evolve(first, path="/<b>x</b>"),)), "GET /<b>x</b>")
+    page.get_by_text("These rows cover only 80% of the requests.").wait_for()
+    show(RouteTable((attrs.evolve(first, rate=12.3, errors=0.0),)), "The totals have more errors")
+    show(RouteTable((), undelivered=attrs.evolve(first, rate=12.3, p50_range_ms=())), "Not delivered")
+    show(RouteTable(()), "No paths were reported.")
+
+
+def test_destinations_are_shown_as_tap_prints_them(look: Open, control: FakeControl) -> None:
+    names = ("outbound_.6379_._.redis.default.svc.cluster.local", "outbound|6379|v2|redis.example", "inbound|6379||")
+    tcp = {"method": "", "path": "", "sent_path": "", "status": 0}
+    proxies = [
+        seen("redis", "inbound", 1.0, **tcp, authority=names[0]),
+        *(seen("cart", "outbound", 1.0, **tcp, authority="", cluster=name, reason=f"in {name}") for name in names[1:]),
+    ]
+    control.answers["/debug/requests"] = (200, REQUESTS | {"proxies": proxies})
+    for place in ("requests", "requests/88875c58", "explain?url=http://reviews:9080/"):
+        page = look(place)
+        page.locator("table, .hops, .way").wait_for()
+        content = page.locator(".page").text_content()
+        assert not any(raw in content for raw in ("bound|", "outbound_")), content
+        assert place.startswith("explain") or all(f"TCP {cluster_text(name)}" in content for name in names)
 
 
 def test_a_request_is_explained(look: Open, control: FakeControl) -> None:
@@ -111,7 +150,7 @@ def test_a_request_is_explained(look: Open, control: FakeControl) -> None:
     page.get_by_label("URL").fill("http://shop.example/other")
     page.get_by_label("From").fill("ingressgateway")
     page.get_by_label("URL").press("Enter")
-    page.get_by_role("heading", name="No route matches, with 404").wait_for()
+    page.get_by_role("heading", name="No route matches (404)").wait_for()
     page.get_by_text("Decided by the gateway ingressgateway").wait_for()
     page.get_by_label("From").fill("reviews-v1")
     page.get_by_label("URL").press("Enter")
@@ -123,7 +162,7 @@ def test_a_question_that_is_none(look: Open, control: FakeControl) -> None:
     page = look("explain")
     page.get_by_label("URL").fill("x")
     page.get_by_role("button", name="Explain").click()
-    page.get_by_role("heading", name="The request cannot be explained").wait_for()
+    page.get_by_role("heading", name="Cannot explain this request").wait_for()
     page.locator("code", has_text="http://").wait_for()
 
 
@@ -135,16 +174,16 @@ def test_requests_are_for_editors_and_live(look: Open, control: FakeControl) -> 
     page = look("requests")
     page.get_by_text("meshd operator add NAME --role editor").wait_for()
     page.clock.fast_forward(60_000)
-    page.get_by_label("Editor's credential").fill("meshdop1.anna.mistaken")
+    page.get_by_label("Editor credential").fill("meshdop1.anna.mistaken")
     page.get_by_role("button", name="Log in").click()
     page.get_by_text("only operators with the role editor can see recorded requests").wait_for()
     asked = [each for each in control.asked if each[1] == "/debug/requests"]
     assert len(asked) == 2, "who has been refused is not asked for until somebody says something new"
     control.answers["/debug/requests"] = (200, REQUESTS)
-    page.get_by_label("Editor's credential").fill("meshdop1.anna.secret")
+    page.get_by_label("Editor credential").fill("meshdop1.anna.secret")
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("row", name="403 GET ratings:9080/ratings/0 reviews-v2 out").wait_for()
-    page.get_by_text("1 proxy of 8 did not respond.").wait_for()
+    page.get_by_text("1 of 8 proxies did not respond.").wait_for()
     page.get_by_label("Status").select_option("5xx")
     page.get_by_label("Service or proxy").fill("reviews")
     page.get_by_label("Path").fill("/api")
@@ -159,10 +198,10 @@ def test_requests_are_for_editors_and_live(look: Open, control: FakeControl) -> 
 def test_the_story_of_a_request(look: Open, control: FakeControl) -> None:
     page = look("requests/88875c58")
     page.get_by_role("heading", name="GET reviews:9080").wait_for()
-    assert page.locator(".who").all_inner_texts() == ["reviews-v2 in", "reviews-v2 out", "ratings-v1 in"]
+    assert page.locator(".who").all_inner_texts() == ["reviews-v2 inbound", "reviews-v2 outbound", "ratings-v1 inbound"]
     page.locator("summary", has_text="reviews-v2 out").click()
     opened = page.locator("details[open]", has_text="reviews-v2 out")
-    assert "10.0.0.4:9080, by mutual TLS; it responded in 2 ms" in opened.inner_text()
+    assert "10.0.0.4:9080, mutual TLS; it responded in 2 ms" in opened.inner_text()
     page.get_by_text("AuthorizationPolicy default/ratings-viewer").first.wait_for()
     control.answers["/debug/requests"] = (200, REQUESTS | {"proxies": []})
     page.reload()
@@ -186,10 +225,10 @@ def test_a_version_without_instances_fails_and_no_data_is_not_zero(look: Open, c
     page = look(f"service/{host}")
     versions = page.get_by_role("region", name="Versions")
     assert "100%" in versions.get_by_role("row", name="v4").inner_text()
-    assert versions.get_by_role("row", name="v3").inner_text().count("no data") == 3
-    assert "partly" not in page.get_by_role("region", name="Callers").inner_text()
+    assert versions.get_by_role("row", name="v3").inner_text().count("no data") == 4
+    assert "partly" not in page.get_by_role("region", name="Inbound calls").inner_text()
     page.goto(f"{control.url}/#/table")
     idle = page.get_by_role("region", name="Services").get_by_role("row", name="ratings").inner_text()
-    assert idle.count("no data") == 2
+    assert idle.count("no data") == 3
     clients = page.get_by_role("region", name="Calls").get_by_role("row", name="clients")
     assert clients.locator(".encrypted").inner_text() == "TLS"

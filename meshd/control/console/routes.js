@@ -1,0 +1,49 @@
+// The traffic of each route of a service or gateway.
+
+import { h, named } from "./dom.js";
+import * as format from "./format.js";
+import { together } from "./graph.js";
+import { errorShare, refusedShare, table, withCode } from "./parts.js";
+
+const TITLE = "Routes in the last minute";
+const HEADS = ["Route", "#Requests", "#Errors", "#Refused", "#p50", "#p99"];
+
+/**
+ * @param routes A RouteTable.
+ * @param box The service or gateway.
+ * @param callers The calls to it, in the same period.
+ */
+export function routeTraffic({ rows = [], other, undelivered } = {}, box, callers) {
+  const all = [...rows, other, undelivered].filter(Boolean);
+  const parts = callers.flatMap((call) => call.parts).filter((part) => part.protocol !== "tcp" && part.rate);
+  const total = together(parts);
+  if (!all.length) {
+    if (!["sidecar", "gateway"].includes(box.kind)) return null;
+    const text = total.rate
+      ? "No paths were reported. Only meshd's own proxy reports them, so the service needs a sidecar without `--envoy`."
+      : "No HTTP requests in the last minute. Routes appear about 10 seconds after a request.";
+    return h("section.card", {}, h("h2", {}, TITLE), h("p", {}, withCode(text)));
+  }
+  return table(TITLE, HEADS, [
+    ...rows.map((route) => row(h("span.code.path", {}, named(`${route.method} ${route.host}${route.path}`)), route)),
+    other && row("All other routes", other),
+    undelivered && row(["Not delivered", h("div.hint", {}, "The caller's proxy refused these requests, or could not send them.")], undelivered),
+  ].filter(Boolean),
+  gaps(together(all), total, parts.some((part) => part.protocol === "grpc")).map((text) => h("p.hint", {}, h("span.fair", {}, withCode(text)))),
+  h("p.hint", {}, withCode("`*` stands for an ID. Proxies record a route's latency as a range."), box.kind === "sidecar" && " A retry that reaches the service counts as a request, as in the totals."));
+}
+
+const row = (name, route) => [
+  name, format.rate(route.rate), errorShare(route), refusedShare(route), format.latencyRange(route.p50_range_ms), format.latencyRange(route.p99_range_ms),
+];
+
+/** What the totals have and the rows lack. At the edges of the period, they may differ by a few requests. */
+function gaps(shown, total, grpc) {
+  const lacks = (part, whole) => part < 0.9 * whole && (whole - part) * 60 > 3;
+  const sampled = lacks(shown.rate, total.rate);
+  return [
+    sampled && `These rows cover only ${format.percent(shown.rate / total.rate)} of the requests. A proxy records at most 300 new URLs per second, and none with \`--envoy\`.`,
+    grpc && "Routes count HTTP statuses only, so gRPC errors appear only in the totals.",
+    !sampled && !grpc && lacks(shown.rate * shown.errors, total.rate * total.errors) && "The totals have more errors, such as broken responses and failures that only the caller saw.",
+  ].filter(Boolean);
+}
