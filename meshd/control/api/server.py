@@ -107,7 +107,9 @@ class ControlApi:
             may_send_bundle=context.authority.may_send_bundle,
         )
         relay = mesh.exchange.relay_graph if mesh else None
-        self.graph = ServiceGraphApi(context.graph, context.nodes, self.polling, context.wall_clock, relay)
+        self.graph = ServiceGraphApi(
+            context.graph, context.nodes, self.polling, context.wall_clock, relay, context.calls
+        )
         self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
         self.request_watch = RecordedRequestWatch(context, self.polling)
         self._rates = Buckets(context.limits.per_caller)
