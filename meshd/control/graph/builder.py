@@ -221,7 +221,8 @@ class GraphLimits:
     routes: int = 5_000
     """The number of routes with requests in the last two minutes, for the console. A busy route needs 5 KB."""
     routes_of_one: int = 200
-    """The number of such routes of one service or gateway. Further ones are counted together."""
+    """The number of such routes of one service or gateway. At this limit, its quieter routes are merged into one row,
+    so their own rates may be too low. At the limit above, this happens to the service with the most routes."""
 
 
 @attrs.frozen
@@ -257,7 +258,11 @@ class CounterSeries:
 
     def add(self, counters: Counters, begin: float, end: float) -> None:
         """Distribute counters over the intervals of their time."""
+        oldest = int(end // self.length) - self.max_intervals
         for number, done, end_fraction in overlapping_intervals(begin, end, self.length):
+            # A report may cover an hour, of which most slots would be removed again.
+            if number < oldest:
+                continue
             part = slice_counters(counters, done, end_fraction)
             if not part:
                 continue

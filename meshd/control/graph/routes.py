@@ -37,6 +37,8 @@ from meshd.protocol.messages.graph import LOST, REFUSALS, upper_bound
 MAX_ROWS: Final = 25
 """The number of routes with their own row. The others share one."""
 RETENTION: Final = SLOT * SLOTS
+_MIN_ROUTES_TO_MERGE: Final = 3
+"""With fewer routes for each service, merging them frees too little."""
 
 _BITS: Final = {upper_bound(1 << bits): bits for bits in reversed(range(24))}
 """Proxies count these durations by their number of bits in milliseconds, and report the next of the graph's bounds. From
@@ -77,8 +79,19 @@ class RouteTable:
 
 @attrs.define(eq=False)
 class _RouteCounters:
+    first: float
     last: float = 0.0
+    requests: int = 0
+    """The number since ``first``."""
     slots: CounterSeries = attrs.field(factory=lambda: CounterSeries(SLOT, SLOTS))
+
+    def rate(self, now: float) -> float:
+        return self.requests / (max(0.0, now - self.first) + SLOT)
+
+    def absorb(self, other: _RouteCounters) -> None:
+        self.last = max(self.last, other.last)
+        for number in other.slots:
+            self.slots.add(other.slots.of(number), number * SLOT, number * SLOT)
 
 
 class RouteReports:
@@ -101,8 +114,9 @@ class RouteReports:
         if not (kind.method and end > now - RETENTION):
             return
         counters = _counters_of(calls)
-        found = self._find(kind.gateway or kind.service, _route_of(kind)) if counters else None
+        found = self._find(kind.gateway or kind.service, _route_of(kind), now) if counters else None
         if found is not None:
+            found.requests += calls.count
             found.last = max(found.last, end)
             found.slots.add(counters, end - min(max(0.0, calls.last - calls.first), HOUR), end)
 
@@ -114,18 +128,31 @@ class RouteReports:
                 add_counters(routes.setdefault(route, {}), counters.slots.of(number))
         return routes
 
-    def _find(self, target: str, route: Route) -> _RouteCounters | None:
+    def _find(self, target: str, route: Route, now: float) -> _RouteCounters | None:
         routes = self._targets.get(target, {})
-        is_full = self._size >= self._limits.routes
-        if route not in routes and (is_full or len(routes) >= self._limits.routes_of_one):
-            route = OTHER
+        if route in routes:
+            return routes[route]
+        # Any client can send random paths. They must not hide busy routes, or those of other services.
+        if len(routes) >= self._limits.routes_of_one:
+            self._merge_quieter_half(routes, now)
+        elif self._size >= self._limits.routes >= _MIN_ROUTES_TO_MERGE * len(self._targets):
+            self._merge_quieter_half(max(self._targets.values(), key=len), now)
         if route not in routes:
-            if is_full:
-                return None
+            if self._size >= self._limits.routes:
+                return routes.get(OTHER)
             self._targets[target] = routes
-            routes[route] = _RouteCounters()
+            routes[route] = _RouteCounters(now)
             self._size += 1
         return routes[route]
+
+    def _merge_quieter_half(self, routes: dict[Route, _RouteCounters], now: float) -> None:
+        self._size -= len(routes)
+        other = routes.pop(OTHER, None) or _RouteCounters(now)
+        ordered = sorted(routes, key=lambda route: routes[route].rate(now), reverse=True)
+        for route in ordered[(len(ordered) - 1) // 2 :]:
+            other.absorb(routes.pop(route))
+        routes[OTHER] = other
+        self._size += len(routes)
 
     def _expire(self, now: float) -> None:
         self._due = now + RETENTION / 4

@@ -93,12 +93,31 @@ def test_further_routes_share_a_row() -> None:
     assert sum(row.rate for row in (*table.rows, table.other)) == 311
 
 
+def test_random_paths_do_not_hide_a_busy_route() -> None:
+    scan = [calls(1, path=f"/scan{number}") for number in range(30)]
+    table = table_of(*scan, calls(600), *scan, limits=GraphLimits(routes_of_one=10))
+    assert (table.rows[0].path, table.rows[0].rate) == ("/reviews/*", 10)
+    assert table.other is not None
+    assert sum(row.rate for row in (*table.rows, table.other)) == pytest.approx(11)
+
+
+def test_random_paths_do_not_hide_the_routes_of_other_services() -> None:
+    scan = [calls(service=f"host{number // 20}", path=f"/scan{number}") for number in range(100)]
+    (row,) = table_of(*scan, calls(6), *scan, limits=GraphLimits(routes=30, routes_of_one=10)).rows
+    assert row.rate == 0.1
+
+
+def test_a_report_of_an_hour_counts_in_part() -> None:
+    (row,) = table_of(RecordedCalls(GET, 7200, NOW - 3600, NOW)).rows
+    assert row.rate == 2
+
+
 def test_memory_is_bounded_and_freed() -> None:
     reports = RouteReports(GraphLimits(routes=10, routes_of_one=3))
     for number in range(100):
         reports.add(calls(service=f"host{number // 10}", path=f"/name{number}"), NOW)
-    assert len(reports) == 10
-    assert len(reports.within("host0", LAST_MINUTE)) == 4
+        assert len(reports) <= 10
+    assert 0 < len(reports.within("host0", LAST_MINUTE)) <= 3
     reports.add(calls(ago=-RETENTION), NOW + RETENTION)
     assert len(reports) == 1
 
