@@ -112,7 +112,7 @@ class ProxyLimits:
     """Whether clients of a sidecar's outbound port may open tunnels with CONNECT, as programs with ``HTTPS_PROXY`` do.
     They reach the same destinations as captured connections. Gateways never accept CONNECT."""
     refuse_misdirected: bool = True
-    """Whether a gateway responds with 421 to requests for a host of another server than the one of their TLS connection
+    """Whether a gateway responds with 421 to requests whose host belongs to a different server than their TLS connection
     (RFC 9110 section 15.5.20; Envoy accepts such requests)."""
 
 

@@ -35,7 +35,7 @@ class ProxyCounters:
         )
         self.misdirected = registry.counter(
             "meshd_downstream_misdirected_requests_total",
-            "Requests for a host of another server than the one of their TLS connection (status 421).",
+            "Requests whose host belongs to a different server than their TLS connection (status 421).",
             ("listener",),
         )
         self.overloaded = registry.counter(

@@ -52,7 +52,7 @@ UNUSED_CODES: Final = (
         "IST0169",
         "UpdateIncompatibility",
         Level.WARNING,
-        "A setting has another value than in an earlier release.",
+        "The value of a setting differs from an earlier release.",
         unused_reason=_RELEASES_REASON,
     ),
 )
