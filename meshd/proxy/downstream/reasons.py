@@ -100,6 +100,16 @@ def _strict_mtls_reason(sent: str, port: int, policy: str) -> RefusalReason:
     return RefusalReason(text, is_strict_mtls=True)
 
 
+def _mesh_handshake_reason(sent: str, port: int, chain: FilterChain) -> RefusalReason:
+    if chain.strict:
+        return _strict_mtls_reason(sent, port, chain.strict)
+    # A PERMISSIVE port whose client has offered the mesh's ALPN, or a gateway's server with ISTIO_MUTUAL.
+    return RefusalReason(
+        f"the client sent {sent}, but the mesh's mutual TLS on port {port} requires a mesh certificate: call the service"
+        " through a sidecar"
+    )
+
+
 def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, port: int) -> RefusalReason:
     """Why a TLS handshake with a client failed, and how to change that.
 
@@ -113,11 +123,11 @@ def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, por
     assert tls is not None
     if fault is TlsFault.PLAIN_TEXT:
         if tls.of_the_mesh:
-            return _strict_mtls_reason("plain text", port, chain.strict)
+            return _mesh_handshake_reason("plain text", port, chain)
         return RefusalReason(f"the client sent plain text, but port {port} accepts only TLS: use https://")
     if fault is TlsFault.NO_CERTIFICATE:
         if tls.of_the_mesh:
-            return _strict_mtls_reason("TLS without a certificate", port, chain.strict)
+            return _mesh_handshake_reason("TLS without a certificate", port, chain)
         return RefusalReason(
             f"the client sent no certificate, but port {port} requires one (tls.mode MUTUAL of the Gateway): configure a"
             " client certificate"

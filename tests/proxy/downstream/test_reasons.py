@@ -11,6 +11,7 @@ from meshd.errors import IdentityError, TlsFault
 from meshd.net.tls.connection import _convert_ssl_error
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.names import HTTP1_OFFER
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
 from tests.support.builders.compiled import compiled
 from tests.support.builders.resources import app_service, resource
@@ -130,3 +131,13 @@ def test_failed_handshakes(error, chain, parts):
     reason = handshake_reason(str(error), error.tls_fault, chain, 8080)
     assert [part for part in parts if part not in reason.text] == [], reason
     assert reason.is_strict_mtls == any("STRICT" in part for part in parts)
+
+
+def test_a_permissive_port_is_not_called_strict() -> None:
+    """`meshd cert show` offers the mesh's ALPN, and has no certificate."""
+    chain = select_chain(listener(SERVICE), ConnectionProperties(8080, "", "tls", HTTP1_OFFER))
+    assert chain is not None
+    reason = handshake_reason(str(NO_CERTIFICATE), NO_CERTIFICATE.tls_fault, chain, 8080)
+    assert "requires a mesh certificate" in reason.text
+    assert "STRICT" not in reason.text
+    assert not reason.is_strict_mtls
