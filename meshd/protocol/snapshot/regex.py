@@ -15,6 +15,8 @@ from meshd.errors import ConfigError, MeshdError
 _LARGE_PROGRAM = 2_000
 """The number of instructions of a large pattern. RE2's set matcher reports "no match" if its automaton does not fit into
 its memory; smaller programs stay far below this limit (8 MiB)."""
+_UNSUPPORTED = ("(?=", "(?!", "(?<=", "(?<!", "(?P", "\\g", "\\k", *(f"\\{group}" for group in range(1, 10)))
+"""How look-around and back-references begin in PCRE."""
 
 
 class MatchLimitError(MeshdError):
@@ -136,6 +138,7 @@ def _compile(pattern: str, *, captures: bool) -> Any:
     except re2.error as error:
         detail = error.args[0] if error.args else ""
         reason = detail.decode(errors="replace") if isinstance(detail, bytes) else str(detail)
-        raise ConfigError(
-            f"{pattern!r} is not a valid RE2 regular expression ({reason}); RE2 has no look-around and no back-references"
-        ) from error
+        # RE2's errors have no code. They end with the part of the pattern that is invalid.
+        is_unsupported = reason.partition(": ")[2] in _UNSUPPORTED
+        hint = "; RE2 has no look-around and no back-references" if is_unsupported else ""
+        raise ConfigError(f"{pattern!r} is not a valid RE2 regular expression ({reason}){hint}") from error

@@ -78,3 +78,16 @@ def test_a_literal_is_replaced_as_bytes_replace_does(text: bytes, literal: str) 
         return
     quoted = "".join(f"\\x{{{ord(character):x}}}" for character in literal)
     assert substitute(quoted, "Z")(text) == text.replace(literal.encode(), b"Z")
+
+
+@pytest.mark.parametrize("pattern", ["(?=a)", "a(?!b)", "(?<=a)b", "(?<!a)b", r"(a)\1", "(?P<n>a)(?P=n)"])
+def test_features_of_pcre_are_named(pattern: str) -> None:
+    with pytest.raises(ConfigError, match="RE2 has no look-around and no back-references"):
+        full_match(pattern)
+
+
+@pytest.mark.parametrize("pattern", ["(a", "[a", "*", "(?P<n>a"])
+def test_other_errors_do_not_mention_them(pattern: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        full_match(pattern)
+    assert "look-around" not in str(raised.value)
