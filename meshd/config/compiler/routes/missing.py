@@ -16,6 +16,8 @@ from meshd.config.model.gateway_api.backends import NOT_A_BACKEND, NOT_PERMITTED
 
 MAX_LISTED_ITEMS: Final = 10
 """The maximum number of ports or subsets in one text."""
+HTTP_PORT: Final = 80
+"""The port of a registered service that reaches all its instances. Its other ports may reach only some of them."""
 
 INVALID_REFERENCES: Final = {
     NOT_PERMITTED: "the route refers to a backend in another namespace, and no ReferenceGrant there allows this: add one",
@@ -71,9 +73,8 @@ def missing_reason(service: KnownService, destination: Destination, port: int) -
         only = "the service has " + (f"only {_format_choices('port', service.ports)}" if service.ports else "no ports")
         if _port_number(destination):
             return f"{service.host} exists, but the route names port {port}, and {only}: correct the port of the destination"
-        example = (
-            f"add `port: {{number: {service.ports[0]}}}` to the destination" if service.ports else "add a port to it"
-        )
+        suggested = HTTP_PORT if HTTP_PORT in service.ports else next(iter(service.ports), 0)
+        example = f"add `port: {{number: {suggested}}}` to the destination" if suggested else "add a port to it"
         return (
             f"{service.host} exists, but the route names no port, so port {port} of the listener applies, and {only}:"
             f" {example}"

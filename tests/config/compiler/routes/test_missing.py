@@ -68,3 +68,8 @@ def test_the_snapshot_of_a_gateway_has_the_reason() -> None:
     ((cluster, reason),) = bad.action.missing
     assert cluster == f"outbound|443||{HOST}"
     assert "the ports 80 and 8080" in reason
+
+
+@pytest.mark.parametrize(("ports", "suggested"), [((8080, 8081, 80), 80), ((8080, 8081), 8080)])
+def test_the_suggested_port_reaches_all_registered_instances(ports: tuple[int, ...], suggested: int) -> None:
+    assert f"{{number: {suggested}}}" in missing_reason(KnownService(HOST, ports, ()), to(), 443)
