@@ -24,7 +24,7 @@ import trio
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sidecar import Sidecar, create_sidecar
-from meshd.app.settings import DRAIN_TIMEOUT, SidecarSettings
+from meshd.app.settings import SidecarSettings
 from meshd.children import die_with_parent, wait_exit
 from meshd.errors import StartError
 from meshd.net import open_files
@@ -57,8 +57,6 @@ class ApplicationRunner:
 
     sidecar: Sidecar
     command: Sequence[str]
-    stop_timeout: float
-    """Seconds for the application to end after SIGTERM."""
     environ: Mapping[str, str]
     propagation_time: float = PROPAGATION_TIME
     """Seconds between signing off and the SIGTERM for the application."""
@@ -115,10 +113,13 @@ class ApplicationRunner:
             with trio.move_on_after(self.propagation_time / 3):
                 await self._ended.wait()
             child.terminate()
-            with trio.move_on_after(self.stop_timeout):
+            engine = self.sidecar.proxy.engine
+            assert engine is not None, "the application starts only when the proxy is ready"
+            timeout = engine.drain_timeout(stopping=True)
+            with trio.move_on_after(timeout):
                 await self._ended.wait()
             if child.poll() is None:
-                logger.warning("the application did not exit in time; killing it", extra={"after": self.stop_timeout})
+                logger.warning("the application did not exit in time; killing it", extra={"after": timeout})
                 child.kill()
         await self.sidecar.program.drain()
 
@@ -189,8 +190,7 @@ def run(settings: SidecarSettings, command: Sequence[str]) -> int:
     if sidecar.role.application is not None:
         sidecar.role.application.is_starting = True
     with stdout_for_application() as stdout:
-        stop_timeout = DRAIN_TIMEOUT if settings.drain_timeout is None else settings.drain_timeout
-        runner = ApplicationRunner(sidecar, command, stop_timeout, os.environ, stdout=stdout)
+        runner = ApplicationRunner(sidecar, command, os.environ, stdout=stdout)
         runtime.run(runner, settings.logging)
     return runner.code
 

@@ -28,12 +28,17 @@ class FakeSidecar:
 
     order: list[str] = attrs.field(factory=list)
     role: Any = SimpleNamespace(outbound=OUTBOUND, application=None)
+    termination_drain: float = 30.0
 
     @property
     def program(self) -> FakeSidecar:
         return self
 
-    proxy = program
+    proxy = engine = program
+
+    def drain_timeout(self, *, stopping: bool) -> float:
+        assert stopping
+        return self.termination_drain
 
     async def run(self, deps: ProcessDependencies) -> None:
         deps.on_ready()
@@ -51,7 +56,7 @@ class FakeSidecar:
 
 def runner_of(code: str) -> tuple[ApplicationRunner, FakeSidecar]:
     sidecar: Any = FakeSidecar()
-    return ApplicationRunner(sidecar, (sys.executable, "-c", code), 30.0, os.environ, propagation_time=0.0), sidecar
+    return ApplicationRunner(sidecar, (sys.executable, "-c", code), os.environ, propagation_time=0.0), sidecar
 
 
 DEPS = ProcessDependencies(*[None] * 4)  # type: ignore[arg-type]
@@ -77,6 +82,23 @@ async def test_both_are_told_to_end(tmp_path: Path) -> None:
             await runner.drain()
             nursery.cancel_scope.cancel()
     assert (runner.code, sidecar.order) == (3, ["leave", "stop_inbound", "drain"])
+
+
+async def test_the_application_has_the_current_drain_timeout_of_its_proxy(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    started = tmp_path / "started"
+    runner, sidecar = runner_of(
+        f"import signal, time; signal.signal(15, signal.SIG_IGN); open({str(started)!r}, 'w'); time.sleep(60)"
+    )
+    with trio.fail_after(30):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(runner.run, DEPS)
+            await eventually(started.exists)
+            sidecar.termination_drain = 0.01
+            await runner.drain()
+            nursery.cancel_scope.cancel()
+    assert [vars(each)["after"] for each in caplog.records if "killing it" in each.message] == [0.01]
 
 
 async def test_an_application_that_never_started_has_not_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
