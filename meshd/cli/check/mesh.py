@@ -34,6 +34,7 @@ from meshd.cli.check.machine import (
 )
 from meshd.cli.check.state import LIMITS, inspect_machine
 from meshd.cli.clients.control import (
+    ControlPlaneNotFound,
     default_state,
     find_local_control_plane,
     has_default_control_plane,
@@ -140,7 +141,7 @@ def _check_as_operator(control: str, now: float, reported: _ReportedState) -> It
             partial(query_control_plane, attrs.evolve(service, limits=LIMITS), NodesResponse, "nodes"), is_changing
         )
     except StartError as error:
-        yield from _outage_lines(str(error), now, is_local=not control)
+        yield from _outage_lines(error, now, is_local=not control)
         return
     reported.proxies |= {row["name"] for row in status_rows(nodes) if not row["absent"]}
     yield Line(CONTROL, OK, f"{service.name} responds")
@@ -191,9 +192,13 @@ def _check_control_plane(service: Service, now: float, reported: _ReportedState)
     )
 
 
-def _outage_lines(problem: str, now: float, *, is_local: bool) -> Iterator[Line]:
+def _outage_lines(error: StartError, now: float, *, is_local: bool) -> Iterator[Line]:
     """Say that the control plane cannot be used. Its last report shows whether an expired CA is the reason."""
-    yield Line(CONTROL, ERROR, problem, hint=hint_for(problem))
+    if isinstance(error, ControlPlaneNotFound):
+        problem, _, hint = str(error).partition(": ")
+    else:
+        problem, hint = str(error), hint_for(str(error))
+    yield Line(CONTROL, ERROR, problem, hint=hint)
     state = _local_state() if is_local else None
     if state is None:
         return

@@ -44,6 +44,10 @@ MAX_ERROR_LENGTH: Final = 4096
 log = logging.getLogger(__name__)
 
 
+class ControlPlaneNotFound(StartError):
+    """This user has no control plane that a request could go to. The message has the form ``problem: hint``."""
+
+
 def belongs_to_systemd() -> bool:
     """Whether systemd runs the control plane of this machine, and this command does not run as its user."""
     return not os.environ.get("MESHD_RUNTIME_DIR") and ENABLED_UNIT.is_symlink()
@@ -149,7 +153,7 @@ def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = 
     if access is None:
         if control:
             _check_listening(control)
-        raise StartError(_not_found_message(control, fallback_hint), exit_code=UNREACHABLE)
+        raise ControlPlaneNotFound(_not_found_message(control, fallback_hint), exit_code=UNREACHABLE)
     return api_service(access, limits)
 
 

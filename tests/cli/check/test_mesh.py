@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -10,7 +11,7 @@ import pytest
 from meshd.app.check.proxies import check_proxies
 from meshd.app.check.rows import status_rows
 from meshd.cli.check.machine import check_findings, check_proxy_readiness
-from meshd.cli.check.mesh import check_root_certificates
+from meshd.cli.check.mesh import check_mesh, check_root_certificates
 from meshd.protocol.messages.health import ERROR, OK, WARNING, check_served_certificates
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import (
@@ -194,3 +195,12 @@ def test_the_verb_follows_the_number() -> None:
     assert list(problems(*failed)) == ["2 of 2 proxies could not apply their configuration"]
     assert check_proxy_readiness({"a": "no certificate"}).text == "1 of 1 local proxy does not accept traffic"
     assert check_proxy_readiness({"a": "drained", "b": "drained"}).text == "2 of 2 local proxies do not accept traffic"
+
+
+def test_without_any_control_plane_the_hint_is_to_start_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "MESHD_RUNTIME_DIR"):
+        monkeypatch.setenv(name, str(tmp_path))
+    (line,) = check_mesh("", NOW)
+    assert (line.state, line.text.startswith("you have no running control plane")) == (ERROR, True)
+    assert line.hint.startswith("start one with `meshd control`")
+    assert "firewall" not in str(line)
