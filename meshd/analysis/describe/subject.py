@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 
 from meshd.analysis.describe import policies
-from meshd.analysis.describe.format import DETECTED_PROTOCOL, Description, MtlsLine, PortLine
+from meshd.analysis.describe.format import DETECTED_PROTOCOL, Description, MtlsLine, PortLine, WorkloadLine
 from meshd.analysis.describe.routing import (
     destination_lines,
     lines_by_resource,
@@ -50,6 +50,7 @@ MIN_SIMILARITY = 0.75
 """The ratio of ``difflib`` from which a similar name is suggested."""
 MAX_COMPARED_LENGTH = 80
 """The characters of a name that are compared."""
+HEALTH_HINT = "`meshd proxy-status` shows why"
 
 
 def find_service(config: MeshConfiguration, name: str, namespace: str) -> Service | None:
@@ -224,7 +225,7 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
         authentications=policies.authentication_lines(config, policy_subjects),
         policies=policies.policies_of(config, policy_subjects),
     )
-    return attrs.evolve(description, surprises=tuple(_service_warnings(config, service, description, subjects)))
+    return attrs.evolve(description, surprises=tuple(_service_warnings(config, service, description, subjects, nodes)))
 
 
 def _target_ports_text(config: MeshConfiguration, service: Service, port: Port) -> str:
@@ -252,7 +253,11 @@ def _mtls_lines(config: MeshConfiguration, service: Service, subjects: Sequence[
 
 
 def _service_warnings(
-    config: MeshConfiguration, service: Service, description: Description, subjects: Sequence[PolicySubject]
+    config: MeshConfiguration,
+    service: Service,
+    description: Description,
+    subjects: Sequence[PolicySubject],
+    nodes: RunningProxies,
 ) -> Iterator[str]:
     if not description.workloads:
         unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
@@ -262,6 +267,8 @@ def _service_warnings(
             yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
     elif all(each.trouble for each in description.workloads):
         yield "none of its workloads is healthy"
+    elif all(each.trouble or _is_reported_unhealthy(each, nodes) for each in description.workloads):
+        yield f"none of its workloads is healthy: {HEALTH_HINT}"
     yield from _denial_warnings(config, subjects)
     for rule in description.destinations:
         for subset in rule.subsets:
@@ -271,6 +278,12 @@ def _service_warnings(
     without_sidecar = [each.name for each in description.workloads if not each.sidecar]
     if without_sidecar and not service.external and policies.is_strict(description.mutual_tls):
         yield f"mutual TLS is required, but {', '.join(without_sidecar)} {'has' if len(without_sidecar) == 1 else 'have'} no sidecar"
+
+
+def _is_reported_unhealthy(line: WorkloadLine, nodes: RunningProxies) -> bool:
+    """Whether its proxy is not healthy. It still gets requests, and so has no ``trouble``, if no other one is better."""
+    node = nodes.get((line.namespace, line.name))
+    return node is not None and not node.healthy
 
 
 def _denial_warnings(config: MeshConfiguration, subjects: Sequence[PolicySubject]) -> Iterator[str]:
@@ -290,6 +303,8 @@ def _describe_workload(config: MeshConfiguration, workload: KnownWorkload, nodes
     targets = {port.target_number for each in services for port in each.ports}
     ports = {int(app_port)} if app_port.isdigit() else targets
     notes = [] if services or not config.complete else ["no service selects it"]
+    if not served.line.trouble and _is_reported_unhealthy(served.line, nodes):
+        notes.append(f"it is unhealthy: {HEALTH_HINT}")
     return Description(
         kind="workload",
         name=f"{workload.namespace}/{served.line.name}",
