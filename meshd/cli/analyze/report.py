@@ -30,6 +30,8 @@ COUNT_ONLY_CODES = frozenset({IRRELEVANT_KIND, NO_OBJECT})
 """Codes of resources that do not configure a mesh. The report only counts them."""
 MAX_LISTED_FILES = 3
 """The number of files that the line about such resources names."""
+NO_FILE = "(not from a file)"
+"""The heading of findings without a position, such as the problems that running proxies report."""
 
 
 class _KnownCodes(Mapping[str, Code]):
@@ -127,7 +129,7 @@ def _lines_by_file(findings: Sequence[Finding], known_codes: Mapping[str, Code],
         if _message_key(finding) not in common:
             files.setdefault(finding.origin.file, []).append(finding)
     for file, file_findings in files.items():
-        yield style.paint(printable(file) or "(nowhere)", BOLD)
+        yield style.paint(printable(file) or NO_FILE, BOLD)
         yield from _file_lines(file_findings, known_codes, style)
         yield ""
     for (level, code, message), places in common.items():
@@ -176,7 +178,7 @@ def _no_effect_text(findings: Sequence[Finding]) -> str:
 def _file_names_text(findings: Sequence[Finding]) -> str:
     files = list(dict.fromkeys(finding.origin.file for finding in findings))
     more = len(files) - MAX_LISTED_FILES
-    names = ", ".join(printable(file).rpartition("/")[2] or "(nowhere)" for file in files[:MAX_LISTED_FILES])
+    names = ", ".join(printable(file).rpartition("/")[2] or NO_FILE for file in files[:MAX_LISTED_FILES])
     return f"{names} and {format_count(more, 'more file')}" if more > 0 else names
 
 

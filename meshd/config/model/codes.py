@@ -262,11 +262,11 @@ CONFIG_CODES: Final = (
         "ListNotLoaded",
         Level.ERROR,
         "A list of an AccessList or of Mixer's listchecker cannot be loaded: by a proxy of a running control plane, "
-        "or from a file beside the analyzed resources. The last loaded list stays in effect. If none was ever loaded, "
+        "or from a file beside the analyzed resources. A proxy reads lists from its `--lists` directory or from their "
+        "URL. The last loaded list stays in effect. If none was ever loaded, "
         "the resource itself decides which requests are allowed. The same code reports a listener, route or cluster "
         "that a proxy cannot apply, and that refuses its traffic, and a Python filter that a proxy cannot load.",
-        "Correct what the message names: the resource, the file in the proxy's `--lists` directory, or the response "
-        "of the URL.",
+        "Fix the cause that the message names.",
     ),
     Code(
         "MD0107",

@@ -110,7 +110,7 @@ def test_what_many_files_have_in_common_is_said_once() -> None:
 
 def test_what_has_no_place() -> None:
     assert list(report_lines([Finding("MD0007", Level.ERROR, "m")], {}, Style())) == [
-        "(nowhere)",
+        "(not from a file)",
         "  -  Error  MD0007",
         "     m",
         "",
@@ -150,3 +150,8 @@ def test_equal_findings_are_grouped() -> None:
         "11 infos: 11 IST0118 (all with -o log).",
     ]
     assert list(grouped_lines([ERROR, INFO], {}, Style())) == list(report_lines([ERROR, INFO], {}, Style()))
+
+
+def test_a_port_in_use_gets_no_advice_about_lists() -> None:
+    in_use = Finding("MD0105", Level.ERROR, "cannot listen on :80: Address already in use", "Gateway default/g")
+    assert "--lists" not in "\n".join(report_lines([in_use], CODES, Style()))
