@@ -63,7 +63,7 @@ async def test_a_full_disk_changes_nothing(folder: WritableDirectory, monkeypatc
         return real(path, data, flush=flush, mode=mode)
 
     monkeypatch.setattr(certs_files, "write_temporary", full)
-    with pytest.raises(NotWritable, match="no space left on device"):
+    with pytest.raises(NotWritable, match=r"no space left on device.*Free space on its disk"):
         await folder.replace({"a.yaml": b"A", "b.yaml": b"B"}, {"a.yaml": ABSENT_DIGEST, "b.yaml": ABSENT_DIGEST})
     assert files(folder) == {}
 
