@@ -111,15 +111,16 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     from meshd.analysis.explain.config import MeshConfiguration
     from meshd.analysis.repository.runner import analyse
     from meshd.analysis.repository.selection import Request
-    from meshd.cli.analyze.remote import fetch_registered_services
+    from meshd.cli.analyze.remote import fetch_registrations
     from meshd.cli.explain.local import load_mesh_configuration
     from meshd.control.sources.sidecars.workloads import drop_redeclared_services, join_groups
 
-    registered = fetch_registered_services(paths)
+    registrations = fetch_registrations(paths)
+    registered = registrations.documents
     config, _ = load_mesh_configuration(paths, None, None)
     if registered:
         config = MeshConfiguration.of(join_groups(drop_redeclared_services((*config.documents, *registered))))
-    report = analyse(Request(paths=tuple(paths)), datetime.now(UTC), registered)
+    report = analyse(Request(paths=tuple(paths)), datetime.now(UTC), registered, registrations.gateways)
     try:
         return describe(config, name, namespace, report.findings)
     except ConfigError as error:

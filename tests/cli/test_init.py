@@ -6,6 +6,10 @@ import re
 
 import pytest
 
+from meshd.analysis.repository.runner import analyse
+from meshd.analysis.repository.selection import Request
+from meshd.config.documents.starter import starter_files
+from meshd.config.kinds.fields import Map
 from meshd.errors import StartError
 from tests.support.system.commands import invoke
 
@@ -46,3 +50,16 @@ def test_a_directory_that_cannot_be_created(tmp_path):
     error = invoke("init", tmp_path / "file/new").exception
     assert isinstance(error, StartError)
     assert "meshd init DIR" in str(error)
+
+
+def test_a_mesh_test_beside_the_configuration_is_no_finding(tmp_path):
+    for name in ("mtls.yaml", "test.yaml"):
+        (tmp_path / name).write_text(starter_files()[f"config/{name}"])
+    assert "MD0004" not in {each.code for each in analyse(Request(paths=(tmp_path,))).findings}
+
+
+@pytest.mark.parametrize(("label", "codes"), [("ingressgateway", []), ("other", ["IST0162"])])
+def test_a_registered_gateway_needs_no_service(tmp_path, label, codes):
+    (tmp_path / "app.yaml").write_text(re.sub(r".*analyze-suppress.*\n", "", starter_files()["config/app.yaml"]))
+    report = analyse(Request(paths=(tmp_path,)), gateways=(Map({"istio": label}),))
+    assert [each.code for each in report.findings] == codes

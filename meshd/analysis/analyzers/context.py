@@ -16,6 +16,7 @@ import attrs
 
 from meshd.analysis.analyzers.groups import GroupIndex, Grouping, LastMembers, Resources, one_group
 from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, PodLookup, WorkloadLookup
+from meshd.config.kinds.fields import Labels
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.problems import Problem
 from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
@@ -62,6 +63,8 @@ class AnalyzerContext:
     """For a context that follows changes: the mesh with which it starts."""
     is_delayed: bool = False
     """Whether findings count only after a grace period, and the documents describe all running proxies."""
+    registered_gateways: tuple[Labels, ...] = ()
+    """For the files of a running control plane: the labels of its gateways, which no resource may describe."""
 
     @classmethod
     def of(

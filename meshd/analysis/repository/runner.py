@@ -28,7 +28,7 @@ from meshd.analysis.repository.skipped import SkippedInput
 from meshd.analysis.repository.variants import configures_mesh
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.findings import DEFINED_TWICE, Finding
@@ -58,13 +58,19 @@ ISTIOCTL_NAMES: Final = {
 """Analyzers for which istioctl has another name."""
 
 
-def analyse(request: Request, now: datetime | None = None, registered: tuple[Document, ...] = ()) -> Report:
+def analyse(
+    request: Request,
+    now: datetime | None = None,
+    registered: tuple[Document, ...] = (),
+    gateways: tuple[Labels, ...] = (),
+) -> Report:
     """Read, validate and analyze.
 
     Args:
         request: What to analyze.
         now: The current time, to find expired certificates.
         registered: The services that proxies have registered at the control plane of these files.
+        gateways: The labels of the gateways that have registered there.
     """
     loader = offline_loader(request.namespace or DEFAULT_NAMESPACE)
     if request.packages:
@@ -79,7 +85,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
     analyzed: set[Key] = set()
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
-        context = _build_context(loaded, now, registered)
+        context = _build_context(loaded, now, registered, gateways)
         of_analyzers: Iterable[Finding] = filter(is_user_actionable, run(context, _select_analyzers(request.analyzers)))
         if of_repository:
             of_analyzers = downgrade_external_references(of_analyzers, context, content.skipped_words)
@@ -136,7 +142,9 @@ def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
             yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {subject}: {replacement}"))
 
 
-def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple[Document, ...]) -> AnalyzerContext:
+def _build_context(
+    loaded: LoadedConfig, now: datetime | None, registered: tuple[Document, ...], gateways: tuple[Labels, ...]
+) -> AnalyzerContext:
     documents = (
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
     )
@@ -147,7 +155,7 @@ def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple
         now=now,
         read_file=read_certificates_and_keys,
     )
-    return attrs.evolve(context, expected=loaded.expected)
+    return attrs.evolve(context, expected=loaded.expected, registered_gateways=gateways)
 
 
 def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Finding, ...]:

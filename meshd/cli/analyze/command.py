@@ -192,11 +192,11 @@ def _analyze_files(request: Request) -> _Analysis:
     from datetime import UTC, datetime
 
     from meshd.analysis.repository.runner import analyse, documents_text
-    from meshd.cli.analyze.remote import fetch_registered_services
+    from meshd.cli.analyze.remote import fetch_registrations
 
-    registered = fetch_registered_services(request.paths)
-    report = analyse(request, datetime.now(UTC), registered)
-    services = sum(document.kind == "Service" for document in registered)
+    registered = fetch_registrations(request.paths)
+    report = analyse(request, datetime.now(UTC), registered.documents, registered.gateways)
+    services = sum(document.kind == "Service" for document in registered.documents)
     suffix = f" and {format_count(services, 'service')} registered with the control plane" if services else ""
     return _Analysis(report, documents_text(report) + suffix)
 

@@ -13,6 +13,7 @@ import attrs
 
 from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
+from meshd.config.kinds.fields import Labels, Map
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.origins import Origin
@@ -45,28 +46,40 @@ class RemoteFinding(Finding):
         return {**super().to_json(), "documentationUrl": self.documentation_url}
 
 
-def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
-    """The services that proxies have registered, if these paths are the store of this user's running control plane.
+@attrs.frozen
+class Registrations:
+    """What the proxies of a running mesh add to its files."""
 
-    Without them, the analysis would report each registered service without a resource as unknown. If the control
+    documents: tuple[Document, ...] = ()
+    """The services and workloads of the sidecars."""
+    gateways: tuple[Labels, ...] = ()
+    """The labels of each gateway."""
+
+
+def fetch_registrations(paths: Iterable[Path]) -> Registrations:
+    """What proxies have registered, if these paths are the store of this user's running control plane.
+
+    Without it, the analysis would report each registered service without a resource as unknown. If the control
     plane does not respond, or is too old for this request, the result is empty.
     """
     descriptor = find_local_control_plane()
     if descriptor is None:
-        return ()
+        return Registrations()
     from meshd.control.sources.sidecars.workloads import Workload, documents
 
     try:
         plain = query_control_plane(api_service(descriptor, SHORT_LIMITS), dict[str, Any], "registrations")
         response = read(RegistrationsResponse, json.dumps(plain).encode(), limit=SHORT_LIMITS.body * 2, lenient=True)
         if response.store and any(Path(response.store).resolve().is_relative_to(path.resolve()) for path in paths):
-            return documents(
+            workloads = tuple(
                 Workload(each.namespace, each.service_account, each.node, each.registration, each.home)
                 for each in response.workloads
             )
+            gateways = tuple(Map(dict(each.labels)) for each in workloads if each.registration.kind == "gateway")
+            return Registrations(documents(workloads), gateways)
     except MeshdError as error:
         logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
-    return ()
+    return Registrations()
 
 
 def fetch_findings(service: Service, request: Request) -> Report:

@@ -59,7 +59,8 @@ PORT_NOT_ON_SERVICE: Final = Code(
     "GatewayPortNotDefinedOnService",
     Level.WARNING,
     "A Gateway listens on a port that no Service of its workload has.",
-    "Add the port to the Service, or correct the port of the Gateway.",
+    "Add the port to the Service, or correct the port of the Gateway. A gateway outside Kubernetes needs no "
+    "Service: hide the finding with -S IST0162.",
 )
 
 
@@ -110,11 +111,13 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
     """Finds Gateways without a workload, and ports that no Service of the workload has."""
     gateway: Gateway = document.resource
     workloads = context.pods.select(gateway.selector)
-    if not context.complete:
+    is_registered = any(selects(gateway.selector.items(), each) for each in context.registered_gateways)
+    is_running = is_registered or not context.complete
+    if is_running:
         # Clients reach other gateways directly, and `meshd check` reports a Gateway without a proxy.
         workloads = tuple(each for each in workloads if _needs_service(context, each))
     if not workloads:
-        yield from [_no_workload_problem(gateway)] if context.complete else []
+        yield from [] if is_running else [_no_workload_problem(gateway)]
         return
     # The Service of Istio's gateway does not lead to the one that replaces it.
     own = tuple(each for each in workloads if GATEWAY_PROXY in each.labels.items())
