@@ -259,16 +259,7 @@ def _service_warnings(
     subjects: Sequence[PolicySubject],
     nodes: RunningProxies,
 ) -> Iterator[str]:
-    if not description.workloads:
-        unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
-        if config.complete or unhealthy_reason:
-            yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
-        elif service.selector:
-            yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
-    elif all(each.trouble for each in description.workloads):
-        yield "none of its workloads is healthy"
-    elif all(each.trouble or _is_reported_unhealthy(each, nodes) for each in description.workloads):
-        yield f"none of its workloads is healthy: {HEALTH_HINT}"
+    yield from _availability_warnings(config, service, description.workloads, nodes)
     yield from _denial_warnings(config, subjects)
     for rule in description.destinations:
         for subset in rule.subsets:
@@ -278,6 +269,21 @@ def _service_warnings(
     without_sidecar = [each.name for each in description.workloads if not each.sidecar]
     if without_sidecar and not service.external and policies.is_strict(description.mutual_tls):
         yield f"mutual TLS is required, but {', '.join(without_sidecar)} {'has' if len(without_sidecar) == 1 else 'have'} no sidecar"
+
+
+def _availability_warnings(
+    config: MeshConfiguration, service: Service, workloads: Sequence[WorkloadLine], nodes: RunningProxies
+) -> Iterator[str]:
+    if not workloads:
+        unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
+        if config.complete or unhealthy_reason:
+            yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
+        elif service.selector:
+            yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
+    elif all(each.trouble for each in workloads):
+        yield "none of its workloads is healthy"
+    elif all(each.trouble or _is_reported_unhealthy(each, nodes) for each in workloads):
+        yield f"none of its workloads is healthy: {HEALTH_HINT}"
 
 
 def _is_reported_unhealthy(line: WorkloadLine, nodes: RunningProxies) -> bool:
