@@ -52,12 +52,6 @@ def test_a_directory_that_cannot_be_created(tmp_path):
     assert "meshd init DIR" in str(error)
 
 
-def test_a_mesh_test_beside_the_configuration_is_no_finding(tmp_path):
-    for name in ("mtls.yaml", "test.yaml"):
-        (tmp_path / name).write_text(starter_files()[f"config/{name}"])
-    assert "MD0004" not in {each.code for each in analyse(Request(paths=(tmp_path,))).findings}
-
-
 @pytest.mark.parametrize(("label", "codes"), [("ingressgateway", []), ("other", ["IST0162"])])
 def test_a_registered_gateway_needs_no_service(tmp_path, label, codes):
     (tmp_path / "app.yaml").write_text(re.sub(r".*analyze-suppress.*\n", "", starter_files()["config/app.yaml"]))

@@ -143,7 +143,7 @@ class SidecarRole:
             reserved[listener.address] = listener
             if not is_loopback(listener.address.host):
                 logger.warning(
-                    "--%s %s can be reached from other machines: every client that can connect sends requests with the identity of this workload "
+                    "--%s %s is reachable from other hosts: every client that can connect sends requests with the identity of this workload "
                     "(use 127.0.0.1 for only this machine)",
                     flag,
                     listener.address,

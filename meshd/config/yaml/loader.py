@@ -297,9 +297,6 @@ class Loader:
         if (group, kind_name) == INSTALLATION and isinstance(metadata := value.get("metadata") or {}, dict):
             # istioctl needs no name, and uses this one.
             value = {**value, "metadata": {"name": "installed-state", **metadata}}
-        if group == MESHD and kind_name in TEST_KINDS:
-            # It belongs beside the configuration, and `meshd test` validates it.
-            return LoadResult(origin, named=name_of(kind_name, value, self.namespace), marks=marks)
         kind = self._kinds.get((group, kind_name))
         if kind is None:
             ignored_changes = hints.kustomization_problem(value) if group == hints.KUSTOMIZE else None
