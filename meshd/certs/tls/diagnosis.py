@@ -526,7 +526,7 @@ def _handshake_fault(attempt: Attempt) -> Fault:
     if attempt.closed:
         return Fault(
             "plain-text",
-            "the server closed the connection without a response. Either it uses plain text at this port, "
+            "the server closed the connection without a response. Either it uses plaintext at this port, "
             "or it does not support the requested name (SNI) or protocols (ALPN)",
             "connect without TLS, or try --sni and --alpn",
         )

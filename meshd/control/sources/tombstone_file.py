@@ -226,6 +226,6 @@ def _to_json(service: KnownService) -> str:
 
 def _read(path: Path, kind: type[T]) -> T | None:
     warning = (
-        "the stored services cannot be read: calls to services that were removed since then may be sent in plain text"
+        "the stored services cannot be read: calls to services that were removed since then may be sent in plaintext"
     )
     return load_json(path, kind, MAX_FILE_SIZE, warning, lenient=False)

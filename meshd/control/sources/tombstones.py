@@ -109,7 +109,7 @@ class KnownService:
             "all its sidecars are silent, so callers try their last addresses"
             if silent
             else "none of its sidecars is registered and no resource declares it, so calls to it get a 503 response "
-            "and are never sent in plain text"
+            "and are never sent in plaintext"
         )
         return Finding(
             SERVICE_GONE,

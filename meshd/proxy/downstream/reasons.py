@@ -52,20 +52,20 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> Ref
     strict = next((each.strict for each in chains if each.strict), "")
     if plaintext and all(each.tls is not None or each.match.transport_protocol == TLS for each in chains):
         if listener.direction is Direction.INBOUND:
-            return _strict_mtls_reason("plain text", port, strict)
-        return RefusalReason(f"the client sent plain text, but port {port} accepts only TLS: use https://")
+            return _strict_mtls_reason("plaintext", port, strict)
+        return RefusalReason(f"the client sent plaintext, but port {port} accepts only TLS: use https://")
     if listener.direction is Direction.INBOUND:
         return RefusalReason(
-            f"the client sent its own TLS, but port {port} accepts only plain text and the mesh's mutual TLS:"
-            " send plain text, or call the service through a sidecar"
+            f"the client sent its own TLS, but port {port} accepts only plaintext and the mesh's mutual TLS:"
+            " send plaintext, or call the service through a sidecar"
         )
     if plaintext:
         return RefusalReason(
-            f"port {port} has no server for plain text: use https://, or add a server with the protocol HTTP"
+            f"port {port} has no server for plaintext: use https://, or add a server with the protocol HTTP"
         )
     if not any(_accepts_tls(each) for each in chains):
         return RefusalReason(
-            f"the client sent TLS, but port {port} accepts only plain text: use http://, or add `tls` to the server"
+            f"the client sent TLS, but port {port} accepts only plaintext: use http://, or add `tls` to the server"
         )
     return RefusalReason(_wrong_name_reason(listener, chains, properties))
 
@@ -123,8 +123,8 @@ def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, por
     assert tls is not None
     if fault is TlsFault.PLAIN_TEXT:
         if tls.of_the_mesh:
-            return _mesh_handshake_reason("plain text", port, chain)
-        return RefusalReason(f"the client sent plain text, but port {port} accepts only TLS: use https://")
+            return _mesh_handshake_reason("plaintext", port, chain)
+        return RefusalReason(f"the client sent plaintext, but port {port} accepts only TLS: use https://")
     if fault is TlsFault.NO_CERTIFICATE:
         if tls.of_the_mesh:
             return _mesh_handshake_reason("TLS without a certificate", port, chain)

@@ -495,7 +495,7 @@ def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Clus
         )
     elif (cluster.tls is None or cluster.tls.mode is TlsMode.DISABLE) and cluster.tls_reason and not cluster.external:
         hint = (
-            f"this proxy sent plain text, because {cluster.tls_reason}: if the server's mutual TLS is STRICT, set the"
+            f"this proxy sent plaintext, because {cluster.tls_reason}: if the server's mutual TLS is STRICT, set the"
             " mode to ISTIO_MUTUAL"
         )
     else:

@@ -59,7 +59,7 @@ CASES: dict[str, tuple[Serve, Identity | None, str, str]] = {
     "good, TLS 1.2": (mesh(maximum_version="TLSv1_2"), US, "", ""),
     "plain text": (says(b"HTTP/1.1 400 Bad Request\r\n\r\n"), US, TLS, "uses plain HTTP at this port"),
     "another protocol": (says(b"\x05\0\0\0\x0a8.0.36"), US, TLS, "a protocol other than TLS"),
-    "closed": (says(b""), US, TLS, "plain text at this port, or it does not support the requested name"),
+    "closed": (says(b""), US, TLS, "plaintext at this port, or it does not support the requested name"),
     "silent": (says_nothing, US, TLS, "does not respond to the TLS handshake"),
     "other protocols": (says(NO_APPLICATION_PROTOCOL), US, TLS, "none of the protocols that we offer"),
     "a stranger's server": (mesh(OTHER.issue(REVIEWS, bundle_pem=CA.root_pem)), US, SERVER, "signed by 'CN=other'"),

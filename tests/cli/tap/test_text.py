@@ -38,7 +38,7 @@ def test_no_line_is_too_long_and_none_commands_the_terminal(width: int) -> None:
 def test_a_refused_connection_has_its_reason_in_the_next_line() -> None:
     exchange = opaque()
     exchange.cluster = "BlackHoleCluster"
-    exchange.reason = "the client sent plain text, but mutual TLS is STRICT for port 80 (PeerAuthentication a/b)"
+    exchange.reason = "the client sent plaintext, but mutual TLS is STRICT for port 80 (PeerAuthentication a/b)"
     record = recorded(exchange)
     assert record_line("db", record, 80).endswith("TCP 10.0.0.1:15001")
     assert " ".join("\n".join(connection_reason(record, 80)).split()) == exchange.reason

@@ -57,7 +57,7 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
             STRICT + SERVICE,
             ConnectionProperties(8080),
             (
-                "sent plain text",
+                "sent plaintext",
                 "STRICT for port 8080, set by PeerAuthentication istio-system/default:",
                 "through a sidecar",
             ),
@@ -67,7 +67,7 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
             ConnectionProperties(8080, "web", "tls", ("h2",)),
             ("its own TLS",),
         ),
-        (GATEWAY, ConnectionProperties(443), ("sent plain text", "port 443 accepts only TLS: use https://")),
+        (GATEWAY, ConnectionProperties(443), ("sent plaintext", "port 443 accepts only TLS: use https://")),
         (
             GATEWAY,
             ConnectionProperties(443, "other.example", "tls"),
@@ -110,8 +110,8 @@ NO_CERTIFICATE = openssl_error("PEER_DID_NOT_RETURN_A_CERTIFICATE")
     [
         (NO_CERTIFICATE, MESH, ("without a certificate", "STRICT", "PeerAuthentication default/web")),
         (NO_CERTIFICATE, MUTUAL, ("sent no certificate", "tls.mode MUTUAL", "configure")),
-        (openssl_error("HTTP_REQUEST"), MESH, ("sent plain text", "STRICT")),
-        (openssl_error("HTTP_REQUEST"), MUTUAL, ("sent plain text", "use https://")),
+        (openssl_error("HTTP_REQUEST"), MESH, ("sent plaintext", "STRICT")),
+        (openssl_error("HTTP_REQUEST"), MUTUAL, ("sent plaintext", "use https://")),
         (openssl_error("UNSUPPORTED_PROTOCOL"), MUTUAL, ("minProtocolVersion",)),
         (openssl_error("NO_SHARED_CIPHER"), MUTUAL, ("cipher suites",)),
         (openssl_error("TLSV1_ALERT_UNKNOWN_CA"), MUTUAL, ("the client's log",)),

@@ -267,7 +267,7 @@ CASES = {
         ),
         503,
         "UC; ",
-        "sent plain text, because DestinationRule default/c says DISABLE",
+        "sent plaintext, because DestinationRule default/c says DISABLE",
         "ISTIO_MUTUAL",
     ),
     "another protocol": case(

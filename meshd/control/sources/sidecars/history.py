@@ -135,6 +135,6 @@ class SidecarHistory:
                 SERVICE_GONE,
                 Level.WARNING,
                 f"no sidecar is registered for {named}. The service uses mutual TLS, so callers send no requests "
-                f"there. Start the sidecar, or allow plain text with `meshd forget {host}`",
+                f"there. Start the sidecar, or allow plaintext with `meshd forget {host}`",
                 f"ServiceEntry default/{host}",
             )

@@ -32,7 +32,7 @@ from meshd.incremental.persistent import SortedMap, difference
 from meshd.net.address import Address
 
 _SIDECAR_ANNOTATIONS: Final = (INBOUND_PORT, APP_PORT, LAST_CHOICE)
-NO_SIDECAR: Final = "its sidecar is not running, and callers do not use plain text for this service"
+NO_SIDECAR: Final = "its sidecar is not running, and callers do not use plaintext for this service"
 
 
 _MERGED_KINDS: Final = frozenset(
