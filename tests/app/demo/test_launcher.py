@@ -135,9 +135,9 @@ def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: 
     apply(store, "virtual-service-reviews-v3")
     browser = Browser(url)
     browser.until(shows_v3)
-    deaths = demo.program.text.count(f"{name} ended (SIGKILL)")
+    deaths = demo.program.text.count(f"{name} exited (SIGKILL)")
     os.kill(process_of(demo.directory, *words), signal.SIGKILL)
-    until(lambda: demo.program.text.count(f"{name} ended (SIGKILL)") > deaths)
+    until(lambda: demo.program.text.count(f"{name} exited (SIGKILL)") > deaths)
     until(lambda: all(shows_v3(browser.look()) for _ in range(10)), "it does not come back", ignoring=OSError)
     # It lives by changes made after its return, too.
     (store / "virtual-service-reviews-v3.yaml").unlink()

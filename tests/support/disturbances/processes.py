@@ -118,7 +118,7 @@ class DisturbedProcesses:
             check()
             return bool(
                 re.search(
-                    r'(INFO |"message": ?")(ready|serving|programs get their identities)\b',
+                    r'(INFO |"message": ?")(ready|serving)\b',
                     process.text[self._starts[process] :],
                 )
             )
