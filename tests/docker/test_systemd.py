@@ -76,7 +76,7 @@ visit
 docker exec site busybox wget -qO- http://shop.default/
 
 docker load --input IMAGE >&2
-until gateway | grep -v 0.1.0; do sleep 0.3; done
+until gateway | grep -F :VERSION; do sleep 0.3; done
 visit
 call
 docker run --rm $fetch http://$address/ || echo refused
@@ -97,7 +97,7 @@ def test_the_agent_of_the_package_serves_all_containers(tmp_path):
 
 def test_containers_continue_while_an_upgraded_agent_waits_for_its_image(tmp_path):
     (package,), (image,) = built("a4ffd6485", "deb").glob("*.deb"), built("a4ffd6485", "image").glob("*.tar")
-    steps = start(image) + UPGRADE.replace("IMAGE", str((RELEASE / ARCHIVE).resolve()))
+    steps = start(image) + UPGRADE.replace("IMAGE", str((RELEASE / ARCHIVE).resolve())).replace("VERSION", __version__)
     (new,) = RELEASE.glob(f"meshd_*_{package.name.rpartition('_')[2]}")
     output, logs = boot(tmp_path, steps, first=package, second=new)
     problem = f"does not have the image meshd:{__version__}: load it"

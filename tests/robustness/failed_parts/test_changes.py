@@ -109,7 +109,7 @@ async def test_constant_changes_do_not_hide_a_stuck_proxy(tmp_path, monkeypatch,
 
         monkeypatch.setattr(Poller, "poll", poll_or_hang)
         await trio.sleep(34)
-        (line,) = [line for each in mesh.controls for line in await each.check() if "newest" in line.text]
+        (line,) = [line for each in mesh.controls for line in await each.check() if "latest" in line.text]
         assert [detail.partition(".")[0] for detail in line.details] == ["stuck"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Awaitable, Callable, Iterator
@@ -27,7 +28,7 @@ def read_directory(root: Path, is_wanted: Callable[[Path], bool]) -> dict[str, b
         is_wanted: Decides about each file and each directory.
 
     Raises:
-        ConfigError: they are too large.
+        ConfigError: they are too large, or links form a loop.
         OSError: one of them cannot be read.
     """
     contents, size = {}, 0
@@ -52,6 +53,10 @@ def _walk(
         children = sorted(path.iterdir()) if stat.S_ISDIR(status.st_mode) and identity not in parents else []
     except FileNotFoundError:
         return
+    except OSError as error:
+        if error.errno != errno.ELOOP:
+            raise
+        raise ConfigError(f"{path} is a symbolic link in a loop: correct or remove the link") from error
     if stat.S_ISREG(status.st_mode):
         yield path, status
     for child in children:

@@ -397,6 +397,8 @@ REFUSED_LINKS = {
     "link to a deleted file": ({"store/same.yaml": "c.yaml", "store/c.yaml": b"same"}, "same.yaml"),
     "link to a new file": ({"store/c.yaml": "a.yaml"}, "c.yaml"),
     "link to a new directory": ({"store/other": "team"}, "remove the link other"),
+    "link to itself": ({"store/a.yaml": "a.yaml"}, "a.yaml.* remove the link"),
+    "links to each other": ({"store/c.yaml": "d.yaml", "store/d.yaml": "c.yaml"}, "c.yaml.* remove the link"),
     "deletion outside": ({"store/team": "../../team", "../team/c.yaml": b""}, "outside the store"),
 }
 
