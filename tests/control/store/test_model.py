@@ -302,7 +302,9 @@ class Directory(Store):
     @rule(index=INDEXES, name=FILES | st.just("off.txt"))
     def rename(self, index, name):
         for path in self.existing(index):
-            path.rename(self.path(name))
+            # A link in the place of its own target would be a loop, which backups refuse.
+            if not (path.is_symlink() and path.resolve() == self.path(name).resolve()):
+                path.rename(self.path(name))
         self.notice()
 
     @rule(content=CONTENTS, kind=st.sampled_from(["file", "directory", "inside"]))
