@@ -17,6 +17,8 @@ RELEASE ?= dist/$(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' meshd/__init__.p
 WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
+# The tests that install a release on a real engine or node.
+ON_MACHINES := tests/docker tests/applications tests/kubernetes
 
 .PHONY: help install uninstall demo test fast test-changed test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
@@ -63,8 +65,13 @@ test-changed: $(VENV)/.dev ## the fast tests that are nearest to your changes si
 test-slow: $(VENV)/.interop ## the tests that take longer or need other programs
 	$(BIN)/pytest -n $(SLOW_JOBS) --dist loadgroup -m "slow and not long" --ignore tests/kubernetes --ignore tests/docker --ignore tests/applications $(ARGS)
 
-test-long: $(VENV)/.interop ## many more random cases, for minutes: before a release
-	$(BIN)/pytest -n $(JOBS) --dist worksteal -m "long or hypothesis" --hypothesis-profile=thorough $(ARGS)
+# The tests of a module with a real engine build on each other, so they run whole, and in their order.
+test-long: $(VENV)/.interop ## many more cases, for hours; with MESHD_RELEASE=DIRECTORY also on Docker and Kubernetes
+	status=0; \
+	$(BIN)/pytest -n $(JOBS) --dist worksteal -m "long or hypothesis" --hypothesis-profile=thorough \
+		$(ON_MACHINES:%=--ignore=%) --ignore=tests/server $(ARGS) || status=1; \
+	[ -z "$(MESHD_RELEASE)" ] || $(BIN)/pytest --verbose $(ON_MACHINES) --ignore=tests/kubernetes/test_failures.py || status=1; \
+	exit $$status
 
 SEEDS ?= 1 2 3 4 5
 test-schedules: $(VENV)/.dev ## the fast tests of the proxy, with another random order of tasks for each of SEEDS
