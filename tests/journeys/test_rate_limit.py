@@ -200,4 +200,4 @@ async def test_a_service_that_is_not_there(mesh: Mesh) -> None:
     await mesh.apply(document.replace("domain:", "failureModeDeny: true\n    domain:"))
     refused = await mesh.call("productpage", "GET http://reviews/", headers={"x-key": "a"})
     refused.expect(status=500)
-    assert "there is no service nobody.default.svc.cluster.local: start it" in refused.reason
+    assert "there is no service nobody.default.svc.cluster.local; correct the resource" in refused.reason
