@@ -134,7 +134,7 @@ def _find(rows: tuple[RolloutRow, ...], name: str, namespace: str) -> RolloutRow
     local = [each for each in rows if each.namespace == namespace]
     found = [each for each in local if each.name == name] or [e for e in local if e.service == resolve(name, namespace)]
     if not found:
-        raise MeshdError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists all")
+        raise MeshdError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists them")
     return found[0]
 
 

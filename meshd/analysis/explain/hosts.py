@@ -102,7 +102,7 @@ def unknown_host_reason(config: MeshConfiguration, proxy: DecidingProxy, call: C
         return f"no Service or ServiceEntry has the host {call.host}{_similar_service(config, call.host)}{hint}"
     ports = sorted({port.number for service in services for port in service.ports})
     if call.port not in ports:
-        return f"{services[0].host} has no port {call.port}, only {', '.join(map(str, ports)) or 'none'}"
+        return f"{services[0].host} has no port {call.port}" + (f", only {', '.join(map(str, ports))}" if ports else "")
     return _unused_reason(config, proxy, services[0])
 
 

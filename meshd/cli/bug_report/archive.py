@@ -116,7 +116,7 @@ async def _collect_control_plane(report: BugReport, deps: ProcessDependencies, c
 
 async def _collect_proxies(report: BugReport, deps: ProcessDependencies) -> None:
     def note_hanging(pid: int) -> None:
-        report.missing[f"proxies/{pid}/"] = "the process does not respond: it hangs, or was stopped"
+        report.missing[f"proxies/{pid}/"] = "the process does not respond: it is hung or suspended"
 
     try:
         proxies = await find_proxies((), hot_restart_directory(os.environ), note_hanging)

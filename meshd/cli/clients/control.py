@@ -87,7 +87,7 @@ def runtime_directory(environ: Mapping[str, str], *, announce: bool = False) -> 
 @functools.cache
 def _announce_demo() -> None:
     """Print the message once, also if a command sends several requests."""
-    log.warning("meshd: using the `meshd demo` mesh, because it is your only one on this machine")
+    log.warning("meshd: using the `meshd demo` mesh, because you run no other on this machine")
 
 
 def hot_restart_directory(environ: Mapping[str, str], *, announce: bool = False) -> Path:

@@ -130,8 +130,8 @@ def _find_user_of_units() -> ServiceUser:
     user = find_systemd_user(os.environ) if os.geteuid() == 0 else None
     if user is None or not has_units():
         raise StartError(
-            "--upstream and --start need sudo, and the systemd units of meshd, which the Debian package has. The token "
-            "is still valid: without them, omit the flag, and then run `meshd sidecar --upstream :PORT`"
+            "--upstream and --start need sudo and meshd's systemd units, which the Debian package installs. Otherwise "
+            "omit the flag, and then run `meshd sidecar --upstream :PORT`. The token is still valid"
         )
     os.environ.update(user.environment())
     create_home(user)

@@ -44,11 +44,11 @@ def add(
 
     created = add_operator(state, name, role, ttl)
     if output == "table":
+        warn_if_local(created["url"])
         print_message(
             f"{name} has the role {role} until {format_time(created['expires'])}. Run this on the operator's machine:"
         )
         print_message(f"meshd login {created['url']} --ca-hash {created['ca_hash']}")
-        warn_if_local(created["url"])
         print_message("and enter this credential:")
         print(created["credential"])
     else:

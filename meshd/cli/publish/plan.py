@@ -189,7 +189,7 @@ class Planner:
         if not (is_generated or self.force):
             raise MeshdError(
                 f"{_title(row)} was changed outside `meshd publish`: continue with "
-                f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard them with --force"
+                f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard the changes with --force"
             )
 
     def _check_others(self, site: Site) -> None:

@@ -111,7 +111,9 @@ def tap(
             print(text, flush=True)
 
     if control.startswith("http://"):
-        raise typer.BadParameter("the console has no requests: give the API address, https://HOST:15012")
+        raise typer.BadParameter(
+            "this command cannot use the console's address: give the API address, https://HOST:15012"
+        )
     options = filter_flags.options(proxies)
     if options.follow:
         # Failed requests leave garbage, and the command can run for days.

@@ -86,7 +86,7 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
 
 def report_hanging(notify: Notify) -> Callable[[int], None]:
     """A callback that reports a proxy that does not respond."""
-    return lambda pid: notify(f"your proxy with process ID {pid} does not respond: it hangs, or was stopped")
+    return lambda pid: notify(f"your proxy with process ID {pid} does not respond: it is hung or suspended")
 
 
 async def watch(

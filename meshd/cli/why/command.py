@@ -57,7 +57,9 @@ def why(
     if proxies and (mesh or control):
         raise typer.BadParameter("give names of proxies, or --mesh for all, not both", param_hint="--mesh")
     if control.startswith("http://"):
-        raise typer.BadParameter("the console has no requests: give the API address, https://HOST:15012")
+        raise typer.BadParameter(
+            "this command cannot use the console's address: give the API address, https://HOST:15012"
+        )
     from meshd.cli.clients.runner import run_async
     from meshd.cli.tap.positions import ResourcePositions
     from meshd.cli.tap.text import request_details

@@ -247,9 +247,8 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
         seen.add(provider.name)
         present = fields.given_fields(provider, kinds)
         if len(present) != 1:
-            yield no_effect(
-                provider_path, f"exactly one kind of provider is required, not {' and '.join(present) or 'none'}"
-            )
+            detail = f"not {' and '.join(present)}" if present else "such as envoyExtAuthzHttp or opentelemetry"
+            yield no_effect(provider_path, f"exactly one kind of provider is required, {detail}")
         for kind in present:
             if isinstance(remote := getattr(provider, kind), ServiceProvider):
                 yield from _check_provider_service(kind, remote.service, remote.port, provider_path)

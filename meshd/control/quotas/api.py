@@ -102,8 +102,9 @@ class QuotaUsageApi:
         all_quotas = sorted(self.counters.quotas(), key=lambda quota: quota.allowance.name)
         quotas = [quota for quota in all_quotas if name in ("", _quota_name(quota))]
         if name and not quotas:
-            names = ", ".join(_quota_name(quota) for quota in all_quotas[:20]) or "none"
-            raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; the existing ones are: {names}")
+            names = ", ".join(_quota_name(quota) for quota in all_quotas[:20])
+            hint = f"the existing ones are: {names}" if names else "docs/traffic/quotas.md explains how to write one"
+            raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; {hint}")
         return quotas
 
     def _row(self, quota: Quota, message: QuotaRequest) -> QuotaRow:

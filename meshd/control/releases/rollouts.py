@@ -287,5 +287,5 @@ def _find(watches: Mapping[ServiceKey, _Watch], request: RolloutRequest) -> Serv
     named = (key for key, each in watches.items() if (each.document.name, each.document.namespace) == (name, namespace))
     key = next(named, (resolve(name, namespace), namespace))
     if key not in watches:
-        raise ConfigError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists all")
+        raise ConfigError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists them")
     return key

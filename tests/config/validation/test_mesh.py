@@ -127,7 +127,7 @@ def test_what_services_are_told_is_looked_at() -> None:
             "extensionProviders: [{prometheus: {}}]",
             "warning MD0005 data.mesh.extensionProviders[0]: the provider has no",
         ),
-        ("extensionProviders: [{name: a}]", "exactly one kind of provider is required, not none"),
+        ("extensionProviders: [{name: a}]", "exactly one kind of provider is required, such as envoyExtAuthzHttp"),
         ("extensionProviders: [{name: a, prometheus: {}}, {name: a, prometheus: {}}]", '"a" appears twice'),
         ("extensionProviders: [{name: a, zipkin: {service: a_b/c.d, port: 1}}]", "is not a service and its port"),
         ("extensionProviders: [{name: a, zipkin: {service: c.d}}]", '"c.d" with port 0 is not a service'),

@@ -501,7 +501,8 @@ def _check_host(context: AnalyzerContext, document: Document, target: Destinatio
     listed = ", ".join(str(number) for number in sorted(listed_host.ports))
     if target.port is not None:
         if target.port.number not in listed_host.ports:
-            message = f"{target.host} has no port {target.port.number}, only {listed or 'none'}: {_effect_text(path)}"
+            others = f", only {listed}" if listed else ""
+            message = f"{target.host} has no port {target.port.number}{others}: {_effect_text(path)}"
             yield NOT_FOUND.problem((*path, "port", "number"), message, at_value=True)
     elif len(listed_host.ports) > 1 and listed_host.written:
         yield PORT_REQUIRED.problem(

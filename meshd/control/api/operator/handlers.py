@@ -276,7 +276,7 @@ class OperatorApiHandlers:
         if self._context.nodes.may_return(message.service):
             wait = f"try again in {self._context.nodes.limits.ttl:.0f} seconds"
             raise Refusal(400, "not_gone", f"{message.service} is not connected, but it may be restarting; {wait}")
-        choices = f"the removable ones are: {', '.join(names)}" if names else "there is none to remove now"
+        choices = f"the removable ones are: {', '.join(names)}" if names else "there is nothing to remove"
         raise Refusal(400, "not_gone", f"{message.service} is not a stopped service or proxy; {choices}")
 
     async def _forget_name(self, name: str, namespace: str) -> ForgetResponse:

@@ -90,7 +90,7 @@ def test_a_service_that_was_killed_is_remembered_until_it_is_given_up(home: Path
         with running(home, *SIDECAR, "--service", "hello") as program:
             program.wait_for("INFO ready")
             code, text = finished(home, "forget", "hello")
-            assert (code, text) == (1, "meshd: hello is not a stopped service or proxy; there is none to remove now\n")
+            assert (code, text) == (1, "meshd: hello is not a stopped service or proxy; there is nothing to remove\n")
         control.wait_for("MD0092 Service default/hello")
         code, text = finished(home, "proxy-status")
         assert (code, "`meshd forget hello.default.svc.cluster.local`" in text) == (0, True), text
