@@ -212,7 +212,7 @@ def is_credible(kind: CallKind, node: Node, mesh: Mesh) -> bool:
     # A record has only the host, so a ServiceEntry of another namespace must not add calls to those of a Service.
     services = tuple(each for each in services if each.registry) or services
     if kind.gateway:
-        return node.scope.kind == "gateway"
+        return node.scope.kind == "gateway" and kind.gateway.startswith(f"{node.scope.namespace}/")
     if any(is_sidecar_of(node.scope, service) for service in services):
         return True
     node_identity = node.scope.identity.removeprefix("spiffe://")

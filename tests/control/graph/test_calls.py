@@ -41,6 +41,8 @@ def api(path: Path | None = None) -> RecordedCallsApi:
         (attrs.evolve(GET, service="www.example.com"), ProxyAttributes(service_account="other"), False),
         (attrs.evolve(GET, caller="", gateway="default/door"), ProxyAttributes("gateway"), True),
         (attrs.evolve(GET, caller="", gateway="default/door"), ProxyAttributes(), False),
+        (attrs.evolve(GET, caller="", gateway="default/door"), ProxyAttributes("gateway", "other"), False),
+        (attrs.evolve(GET, caller="", gateway=HOST), ProxyAttributes("gateway"), False),
     ],
 )
 def test_a_proxy_reports_only_its_own_calls(kind: CallKind, proxy: ProxyAttributes, credible: bool) -> None:
