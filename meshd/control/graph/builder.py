@@ -124,7 +124,7 @@ def pack_counters(counters: Mapping[int, int]) -> bytes:
         return array("I", numbers).tobytes()
     except OverflowError:
         # Large numbers, such as gigabytes. An odd length marks this format.
-        return array("Q", numbers).tobytes() + b"\0"
+        return array("Q", (min(each, 2**64 - 1) for each in numbers)).tobytes() + b"\0"
 
 
 def unpack_counters(packed: bytes) -> Counters:

@@ -107,6 +107,15 @@ def test_random_paths_do_not_hide_the_routes_of_other_services() -> None:
     assert row.rate == 0.1
 
 
+def test_huge_counts_do_not_fail_the_report_of_another_service() -> None:
+    reported: list[RecordedCalls] = []
+    for path in ("/a", "/b", "/c"):
+        reported += [calls(2**53 - 1, ago=10, service="huge", path=path)] * 1025
+        reported.append(calls(service="huge", path=path))
+    (row,) = table_of(*reported, calls(6), limits=GraphLimits(routes=3)).rows
+    assert row.rate == 0.1
+
+
 def test_a_report_of_an_hour_counts_in_part() -> None:
     (row,) = table_of(RecordedCalls(GET, 7200, NOW - 3600, NOW)).rows
     assert row.rate == 2
