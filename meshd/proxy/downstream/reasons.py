@@ -51,7 +51,8 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> Ref
     plaintext = properties.transport_protocol != TLS
     strict = next((each.strict for each in chains if each.strict), "")
     if plaintext and all(each.tls is not None or each.match.transport_protocol == TLS for each in chains):
-        if listener.direction is Direction.INBOUND:
+        has_own_tls = any(each.tls is not None and not each.tls.of_the_mesh for each in chains)
+        if listener.direction is Direction.INBOUND and not has_own_tls:
             return _strict_mtls_reason("plaintext", port, strict)
         return RefusalReason(f"the client sent plaintext, but port {port} accepts only TLS: use https://")
     if listener.direction is Direction.INBOUND:

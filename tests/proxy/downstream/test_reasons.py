@@ -18,6 +18,12 @@ from tests.support.builders.resources import app_service, resource
 
 STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}", namespace="istio-system")
 SERVICE = app_service("web", "{name: http, port: 80, targetPort: 8080}")
+OWN_TLS = resource("PeerAuthentication", "default", "{mtls: {mode: DISABLE}}") + resource(
+    "Sidecar",
+    "web",
+    "{workloadSelector: {labels: {app: web}}, ingress: [{port: {number: 8443, name: https, protocol: HTTPS},"
+    " defaultEndpoint: '127.0.0.1:8080', tls: {mode: SIMPLE, serverCertificate: /web.pem, privateKey: /web.key}}]}",
+)
 GATEWAY = """
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -67,6 +73,7 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
             ConnectionProperties(8080, "web", "tls", ("h2",)),
             ("its own TLS",),
         ),
+        (OWN_TLS + SERVICE, ConnectionProperties(8443), ("port 8443 accepts only TLS: use https://",)),
         (GATEWAY, ConnectionProperties(443), ("sent plaintext", "port 443 accepts only TLS: use https://")),
         (
             GATEWAY,
