@@ -11,7 +11,7 @@ import typer
 from meshd.certs.acme.records import WAITING
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, wait_for_orders
 from meshd.cli.clients.control import runs_as_service_user
-from meshd.cli.config.client import findings_of, send_request, wait_for_version
+from meshd.cli.config.client import RequestRejected, findings_of, send_request, wait_for_version
 from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, send_change, show_findings
 from meshd.cli.output import print_message
 from meshd.cli.password import ask_for_entry
@@ -27,7 +27,7 @@ from meshd.config.documents.publish import (
 )
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import service_host
-from meshd.errors import ConfigError
+from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.htpasswd import entry_problem
 from meshd.protocol.messages.operator import (
     ChangeRequest,
@@ -79,9 +79,16 @@ class Change:
     @classmethod
     def read(cls, control: str, *, dry_run: bool, force: bool) -> Change:
         """Fetch the resources."""
-        responses = [
-            send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
-        ]
+        try:
+            responses = [
+                send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
+            ]
+        except RequestRejected as error:
+            # Releases before 0.4.0 send this text for the kind Password.
+            if "there is no kind" not in str(error):
+                raise
+            message = "the control plane is older than this command and does not support it: update the control plane"
+            raise StartError(message, exit_code=UNREACHABLE) from error
         rows = [row for response in responses for row in response.objects]
         planner = Planner(rows, responses[0].acme, force, responses[0].root_namespace or GATEWAY_NAMESPACE)
         return cls(control, planner, responses[0].version, dry_run)
