@@ -7,6 +7,7 @@ import { errorShare, refusedShare, table, withCode } from "./parts.js";
 
 const TITLE = "Routes in the last minute";
 const HEADS = ["Route", "#Requests", "#Errors", "#Refused", "#p50", "#p99"];
+const CLOCK_HINT = "Requests are also missing if the proxy's clock is behind.";
 
 /**
  * @param routes A RouteTable.
@@ -20,7 +21,7 @@ export function routeTraffic({ rows = [], other, undelivered } = {}, box, caller
   if (!all.length) {
     if (!["sidecar", "gateway"].includes(box.kind)) return null;
     const text = total.rate
-      ? "No paths were reported. Only meshd's own proxy reports them, so the service needs a sidecar without `--envoy`."
+      ? `No paths were reported. Only meshd's own proxy reports them, so the service needs a sidecar without \`--envoy\`. ${CLOCK_HINT}`
       : "No HTTP requests in the last minute. Routes appear about 10 seconds after a request.";
     return h("section.card", {}, h("h2", {}, TITLE), h("p", {}, withCode(text)));
   }
@@ -42,7 +43,7 @@ function gaps(shown, total, grpc) {
   const lacks = (part, whole) => part < 0.9 * whole && (whole - part) * 60 > 3;
   const sampled = lacks(shown.rate, total.rate);
   return [
-    sampled && `These rows cover only ${format.percent(shown.rate / total.rate)} of the requests. A proxy records at most 300 new URLs per second, and none with \`--envoy\`.`,
+    sampled && `These rows cover only ${format.percent(shown.rate / total.rate)} of the requests. A proxy records at most 300 new URLs per second, and none with \`--envoy\`. ${CLOCK_HINT}`,
     grpc && "Routes count HTTP statuses only, so gRPC errors appear only in the totals.",
     !sampled && !grpc && lacks(shown.rate * shown.errors, total.rate * total.errors) && "The totals have more errors, such as broken responses and failures that only the caller saw.",
   ].filter(Boolean);
