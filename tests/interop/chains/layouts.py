@@ -66,6 +66,8 @@ class Chain:
             "HAProxy 2.6 can cut a response that follows a 100": self.front == "haproxy" and script.expects,
             "HAProxy 2.6 misses a client that leaves after a GET": (self.front, quitter) == ("haproxy", CLIENT)
             and not script.upload,
+            "HAProxy 2.6 can miss a reset while it waits for the response": script.resets
+            and (self.front, *entry, quitter, script.phase) == ("haproxy", SCRIPTED, "1", CLIENT, "wait"),
             "Envoy can reset a stream before it has sent a long early response": self.has_envoy
             and kind == "early"
             and size_of(script.download) > 60_000,

@@ -198,7 +198,7 @@ async def run_with_programs(nursery, home: Path, chain: Chain, groups: Sequence[
     address = await nursery.start(RawUpstream(serve).run, network, Address(LOOPBACK, 0))
     with ExitStack() as stack:
         entrance, seen = await trio.to_thread.run_sync(partial(_start, stack, home, chain, address.port)), {}
-        for group in groups:
+        for group in filter(None, groups):
             seen |= await _call(nursery, network, chain, entrance, group)
         with trio.move_on_after(LOG_TIMEOUT):
             while found := report(scripts, seen, server.seen, _read_logs(home, chain)):  # noqa: ASYNC110 - files set no event
