@@ -69,11 +69,13 @@ def test_a_copy_gets_no_visitor_during_any_restart(engine):
     restarts += [("meshd", "restart"), ("meshd", "up --detach --wait"), ("shop", "down"), ("shop", "up --detach")]
     with project(engine, "shop-test", {"web": server("copy", {HOST: "shop.localhost,copy.localhost"})}):
         engine.until(visit("copy.localhost"), "copy")
-        engine.run(f"while [ ! -e done ]; do {visit('shop.localhost')} || true; sleep 0.2; done >visits 2>&1 &")
+        visits = f"while true; do {visit('shop.localhost')} || true; sleep 0.2; done >>visits 2>&1"
         for name, command in restarts:
-            engine.run(f"{compose(name, command)}; sleep 3")
+            engine.run(f"{visits} & {compose(name, command)}; sleep 3")
         engine.until(visit("shop.localhost"), "live")
-        assert {"live", "copy", "404"}.intersection(engine.run("touch done; cat visits").split()) == {"live"}
+        responses = engine.run("cat visits").split()
+        assert {"live", "copy", "404"}.intersection(responses) == {"live"}
+        assert responses.count("live") > 1
         engine.until(REPORT, r"web\.shop\.\S+ gets the requests, and not web\.shop-test")
 
 

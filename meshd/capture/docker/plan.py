@@ -179,7 +179,8 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
                 refused[container.id] = str(error)
     serving = [(container, each) for container, each in accepted if not container.is_one_off]
     services = {ContainerService(each.namespace, each.service, each.sites, bool(it.pid)) for it, each in serving}
-    inside = {*members, *(each["Id"] for each in undecided)}
+    # A container that was removed since the list must not count as one that has lost its label.
+    inside = {*members, *(each["Id"] for each in state.candidates if state.details.get(each["Id"]) is None)}
     outsiders = [each for each in state.summaries if each["Id"] not in inside]
     services.update(_former_members(outsiders, history), _faulty_services(faulty, owners))
     found = {each["Name"]: Bridge.of(each, outsiders) for each in state.networks if each["Driver"] == "bridge"}

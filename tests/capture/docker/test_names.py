@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from meshd.capture.docker.containers import (
@@ -81,6 +82,14 @@ def test_a_service_that_loses_its_label_is_not_removed():
     plain = member("b", "lan", {INJECT: "false", COMPOSE_NUMBER: "1"})
     assert last_plan([plain]).services == ()
     assert last_plan([member("a", "lan")], [plain]).services == (ContainerService("lan", "nas", is_running=False),)
+
+
+def test_a_container_that_is_removed_between_the_list_and_its_inspection_has_not_lost_its_label():
+    """A service without hosts would give them to a copy of its project at once."""
+    owner = member("a", "lan", {HOST: "a.test", COMPOSE_NUMBER: "1"})
+    before = last_plan([owner])
+    assert before.services == (ContainerService("lan", "nas", ("a.test",)),)
+    assert make_plan(attrs.evolve(state_of(owner), details={"a": None}), before.history).services == ()
 
 
 @pytest.mark.parametrize("fault", [{PORTS: "x"}, {HOST: "a.test,b.test:80"}])
