@@ -67,5 +67,6 @@ async def connect_first(network: Network, addresses: Sequence[Address], *, sourc
         kind = (
             ConnectionRefused if any(isinstance(error, ConnectionRefused) for _, error in failures) else ConnectionLost
         )
-        raise kind("; ".join(f"{address}: {error}" for address, error in failures))
+        cause = failures[-1][1].__cause__ if failures else None
+        raise kind("; ".join(f"{address}: {error}" for address, error in failures)) from cause
     return connected[0]

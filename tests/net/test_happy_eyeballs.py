@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 import trio
 
@@ -43,6 +45,18 @@ async def test_the_next_is_tried_after_a_moment_and_at_once_after_a_failure(
 async def test_when_none_answers_each_says_why(network) -> None:
     with pytest.raises(ConnectionLost, match=r"10\.0\.0\.1:80: connection refused; 10\.0\.0\.9:80: connection refused"):
         await connect_first(network, (REFUSED, Address("10.0.0.9", 80)))
+
+
+async def test_the_error_keeps_the_cause_that_selects_a_hint() -> None:
+    cause = OSError(errno.ENETUNREACH, "network is unreachable")
+
+    class Unreachable:
+        async def connect(self, address, **_options):
+            raise ConnectionLost(cause.strerror) from cause
+
+    with pytest.raises(ConnectionLost) as raised:
+        await connect_first(Unreachable(), (REFUSED, Address("10.0.0.9", 80)))
+    assert raised.value.__cause__ is cause
 
 
 async def test_who_gives_up_leaves_nothing_behind(network, autojump_clock) -> None:
