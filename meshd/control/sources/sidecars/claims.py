@@ -1,8 +1,8 @@
 """Decides which Compose project owns a published host, and which services were removed on purpose. Pure.
 
 A sidecar unregisters at each restart, so only the node agent's list of all containers tells a restart from a removal.
-The project that ran first with a host owns it. While it is stopped, a project that asks for the first time gets the
-host, as it would get a port. One that has been waiting, such as a copy, gets it only after the owner's removal.
+The project that ran first with a host owns it. While no project runs with it, one that asks for the first time gets
+the host, as it would get a port. One that has been waiting, such as a copy, gets it only after the owner's removal.
 """
 
 from __future__ import annotations
@@ -56,8 +56,17 @@ def valid_claims(claims: Iterable[Claim], now: float) -> tuple[Claim, ...]:
     for claim in claims:
         if claim.site and not (claim.removed_at and now >= claim.removed_at + HANDOVER_DELAY):
             groups[claim.location].append(claim)
-    newest = {location: max(each.project_since for each in group) for location, group in groups.items()}
-    return tuple(each for key, group in groups.items() for each in group if not 0 < each.stopped_at <= newest[key])
+    handovers = {location: _last_handover(group) for location, group in groups.items()}
+    return tuple(each for key, group in groups.items() for each in group if each.project_since >= handovers[key])
+
+
+def _last_handover(claims: Sequence[Claim]) -> float:
+    """When a project last asked for a host while all earlier ones were stopped."""
+    return max(
+        since
+        for since in {each.project_since for each in claims}
+        if all(0 < each.stopped_at <= since for each in claims if each.project_since < since)
+    )
 
 
 def removed_services(claims: Sequence[Claim]) -> frozenset[str]:
@@ -76,12 +85,14 @@ def updated_claims(
     for service in sorted(reported, key=lambda each: each.is_running):
         for site in (None, *parse_sites(service.sites)):
             claim = Claim(service.namespace, service.name, site, now)
-            key = claim.service, claim.location
+            key, project = (claim.service, claim.location), (claim.namespace, claim.location)
             if known := old.get(key):
                 stopped_at = 0.0 if service.is_running else known.stopped_at or now
                 new[key] = attrs.evolve(known, site=site, stopped_at=stopped_at, removed_at=0.0)
-            elif service.is_running or site is None:
-                new[key] = attrs.evolve(claim, project_since=projects.get((claim.namespace, claim.location), now))
+            # A project can move its host to a service that Compose has not started yet.
+            elif service.is_running or site is None or project in projects:
+                stopped_at = 0.0 if service.is_running else now
+                new[key] = attrs.evolve(claim, project_since=projects.get(project, now), stopped_at=stopped_at)
     # A service that still exists has given up the hosts that its label no longer has.
     removed = (
         attrs.evolve(each, stopped_at=each.stopped_at or now, removed_at=each.removed_at or now)
