@@ -68,9 +68,8 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
         assert "meshd.proxy.services" in first.text
         assert workers != "1" or "meshd.protocol.snapshot.filters" not in first.text, "no service has filters"
         assert "clusters=3" in first.text, "it has compiled no service"
-        # A worker can still count a request when the client sends its next one to the other worker.
-        responses = {call(port, "a") for _ in range(10)}
-        assert {each for each in responses if workers == "1" or "overflow" not in each[1]} == {(200, "old")}
+        # A worker can still count a finished call to `a` when the other one gets the next, which would overflow.
+        assert {call(port, "b") for _ in range(10)} == {(200, "old")}
 
         with socket.create_connection(("127.0.0.1", port), PATIENCE) as held:
             held.sendall(b"GET /wait HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -81,7 +80,7 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
 
         apply_rules(tmp_path, "new")
         assert finished(tmp_path, "wait")[0] == 0
-        assert {call(port, name) for name in "ab" * 10} == {(200, "new")}
+        assert {call(port, name) for name in "a" + "b" * 10} == {(200, "new")}
         assert "filler10" in finished(tmp_path, "proxy-config", "clusters", "client")[1]
 
         admin = first.wait_for(r"INFO ready .*admin=(\S+)")[1]
