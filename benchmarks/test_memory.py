@@ -36,4 +36,6 @@ def test_a_gateway_survives_and_recovers(source: str) -> None:
             assert during < math.inf, f"{name}: the other host is not served"
             assert after < math.inf, f"{name}: the overload does not end"
         assert any(count_lost_streams(gateway) == 0 for _ in range(3)), "the budget does not return"
-        assert "not enough memory" in gateway.log.read_text(), "the waves are too small"
+        # With the chart's memory, the limit of connections can be reached first.
+        overload = "the proxy refuses requests" if source == "chart" else "not enough memory"
+        assert overload in gateway.log.read_text(), "the waves are too small"
