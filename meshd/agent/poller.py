@@ -119,6 +119,8 @@ class Poller:
         self.downloading_since = math.inf
         """trio's clock: when the present download began."""
         self.report_headers: ReportHeaders = tuple
+        self.may_lack_proxies: Callable[[], bool] = lambda: False
+        """Whether the polled control plane may not know all proxies yet. An applied configuration then stays."""
         self.saved: Snapshot | None = None
         """The configuration from the disk, until it or a newer one is applied."""
         self._parts: dict[str, bytes] = {}
@@ -211,7 +213,7 @@ class Poller:
             manifest, included = split_response(body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
-            changed = self._is_changed(reply, version, versions)
+            changed = self._is_changed(reply, version, versions) and not (self.applied and self.may_lack_proxies())
             if version == saved:
                 self.use_saved(is_current=True)
             self.downloading_since = trio.current_time()

@@ -6,6 +6,7 @@ Each control plane gets the registration, so that each is sufficient alone.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
@@ -29,8 +30,12 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
 from meshd.protocol.messages.proxy import Registration, RegistrationReply, format_of, read, write
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
+from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
+
+ROLLBACK_PERIOD = 15 * SECONDS
+"""The time in which all proxies register after a rollback to the first format: a rejected renewal, and its retry."""
 
 
 class ProxyRegistrar:
@@ -75,6 +80,8 @@ class ProxyRegistrar:
         # A proxy with a group must never be registered without it, not even briefly. Therefore begin with the newest
         # format.
         self._format = FORMAT if config.registration.group else FIRST_FORMAT
+        self._supported_format = FIRST_FORMAT
+        self._incomplete_until = -math.inf
         self._refused_reason = ""
         self._renew_now = trio.Event()
         self._renewed_early = False
@@ -83,6 +90,10 @@ class ProxyRegistrar:
     async def wait_known(self) -> None:
         """Wait until the control plane has our registration."""
         await self._accepted.wait()
+
+    def may_lack_proxies(self) -> bool:
+        """Whether the control plane's configuration may lack proxies that have not registered again yet."""
+        return trio.current_time() < self._incomplete_until
 
     def register_now(self) -> None:
         """Register again now, because the registration has changed."""
@@ -160,6 +171,7 @@ class ProxyRegistrar:
             raise
         self._call_reports.read_response(reply.headers)
         supported = format_of(reply.headers)
+        self._detect_rollback(supported)
         if wanted.group and supported == FIRST_FORMAT:
             raise ConfigError(
                 f"the release of the control plane at {self._address} does not support WorkloadGroups:"
@@ -178,6 +190,16 @@ class ProxyRegistrar:
             log.info("this proxy gets requests from callers again")
         self._refused_reason = result.refused
         return float(result.ttl)
+
+    def _detect_rollback(self, supported: int) -> None:
+        # The first format discards all stored registrations if one has a newer field, and then publishes without them.
+        if supported == FIRST_FORMAT < self._supported_format:
+            self._incomplete_until = trio.current_time() + ROLLBACK_PERIOD
+            log.info(
+                "the control plane was rolled back: this proxy keeps its configuration while the others register",
+                extra={"control": str(self._address), "seconds": int(ROLLBACK_PERIOD)},
+            )
+        self._supported_format = supported
 
     async def leave(self, channel: Channel) -> None:
         """Unregister, if the proxy may be registered. Takes at most ``leave_timeout``, and never fails."""

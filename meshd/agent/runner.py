@@ -104,6 +104,7 @@ class Agent:
         """Why the configuration cannot be updated, although a control plane runs."""
         self._identity_unsaved = False
         self._registrars = {each: self._make_registrar(each) for each in self._failover.addresses}
+        self._poller.may_lack_proxies = self._may_lack_proxies
         self._pool: ControlPool | None = None
         self.recall: FindRecordedRequests | None = None
         """Finds recorded requests for operators; None: this proxy records none."""
@@ -327,6 +328,9 @@ class Agent:
             self._cut_off_reason = ""
         else:
             self._poller.use_saved()
+
+    def _may_lack_proxies(self) -> bool:
+        return self._registrars[self._failover.current].may_lack_proxies()
 
     def _has_link(self) -> bool:
         return any(each.failing_since is None for each in self._registrars.values())

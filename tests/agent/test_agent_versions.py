@@ -1,4 +1,4 @@
-"""An agent whose control plane is from a newer release: it takes what it can, and says what it cannot."""
+"""An agent whose control plane is from another release: it takes what it can, and says what it cannot."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import trio
 
+from meshd.agent.registration import ROLLBACK_PERIOD
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.net.http.abc import ServerStream
@@ -157,3 +158,29 @@ async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups
     control.interfere = None
     await trio.sleep(120)
     assert (seen[-1], sidecar.agent.status.problem) == (("vms", True), "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("before", "after", "is_kept"),
+    [(FORMAT, FIRST_FORMAT, True), (FORMAT, FIRST_FORMAT + 1, False), (FIRST_FORMAT, FIRST_FORMAT, False)],
+)
+async def test_a_proxy_keeps_its_configuration_after_a_rollback_to_the_first_format(
+    control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch, before: int, after: int, is_kept: bool
+) -> None:
+    monkeypatch.setattr("meshd.control.api.proxy.handlers.FORMAT", before)
+    sidecar = launch(control)
+    await trio.sleep(1)
+    monkeypatch.setattr("meshd.control.api.proxy.handlers.FORMAT", after)
+    [node] = control.nodes
+    control.nodes.remove(node.key)
+    await control.nodes.changed.wait()
+    await trio.sleep(0.1)
+    control.requests.clear()
+    control.publish(reviews=snapshot("incomplete"))
+    await trio.sleep(ROLLBACK_PERIOD - 1)
+    assert (sidecar.agent.status.ready, sidecar.agent.status.problem) == (True, "")
+    assert len(control.requests) < 3 * ROLLBACK_PERIOD
+    control.publish(reviews=snapshot("complete"))
+    await trio.sleep(3)
+    assert [mark_of(each) for each in sidecar.applied[1:]] == (["complete"] if is_kept else ["incomplete", "complete"])

@@ -155,7 +155,18 @@ def requests_all_the_time(machine: UnitMachine) -> Iterator[None]:
     finally:
         ended.set()
         thread.join()
-    assert results.keys() == {("/", 200, "reviews"), ("/secret", 403, "reviews")}, results
+    expected = {("/", 200, "reviews"), ("/secret", 403, "reviews")}
+    assert results.keys() == expected, "\n".join([str(results), *logged(machine, r'HTTP/1.1" 5\d\d ')])
+
+
+def logged(machine: UnitMachine, pattern: str) -> list[str]:
+    """The matching log lines of all meshd processes, each with the name of its file."""
+    return [
+        f"{log.name}: {line}"
+        for log in sorted(machine.root.glob("meshd-*.log"))
+        for line in log.read_text(errors="replace").splitlines()
+        if re.search(pattern, line)
+    ]
 
 
 def command(machine: UnitMachine, *arguments: str, program: str = "meshd.new") -> subprocess.CompletedProcess[str]:
@@ -297,3 +308,8 @@ def upgrade_and_rollback(machine: UnitMachine, release: Release, token: dict[str
     synced(machine)
     machine.follow(sidecars)
     synced(machine)
+    # Lost registrations fail a request only if the caller registers again well before the service.
+    if release is RELEASES[0]:
+        assert len(logged(machine, "keeps its configuration while the others register")) == 2
+    else:
+        assert not logged(machine, "unknown field")
