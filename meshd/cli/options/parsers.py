@@ -249,6 +249,14 @@ def control_or_console_url(text: str) -> str:
     return f"http://{address(authority if authority.rpartition(':')[2].isdigit() else f'{authority}:15014')}"
 
 
+def reject_console_url(url: str) -> None:
+    """Check ``--control`` for a command that needs the API."""
+    if url.startswith("http://"):
+        raise typer.BadParameter(
+            "this command cannot use the console's address: give the API address, https://HOST:15012"
+        )
+
+
 address_option = partial(typer.Option, parser=listen_address, metavar="ADDR")
 optional_address_option = partial(address_option, parser=listen_address_or_off)
 duration_option = partial(typer.Option, parser=seconds, metavar="DURATION")

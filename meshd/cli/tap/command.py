@@ -110,10 +110,7 @@ def tap(
         for text in connection_reason({**record, "reason": positions.add_to(record["reason"])}, width):
             print(text, flush=True)
 
-    if control.startswith("http://"):
-        raise typer.BadParameter(
-            "this command cannot use the console's address: give the API address, https://HOST:15012"
-        )
+    parsers.reject_console_url(control)
     options = filter_flags.options(proxies)
     if options.follow:
         # Failed requests leave garbage, and the command can run for days.

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import attrs
 import typer
 
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit_data, print_message
 
 HEXADECIMAL = re.compile(r"[0-9A-Fa-f-]+")
@@ -56,10 +56,7 @@ def why(
         raise typer.BadParameter("give the ID of a request; `meshd tap` shows them", param_hint="REQUEST-ID")
     if proxies and (mesh or control):
         raise typer.BadParameter("give names of proxies, or --mesh for all, not both", param_hint="--mesh")
-    if control.startswith("http://"):
-        raise typer.BadParameter(
-            "this command cannot use the console's address: give the API address, https://HOST:15012"
-        )
+    parsers.reject_console_url(control)
     from meshd.cli.clients.runner import run_async
     from meshd.cli.tap.positions import ResourcePositions
     from meshd.cli.tap.text import request_details
