@@ -38,6 +38,8 @@ class Claim:
     """When the first service of its project has asked for the host."""
     stopped_at: float = 0.0
     removed_at: float = 0.0
+    was_in_use: bool = False
+    """Whether another project ran with the host at ``project_since``. That project's claim may be gone by now."""
 
     @property
     def service(self) -> str:
@@ -62,11 +64,12 @@ def valid_claims(claims: Iterable[Claim], now: float) -> tuple[Claim, ...]:
 
 def _last_handover(claims: Sequence[Claim]) -> float:
     """When a project last asked for a host while all earlier ones were stopped."""
-    return max(
+    handovers = (
         since
-        for since in {each.project_since for each in claims}
+        for since in {each.project_since for each in claims if not each.was_in_use}
         if all(0 < each.stopped_at <= since for each in claims if each.project_since < since)
     )
+    return max(handovers, default=0.0)
 
 
 def removed_services(claims: Sequence[Claim]) -> frozenset[str]:
@@ -79,12 +82,12 @@ def updated_claims(
 ) -> tuple[Claim, ...]:
     """The claims of a machine after its report. ``others``: those of the other machines."""
     valid = frozenset(valid_claims((*before, *others), now))
-    projects = {(each.namespace, each.location): each.project_since for each in valid}
+    projects = {(each.namespace, each.location): each for each in valid}
     old = {(each.service, each.location): each for each in before if each.site is None or each in valid}
     new: dict[tuple[str, str], Claim] = {}
     for service in sorted(reported, key=lambda each: each.is_running):
         for site in (None, *parse_sites(service.sites)):
-            claim = Claim(service.namespace, service.name, site, now)
+            claim = Claim(service.namespace, service.name, site, since=now, project_since=now)
             key, project = (claim.service, claim.location), (claim.namespace, claim.location)
             if known := old.get(key):
                 stopped_at = 0.0 if service.is_running else known.stopped_at or now
@@ -92,7 +95,16 @@ def updated_claims(
             # A project can move its host to a service that Compose has not started yet.
             elif service.is_running or site is None or project in projects:
                 stopped_at = 0.0 if service.is_running else now
-                new[key] = attrs.evolve(claim, project_since=projects.get(project, now), stopped_at=stopped_at)
+                first = projects.get(project, claim)
+                new[key] = attrs.evolve(
+                    claim, project_since=first.project_since, was_in_use=first.was_in_use, stopped_at=stopped_at
+                )
+    # The same report may have stopped the owner.
+    present = (*new.values(), *valid.difference(before))
+    in_use = {each.location for each in present if each.site and not each.stopped_at and each.project_since < now}
+    for key, claim in new.items():
+        if claim.location in in_use and (claim.namespace, claim.location) not in projects:
+            new[key] = attrs.evolve(claim, was_in_use=True)
     # A service that still exists has given up the hosts that its label no longer has.
     removed = (
         attrs.evolve(each, stopped_at=each.stopped_at or now, removed_at=each.removed_at or now)

@@ -85,6 +85,11 @@ def server(tmp_path):
         ("up web.copy, stop web.shop, up web.new, up web.shop", "web.shop"),
         ("up web.copy, stop web.copy, up web.new, stop web.new, stop web.shop, up web.copy, up web.shop", "web.shop"),
         ("up web.copy, stop app.shop, unlabel web.shop, wait, up app.shop", "app.shop"),
+        ("up web.copy, stop web.shop, up web.new, down web.copy, wait, up web.shop", "web.shop"),
+        ("stop app.shop, up web.copy, unlabel web.shop, up app.shop", "app.shop"),
+        ("stop app.shop, up web.copy, up app.copy, unlabel web.copy, unlabel web.shop, up app.shop", "app.shop"),
+        ("up app.shop, stop app.shop, up web.copy, down web.shop, wait, up app.shop", "app.shop"),
+        ("up web.copy, down web.shop, wait, stop web.copy, up web.new, up web.copy", "web.new"),
         ("up app.shop, restart", "web.shop"),
         ("up web.copy, up app.shop, down web.shop", "app.shop"),
         ("up web.copy, up app.shop, down web.shop, wait, restart", "app.shop"),
@@ -103,6 +108,26 @@ def test_no_order_of_restarts_gives_a_copy_the_visitors(server, seed):
     steps = [f"{action} web.{project}" for action in ("up", "stop") for project in ("shop", "a", "z")]
     for step in Random(seed).choices([*steps, "restart", "wait", "down web.shop, up web.shop"], k=30):
         assert server.run(step) in ({"web.shop"} if server.services["web.shop"].is_running else {"web.shop", 503})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(10))
+def test_a_waiting_project_gets_no_host_when_other_services_go(server, seed):
+    server.run("up web.shop, stop app.shop")
+    names = ("web.shop", "web.a", "web.b", "web.z")
+    random = Random(seed)
+    for _ in range(40):
+        action, name = random.choice(("up", "up", "stop", "down", "unlabel")), random.choice(names)
+        is_served = any(each.is_running and each.sites for each in server.services.values())
+        if action != "up" or is_served or name == "web.shop":
+            assert server.run(f"{action} {name}, {random.choice(('wait', 'restart'))}") in {"web.shop", 503}
+
+
+def test_one_report_can_stop_the_owner_and_start_its_successor():
+    shop, new = (ContainerService(each, "web", ("a.test",), is_running=True) for each in ("shop", "new"))
+    before = claims.updated_claims((), [shop], (), 1.0)
+    after = claims.updated_claims(before, [new, attrs.evolve(shop, is_running=False)], (), 2.0)
+    assert [each.namespace for each in claims.valid_claims(after, 2.0)] == ["new"]
 
 
 def test_only_a_service_without_containers_counts_as_removed(server, monkeypatch):
