@@ -8,6 +8,7 @@ Source: RFC 8305, section 5; Envoy's ``happy_eyeballs_connection_impl.cc`` for t
 
 from __future__ import annotations
 
+import errno
 import itertools
 from collections.abc import Sequence
 
@@ -19,6 +20,8 @@ from meshd.net.address import Address
 
 ATTEMPT_DELAY = 0.3
 """Seconds until the next address is tried in parallel. After a failure, it is tried immediately."""
+PREFERRED_CAUSES = (errno.EMFILE, errno.ENFILE, errno.EHOSTUNREACH, errno.ENETUNREACH)
+"""The causes that have a hint, the most useful first. Others may only mean that the machine has no IPv6."""
 
 
 def interleave_families(addresses: Sequence[str]) -> tuple[str, ...]:
@@ -67,6 +70,9 @@ async def connect_first(network: Network, addresses: Sequence[Address], *, sourc
         kind = (
             ConnectionRefused if any(isinstance(error, ConnectionRefused) for _, error in failures) else ConnectionLost
         )
-        cause = failures[-1][1].__cause__ if failures else None
+        causes = {
+            error.__cause__.errno: error.__cause__ for _, error in failures if isinstance(error.__cause__, OSError)
+        }
+        cause = next((causes[each] for each in (*PREFERRED_CAUSES, *causes) if each in causes), None)
         raise kind("; ".join(f"{address}: {error}" for address, error in failures)) from cause
     return connected[0]

@@ -47,16 +47,18 @@ async def test_when_none_answers_each_says_why(network) -> None:
         await connect_first(network, (REFUSED, Address("10.0.0.9", 80)))
 
 
-async def test_the_error_keeps_the_cause_that_selects_a_hint() -> None:
-    cause = OSError(errno.ENETUNREACH, "network is unreachable")
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("numbers", [(errno.ENETUNREACH, errno.EADDRNOTAVAIL), (errno.EMFILE, errno.ENETUNREACH)])
+async def test_the_error_keeps_the_cause_that_selects_a_hint(numbers, order) -> None:
+    causes = (OSError(each, "failed") for each in numbers[::order])
 
     class Unreachable:
         async def connect(self, address, **_options):
-            raise ConnectionLost(cause.strerror) from cause
+            raise ConnectionLost("failed") from next(causes)
 
     with pytest.raises(ConnectionLost) as raised:
         await connect_first(Unreachable(), (REFUSED, Address("10.0.0.9", 80)))
-    assert raised.value.__cause__ is cause
+    assert raised.value.__cause__.errno == numbers[0]
 
 
 async def test_who_gives_up_leaves_nothing_behind(network, autojump_clock) -> None:
