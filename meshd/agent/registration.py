@@ -93,7 +93,7 @@ class ProxyRegistrar:
 
     def may_lack_proxies(self) -> bool:
         """Whether the control plane's configuration may lack proxies that have not registered again yet."""
-        return trio.current_time() < self._incomplete_until
+        return self._supported_format == FIRST_FORMAT and trio.current_time() < self._incomplete_until
 
     def register_now(self) -> None:
         """Register again now, because the registration has changed."""
