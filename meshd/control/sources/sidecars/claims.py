@@ -8,7 +8,7 @@ the host, as it would get a port. One that has been waiting, such as a copy, get
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -99,19 +99,22 @@ def updated_claims(
                 new[key] = attrs.evolve(
                     claim, project_since=first.project_since, was_in_use=first.was_in_use, stopped_at=stopped_at
                 )
-    # The same report may have stopped the owner.
-    present = (*new.values(), *valid.difference(before))
-    in_use = {each.location for each in present if each.site and not each.stopped_at and each.project_since < now}
-    for key, claim in new.items():
-        if claim.location in in_use and (claim.namespace, claim.location) not in projects:
-            new[key] = attrs.evolve(claim, was_in_use=True)
     # A service that still exists has given up the hosts that its label no longer has.
     removed = (
         attrs.evolve(each, stopped_at=each.stopped_at or now, removed_at=each.removed_at or now)
         for each in old.values()
         if (each.service, "") not in new
     )
-    return (*new.values(), *sorted(removed, key=lambda each: -each.removed_at)[:MAX_REMOVED_SERVICES])
+    present = _mark_hosts_in_use(new.values(), valid.difference(before), now)
+    return (*present, *sorted(removed, key=lambda each: -each.removed_at)[:MAX_REMOVED_SERVICES])
+
+
+def _mark_hosts_in_use(claims: Collection[Claim], others: Iterable[Claim], now: float) -> Iterator[Claim]:
+    """Set ``was_in_use`` for new projects. This needs the whole report, which may also have stopped the owner."""
+    running = (each for each in (*claims, *others) if each.site and not each.stopped_at)
+    in_use = {each.location for each in running if each.project_since < now}
+    for claim in claims:
+        yield attrs.evolve(claim, was_in_use=True) if claim.project_since == now and claim.location in in_use else claim
 
 
 def parse_sites(texts: Iterable[str]) -> Iterator[Site]:
