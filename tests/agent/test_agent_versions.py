@@ -184,3 +184,18 @@ async def test_a_proxy_keeps_its_configuration_after_a_rollback_to_the_first_for
     control.publish(reviews=snapshot("complete"))
     await trio.sleep(3)
     assert [mark_of(each) for each in sidecar.applied[1:]] == (["complete"] if is_kept else ["incomplete", "complete"])
+
+
+@pytest.mark.slow
+async def test_a_new_upgrade_ends_the_wait_after_a_rollback(
+    control: RunningControl, sidecar: RunningAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for supported in (FIRST_FORMAT, FORMAT):
+        monkeypatch.setattr("meshd.control.api.proxy.handlers.FORMAT", supported)
+        [node] = control.nodes
+        control.nodes.remove(node.key)
+        await control.nodes.changed.wait()
+        await trio.sleep(0.1)
+        control.publish(reviews=snapshot("two"))
+        await trio.sleep(3)
+        assert (mark_of(sidecar.applied[-1]) == "two") == (supported == FORMAT)

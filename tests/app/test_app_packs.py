@@ -81,7 +81,8 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
         apply_rules(tmp_path, "new")
         assert finished(tmp_path, "wait")[0] == 0
         assert {call(port, "b") for _ in range(10)} == {(200, "new")}
-        assert {result for _ in range(10) if (result := call(port, "a"))[0] != 503} == {(200, "new")}
+        responses = {call(port, "a") for _ in range(10)}
+        assert {each for each in responses if workers == "1" or "overflow" not in each[1]} == {(200, "new")}
         assert "filler10" in finished(tmp_path, "proxy-config", "clusters", "client")[1]
 
         admin = first.wait_for(r"INFO ready .*admin=(\S+)")[1]
