@@ -233,7 +233,10 @@ def test_priorities_localities_and_health_count_as_for_envoy(envoy: HashingEnvoy
         host.healthy = healthy
     members.rebalance()
     found = set()
-    for at in range(200):
+    # Few keys go to the second priority, and the ports of its backends decide whether the first ones reach both.
+    for at in range(2000):
+        if at >= 200 and len(found) == 4:
+            break
         request = RequestHead(b"GET", b"/graded", b"a", Headers.of([(b"x-user", b"%d" % at)]))
         answer, connection = envoy.ask("http", b"GET /graded HTTP/1.1\r\nhost: a\r\nx-user: %d\r\n\r\n" % at)
         served = answer.rpartition(b"\r\n")[2][:-1].decode()
