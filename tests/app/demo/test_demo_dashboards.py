@@ -21,7 +21,7 @@ from tests.app.demo.visitor import Browser, processes_in
 from tests.support.builders.resources import resource
 from tests.support.servers.prometheus import Prometheus, needs_prometheus, real_prometheus
 from tests.support.system.http import ThreadedServer
-from tests.support.system.programs import PATIENCE, running, until
+from tests.support.system.programs import PATIENCE, Waiting, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_prometheus]
 
@@ -95,6 +95,17 @@ def sides(service: str) -> str:
     return f'sum(istio_requests_total{{destination_service="{service}.{DOMAIN}"}}) by (reporter)'
 
 
+def visit_all_versions(browser: Browser) -> None:
+    """The sidecars choose versions at random. Those of details differ in their ISBN."""
+    reviews, isbns = {"reviews-v1", "reviews-v2", "reviews-v3"}, {"1234567890", "0486424618"}
+    missing, waiting = reviews | isbns, Waiting()
+    while missing:
+        waiting.pause(missing)
+        for _ in range(PAGES // 2):
+            page = browser.look()
+            missing -= {page.reviews, page.isbn}
+
+
 def test_boards_and_graphs_show_what_was_sent(tmp_path: Path) -> None:
     home = tmp_path
     files = [home / "d" / "prometheus.json", home / "echo.json"]
@@ -106,8 +117,7 @@ def test_boards_and_graphs_show_what_was_sent(tmp_path: Path) -> None:
         browser = Browser(demo.wait_for(r"http://127\.0\.0\.1:\d+/productpage")[0])
         with echo(home) as port:
             # Rates are told of series that were there before.
-            for _ in range(PAGES // 2):
-                browser.look()
+            visit_all_versions(browser)
             first_answer(port)
             prometheus.scraped(PROXIES)
             by_service = (f"sum(istio_requests_total{{{SOURCE}}}) by (destination_service)", "destination_service")

@@ -83,14 +83,16 @@ def test_files_of_the_sample_are_live(
 def test_weights(url: str, store: Path, name: str, version: str, percent: int) -> None:
     apply(store, f"virtual-service-{name}")
     browser = Browser(url)
+    # An earlier test's route to the other version alone would also pass the next wait.
+    browser.until(shows_v1, row=1)
     # Long enough a row that three versions taking turns cannot look like it.
     browser.until(lambda page: page.reviews in {"reviews-v1", version}, row=25)
-    pages = 120
+    pages = 200
     seen = [browser.look().reviews for _ in range(pages)]
     assert set(seen) == {"reviews-v1", version}
     expected = pages * percent / 100
     spread = (expected * (1 - percent / 100)) ** 0.5
-    assert abs(seen.count(version) - expected) < 4 * spread
+    assert abs(seen.count(version) - expected) < 5 * spread
 
 
 @pytest.mark.corpus
