@@ -57,10 +57,10 @@ TOUR_TIMEOUT = 300.0
 POLL_INTERVAL = 0.02
 MIN_CORRECT_PAGES = 8
 """Number of correct pages in a row after which a change counts as complete."""
-SAMPLE_PAGES = 120
+SAMPLE_PAGES = 180
 CONCURRENT_PAGES = 6
 MIN_SPLIT_PERCENT, MAX_SPLIT_PERCENT = 6, 36
-"""The allowed range around 20 % for 120 random choices: four standard deviations in both directions."""
+"""The allowed range around 20 % for 180 random choices: about five standard deviations in both directions."""
 MIN_TRAFFIC_REQUESTS = 40
 """Minimum number of requests for the result "none failed"."""
 TRAFFIC_INTERVAL = 0.02
