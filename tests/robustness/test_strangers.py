@@ -9,7 +9,7 @@ import trio
 from meshd.certs.spiffe.svid import Identity
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_lasting_ca
 from tests.support.builders.tls import CA, OTHER_CA, issue
 from tests.support.mesh.engine import EPOCH
 from tests.support.mesh.sidecars import SidecarPair
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 HOME = "spiffe://cluster.local"
-SAME_NAME = make_ca(not_after=EPOCH + 400 * 86400)
+SAME_NAME = make_lasting_ca()
 """Another authority that calls itself as the mesh's own does."""
 
 

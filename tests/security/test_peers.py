@@ -77,7 +77,7 @@ async def test_new_policies_apply_to_open_connections(nursery: trio.Nursery, aut
         ({}, [True, True]),
         ({"banned": write_banned([RATINGS], ())}, [False, True]),
         ({"banned": write_banned((), [SERIAL])}, [False, True]),
-        ({"crl_pem": make_crl(CA, FRIEND, next_update=EPOCH + 60)}, [False, True]),
+        ({"crl_pem": make_crl(CA, FRIEND, now=EPOCH, next_update=EPOCH + 60)}, [False, True]),
         ({"bundle_pem": OTHER_CA.pem}, [False, False]),
         ({"bundle_pem": CA.pem}, [True, True]),
     ],

@@ -43,7 +43,7 @@ from tests.support.builders.pki import (
     make_crl,
     to_pem,
 )
-from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, issue, needs_chains
+from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, needs_chains
 from tests.support.fakes.connections import both
 from tests.support.fakes.process import ManualClock
 from tests.support.system.programs import needs_linux
@@ -549,8 +549,8 @@ def test_a_gateway_that_requests_certificates_gives_no_tickets(ca, contexts):
         assert (context.num_tickets, bool(context.options & ssl.OP_NO_TICKET)) == (0, True)
 
 
-def test_the_defaults_of_a_server_in_the_mesh() -> None:
-    context = TlsContexts(IdentityHolder(issue(REVIEWS)), wall_clock=time.time).mesh_server(alpn=())
+def test_the_defaults_of_a_server_in_the_mesh(ca) -> None:
+    context = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=time.time).mesh_server(alpn=())
     assert (context.verify_mode, context.num_tickets) == (ssl.CERT_REQUIRED, 0)
     assert context.options & ssl.OP_NO_RENEGOTIATION
     assert context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -559,9 +559,9 @@ def test_the_defaults_of_a_server_in_the_mesh() -> None:
 
 
 @pytest.mark.parametrize(("clock", "is_checked"), [(time.time, True), (float, False)])
-def test_without_chains_openssl_checks_the_real_time(monkeypatch, clock, is_checked) -> None:
+def test_without_chains_openssl_checks_the_real_time(ca, monkeypatch, clock, is_checked) -> None:
     monkeypatch.setattr("meshd.certs.tls.contexts.has_chains", lambda: False)
-    context = TlsContexts(IdentityHolder(identity := issue(REVIEWS)), wall_clock=clock).mesh_server(alpn=())
+    context = TlsContexts(IdentityHolder(identity := ca.issue(REVIEWS)), wall_clock=clock).mesh_server(alpn=())
     assert (not context.verify_flags & NO_CHECK_TIME, identity.chain_pem in context.chain_pem) == (is_checked, True)
 
 

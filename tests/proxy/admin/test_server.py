@@ -20,14 +20,14 @@ from meshd.proxy.admin.server import Admin, health_server, metrics_server
 from meshd.proxy.admin.stats import engine_statistics
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import SLICE_LINES
-from tests.support.builders.pki import REVIEWS, make_ca
+from tests.support.builders.pki import REVIEWS, make_lasting_ca
 from tests.support.builders.snapshots import A, B, cluster, forward, gateway, gateway_to, route
 from tests.support.builders.tls import IdentityHolder
 from tests.support.fakes.backends import answer, hang
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
 ADMIN = Address("127.0.0.1", 15000)
-IDENTITY = make_ca(not_after=EPOCH + 400 * 86400).issue(REVIEWS, not_before=EPOCH, not_after=EPOCH + 86400)
+IDENTITY = make_lasting_ca().issue(REVIEWS, not_before=EPOCH, not_after=EPOCH + 86400)
 
 
 class Console:

@@ -112,8 +112,8 @@ PARTNER, REVOKED, OUTSIDER = (
     issue(None, dns=["b"]),
     issue(None, dns=["a"], ca=OTHER_CA),
 )
-LISTS = make_crl(CA, REVOKED, next_update=EPOCH + 60)
-OLD_LISTS = make_crl(CA, REVOKED, next_update=EPOCH - 60)
+LISTS = make_crl(CA, REVOKED, now=EPOCH, next_update=EPOCH + 60)
+OLD_LISTS = make_crl(CA, REVOKED, now=EPOCH, next_update=EPOCH - 60)
 
 
 @pytest.mark.parametrize(
@@ -222,7 +222,7 @@ async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.T
 @needs_messages
 async def test_the_meshs_own_clients_can_be_revoked_by_a_file_and_anyone_is_nobody() -> None:
     gone, good = issue(RATINGS), issue(RATINGS)
-    crl = FakeSecret("", "", crl_pem=make_crl(CA, gone, next_update=EPOCH + 60))
+    crl = FakeSecret("", "", crl_pem=make_crl(CA, gone, now=EPOCH, next_update=EPOCH + 60))
     server = TlsListener(DownstreamTls(trust_domains=("cluster.local",), revocations="lists"), {"lists": crl})
     assert "has been revoked" in str((await server.meet(tls_client(gone)))[1])
     _, served = await server.meet(tls_client(good))
@@ -243,7 +243,7 @@ async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(any
     known = attrs.evolve(
         issue(REVIEWS), foreign_pem=write_federated_roots({"other.example": OTHER_CA.pem}), banned=banned.spiffe_id
     )
-    crl = FakeSecret("", "", crl_pem="".join(make_crl(ca, next_update=EPOCH + 60) for ca in (CA, OTHER_CA)))
+    crl = FakeSecret("", "", crl_pem="".join(make_crl(ca, now=EPOCH, next_update=EPOCH + 60) for ca in (CA, OTHER_CA)))
     settings = {"trust_anyone": True} if anyone else {"revocations": "lists"}
     tls = DownstreamTls(trust_domains=("cluster.local", "other.example"), **settings)  # type: ignore[arg-type]
     server = TlsListener(tls, {"lists": crl}, IdentityHolder(known))

@@ -42,7 +42,7 @@ SECRETS = {
     "own": secret_of(MEMBER),
     "own with roots": secret_of(MEMBER, ca_pem=CA.pem),
     "other roots": secret_of(MEMBER, ca_pem=OTHER_CA.pem),
-    "revoked": FakeSecret("", "", CA.pem, make_crl(CA, SERVER, next_update=EPOCH + 60)),
+    "revoked": FakeSecret("", "", CA.pem, make_crl(CA, SERVER, now=EPOCH, next_update=EPOCH + 60)),
     "empty": FakeSecret("", ""),
     "wrong key": FakeSecret(MEMBER.chain_pem, SERVER.key_pem),
     f"{ACME_CERTIFICATE}broken": FakeSecret(MEMBER.chain_pem, SERVER.key_pem),

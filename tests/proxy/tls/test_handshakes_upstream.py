@@ -20,7 +20,7 @@ from meshd.net.network import open_socket_network
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.support.builders.pki import DAY, HOUR, make_ca, make_crl
+from tests.support.builders.pki import DAY, HOUR, make_crl, make_lasting_ca
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.builders.tls import FakeSecret, IdentityHolder
 from tests.support.fakes.backends import FakeUpstream, read_answer
@@ -28,8 +28,8 @@ from tests.support.fakes.connections import begin_request
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
 HOST = "api.example.com"
-CA = make_ca("public", not_after=EPOCH + 400 * DAY)
-OTHER = make_ca("other", not_after=EPOCH + 400 * DAY)
+CA = make_lasting_ca("public")
+OTHER = make_lasting_ca("other")
 
 
 def web(*names: str, ca=CA, begin: float = EPOCH - HOUR) -> Identity:

@@ -61,7 +61,7 @@ def mesh(policy: str) -> Mesh:
     files = {
         "ours": {"ca.crt": CA.root_pem},
         "theirs": {"ca.crt": OTHER_CA.root_pem},
-        "lists": {"ca.crt": CA.root_pem, "ca.crl": make_crl(CA, WEB, next_update=EPOCH + 600)},
+        "lists": {"ca.crt": CA.root_pem, "ca.crl": make_crl(CA, WEB, now=EPOCH, next_update=EPOCH + 600)},
     }
     maps = "".join(resource("ConfigMap", *each, namespace="shop") for each in files.items())
     pair = {"tls.crt": shown.chain_pem, "tls.key": shown.key_pem}

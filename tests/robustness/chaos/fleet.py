@@ -24,7 +24,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.testing.machines import ProcessNetwork, unplugged, wires_of
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_lasting_ca
 from tests.support.builders.snapshots import cluster, endpoint, forward, inbound, outbound, route
 from tests.support.builders.tls import IdentityHolder, proxy_tls
 from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer, hang, reset
@@ -51,7 +51,7 @@ def _far(wire: Wire) -> None:
 @cache
 def authority():
     """The mesh's."""
-    return make_ca(not_after=EPOCH + 400 * 86400)
+    return make_lasting_ca()
 
 
 def issue(name: str) -> Identity:

@@ -166,6 +166,11 @@ def make_ca(
     return TestCa(certificate, ca_key, root_pem=to_pem(certificate))
 
 
+def make_lasting_ca(name: str = "meshd test root") -> TestCa:
+    """An authority that is valid on the real clock, and at the fixed dates of virtual clocks."""
+    return make_ca(name, not_before=1.7e9, not_after=4e9)
+
+
 def load_ca(directory: Path) -> TestCa:
     """The authority of a control plane's state directory."""
     certificate = x509.load_pem_x509_certificate((directory / "root.pem").read_bytes())

@@ -20,12 +20,12 @@ from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.tls.handshakes import TlsKeys, accept
 from meshd.proxy.tls.provider import MeshTls
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_lasting_ca
 from tests.support.fakes.connections import both
 from tests.support.mesh.engine import EPOCH
 
-CA = make_ca(not_after=EPOCH + 400 * 86400)
-OTHER_CA = make_ca(name="other", not_after=EPOCH + 400 * 86400)
+CA = make_lasting_ca()
+OTHER_CA = make_lasting_ca("other")
 SNI = "outbound_.9080_.v1_.ratings.default.svc.cluster.local"
 # docs/reference/internals.md lists these cases as impossible with MESHD_NO_INTERNALS.
 # tests/certs/tls/test_chains.py tests what meshd does instead.
