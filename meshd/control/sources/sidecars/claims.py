@@ -38,8 +38,13 @@ class Claim:
     """When the first service of its project has asked for the host."""
     stopped_at: float = 0.0
     removed_at: float = 0.0
-    was_in_use: bool = False
-    """Whether another project ran with the host at ``project_since``. That project's claim may be gone by now."""
+    in_use_since: float = 0.0
+    """If another project ran with the host at ``project_since``: when that use began. Its claim may be gone by now."""
+
+    @property
+    def first_used_at(self) -> float:
+        """When the host was taken while no project ran with it: by this project, or by one that it has waited for."""
+        return self.in_use_since or self.project_since
 
     @property
     def service(self) -> str:
@@ -66,7 +71,7 @@ def _last_handover(claims: Sequence[Claim]) -> float:
     """When a project last asked for a host while all earlier ones were stopped."""
     handovers = (
         since
-        for since in {each.project_since for each in claims if not each.was_in_use}
+        for since in {each.first_used_at for each in claims}
         if all(0 < each.stopped_at <= since for each in claims if each.project_since < since)
     )
     return max(handovers, default=0.0)
@@ -97,7 +102,7 @@ def updated_claims(
                 stopped_at = 0.0 if service.is_running else now
                 first = projects.get(project, claim)
                 new[key] = attrs.evolve(
-                    claim, project_since=first.project_since, was_in_use=first.was_in_use, stopped_at=stopped_at
+                    claim, project_since=first.project_since, in_use_since=first.in_use_since, stopped_at=stopped_at
                 )
     # A service that still exists has given up the hosts that its label no longer has.
     removed = (
@@ -110,11 +115,12 @@ def updated_claims(
 
 
 def _mark_hosts_in_use(claims: Collection[Claim], others: Iterable[Claim], now: float) -> Iterator[Claim]:
-    """Set ``was_in_use`` for new projects. This needs the whole report, which may also have stopped the owner."""
+    """Set ``in_use_since`` for new projects. This needs the whole report, which may also have stopped the owner."""
     running = (each for each in (*claims, *others) if each.site and not each.stopped_at)
-    in_use = {each.location for each in running if each.project_since < now}
+    in_use = {each.location: each.first_used_at for each in running if each.project_since < now}
     for claim in claims:
-        yield attrs.evolve(claim, was_in_use=True) if claim.project_since == now and claim.location in in_use else claim
+        is_waiting = claim.project_since == now and claim.location in in_use
+        yield attrs.evolve(claim, in_use_since=in_use[claim.location]) if is_waiting else claim
 
 
 def parse_sites(texts: Iterable[str]) -> Iterator[Site]:

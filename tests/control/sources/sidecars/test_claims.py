@@ -82,6 +82,8 @@ def server(tmp_path):
         ("up web.copy, unlabel web.shop", "web.copy"),
         ("stop web.shop, up web.new, up web.shop, restart", "web.new"),
         ("stop web.shop, up web.new, up web.third", "web.new"),
+        ("stop web.shop, up web.new, up web.copy, down web.new, wait, up web.shop", "web.copy"),
+        ("stop web.shop, up web.new, up web.copy, unlabel web.new", "web.copy"),
         ("up web.copy, stop web.shop, up web.new, up web.shop", "web.shop"),
         ("up web.copy, stop web.copy, up web.new, stop web.new, stop web.shop, up web.copy, up web.shop", "web.shop"),
         ("up web.copy, stop app.shop, unlabel web.shop, wait, up app.shop", "app.shop"),
