@@ -82,6 +82,8 @@ class Enrolment:
         self._pending_key: KeyAndRequest | None = None
         self._obtained = False
         self.bundle_version = ""
+        self.needs_confirmation = False
+        """Whether the last bundle had unconfirmed roots other than ours, so that its version must be fetched again."""
         self.problem = ""
         """Why the present certificate has not been renewed; "" if no renewal has failed."""
         self._logged_freshness: Freshness | None = None
@@ -301,7 +303,7 @@ class Enrolment:
         bundle = _bundle_of(response)
         certificate = await keys.accept(key.key_pem, response.chain, bundle.pem)
         self._check_certificate(certificate, response.trust_domain)
-        identity = _with_bundle(certificate.identity(response.chain, key.key_pem), bundle)
+        identity = certificate.identity(response.chain, key.key_pem)
         present = self._holder.current
         if (
             present is not None
@@ -312,9 +314,9 @@ class Enrolment:
             raise IdentityError(
                 f"the new certificate is for {identity.spiffe_id}, but this proxy is {present.spiffe_id}"
             )
+        identity = _with_bundle(identity, self._accept_bundle(bundle))
         self._replace_identity(identity)
         self._obtained, self.problem = True, ""
-        self.bundle_version = bundle.version
         log.info(
             "certificate obtained",
             extra={
@@ -354,7 +356,7 @@ class Enrolment:
             IdentityError: the roots cannot be used. The present roots stay.
         """
         identity = self._holder.current
-        if identity is None or version == self.bundle_version:
+        if identity is None or (version == self.bundle_version and not self.needs_confirmation):
             return
         bundle = await _fetch_bundle(channel)
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
@@ -374,7 +376,7 @@ class Enrolment:
                     return
         # A renewal may have finished in the meantime.
         identity = self._holder.current or identity
-        self.bundle_version = bundle.version
+        bundle = self._accept_bundle(bundle)
         updated = _with_bundle(identity, bundle)
         if updated != identity:
             self._replace_identity(updated)
@@ -387,6 +389,14 @@ class Enrolment:
                     "banned": len(bundle.banned.splitlines()),
                 },
             )
+
+    def _accept_bundle(self, bundle: TrustBundle) -> TrustBundle:
+        """Remember the version of a bundle, and return the part to use."""
+        present = self._holder.current
+        accepted = bundle.without_unconfirmed(present.bundle_pem, present.foreign_pem) if present else bundle
+        # With another version, a control plane without a store would send the same bundle after each poll.
+        self.bundle_version, self.needs_confirmation = bundle.version, accepted != bundle
+        return accepted
 
     async def _replace_rootless(self, channel: Channel, keys: Keys, identity: Identity) -> bool:
         """Replace a certificate whose root was removed. Return whether this has succeeded.
@@ -540,6 +550,7 @@ def _bundle_of(response: BundleResponse | CertificateResponse) -> TrustBundle:
         revocations=response.revocations,
         foreign=response.foreign,
         banned=response.banned,
+        unconfirmed=response.unconfirmed,
     )
 
 

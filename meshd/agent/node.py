@@ -302,7 +302,7 @@ class NodeAgent:
 
     async def _poll_once(self, channel: Channel) -> bool:
         limits = self._config.limits
-        wait = limits.poll_wait if self._version else 0.0
+        wait = limits.poll_wait if self._version and not self._enrolment.needs_confirmation else 0.0
         headers = (
             (b"if-none-match", self._version),
             (b"prefer", b"wait=%d" % wait),

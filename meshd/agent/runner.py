@@ -440,7 +440,7 @@ class Agent:
 
     async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
         try:
-            result = await self._poller.poll(channel, waits=waits)
+            result = await self._poller.poll(channel, waits=waits and not self._enrolment.needs_confirmation)
         except EXPECTED_ERRORS:
             # A configuration that cannot be fetched or read must not hold up a ban.
             with suppress(*EXPECTED_ERRORS):

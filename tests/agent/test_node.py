@@ -253,6 +253,23 @@ async def test_a_ban_arrives_while_the_store_is_unread(control: RunningControl, 
     await until(agent, has("shop/orders"), 12)
 
 
+async def test_unconfirmed_roots_wait_for_the_store(control: RunningControl, nursery: trio.Nursery) -> None:
+    agent = start_agent(control, nursery, workload_identity("payments"))
+    await until(agent, has("shop/payments"))
+    control.identities = None
+    await control.restart(nursery)
+    root = make_root("partner.example", control.clock()).certificate_pem
+    trust = FederatedTrust(foreign=write_federated_roots({"partner.example": root}))
+    control.authority.set_federated_trust(trust, is_saved=True)
+    await trio.sleep(20)
+    assert {*agent.snapshot.bundles} == {"cluster.local"}
+    # The next poll begins after the store has been read, so no change ends its wait.
+    await control.restart(nursery)
+    control.authority.set_federated_trust(trust)
+    control.publish_identities(workload_identity("payments"))
+    await until(agent, lambda held: "partner.example" in held.bundles, 12)
+
+
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
     control: RunningControl, nursery: trio.Nursery
 ) -> None:

@@ -19,6 +19,7 @@ from meshd.agent.client import IdentityHolder
 from meshd.app.proxy.reports import EjectedEndpoints
 from meshd.certs import files
 from meshd.certs.authority import Lifetimes, Subject
+from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.storage import Keystore
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.certs.x509.ca_keys import make_root
@@ -318,6 +319,29 @@ async def test_rotation_at_half_life_swaps_the_identity(tmp_path: Path, launch: 
     assert sidecar.agent.status.ready
     assert 6 < control.issuer.issued < 11, "about one in half an hour"
     assert control.issuer.refused == 0
+
+
+@pytest.mark.parametrize("outage", [3, pytest.param(70, id="with a renewal")])
+async def test_unconfirmed_roots_wait_for_the_store(launch: Launch, start_control, nursery, outage) -> None:
+    control = await start_control(lifetimes=Lifetimes(default=120.0))
+    kept, removed, own = (make_root("cluster.local", control.clock()).certificate_pem for _ in range(3))
+    present, saved = (write_federated_roots({"other.example": root}) for root in (kept, removed))
+    control.authority.set_federated_trust(FederatedTrust((kept,), present))
+    holder = launch(control).agent.identity
+    await trio.sleep(1)
+    first = holder.current
+    files.write(control.state / "roots/own.pem", own.encode())
+    await control.restart(nursery)
+    trust = FederatedTrust((kept, removed, own), saved)
+    control.authority.set_federated_trust(trust, is_saved=True)
+    await trio.sleep(outage)
+    assert (holder.current.serial != first.serial) == (outage > 60)
+    assert (holder.current.bundle_pem, holder.current.foreign_pem) == (first.bundle_pem + own, present)
+
+    control.authority.set_federated_trust(trust)
+    control.publish(reviews=snapshot("one"))
+    await trio.sleep(12)
+    assert (removed in holder.current.bundle_pem, holder.current.foreign_pem) == (True, saved)
 
 
 async def test_a_short_certificate_is_not_renewed_at_once(launch: Launch, start_control) -> None:

@@ -74,6 +74,47 @@ async def test_a_ban_needs_no_configuration(mesh: Mesh, monkeypatch, failed) -> 
     assert await ask_as(mesh, stolen) == OK
 
 
+@pytest.mark.parametrize("domain", ["other.example", "cluster.local"])
+async def test_a_saved_root_counts_again_only_if_the_store_has_it(mesh: Mesh, monkeypatch, domain) -> None:
+    def trusting(ca):
+        return mesh_config(json.dumps({"caCertificates": [{"trustDomains": [domain], "pem": ca.pem}]}))
+
+    async def run_later(accept):
+        await store_is_back.wait()
+        await run_store(accept)
+
+    old, new = (make_ca(name, not_before=mesh.wall_clock() - DAYS) for name in ("old", "new"))
+    mesh.put(trusting(old), "roots.yaml")
+    await add_reviews(
+        mesh, app_policy("AuthorizationPolicy", "reviews", "rules: [{from: [{source: {principals: ['*']}}]}]")
+    )
+    assert await statuses(mesh, 1) == [200]
+    authority, file = mesh.control.components.authority, mesh.control.state / "domains/trust.json"
+    stolen = authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/stolen"))
+    caller = old.issue(
+        f"spiffe://{domain}/ns/web/sa/shop", not_before=mesh.wall_clock() - 60, bundle_pem=authority.bundle.pem
+    )
+    saved = file.read_bytes()
+    mesh.put(trusting(new), "roots.yaml")
+    await trio.sleep(5)
+    assert (await ask_as(mesh, stolen), await ask_as(mesh, caller)) == (OK, "refused")
+
+    # A replica that was down during the change has such a file.
+    await mesh.control.kill()
+    file.write_bytes(saved)
+    Bans(mesh.control.state / "bans", mesh.wall_clock).add(Ban(IDENTITY, stolen.spiffe_id, mesh.wall_clock()))
+    store_is_back, run_store = trio.Event(), mesh.store.run
+    monkeypatch.setattr(mesh.store, "run", run_later)
+    mesh.control.start()
+    await trio.sleep(40)
+    assert (await ask_as(mesh, stolen), await ask_as(mesh, caller)) == ("refused", "refused")
+
+    mesh.put(trusting(old), "roots.yaml")
+    store_is_back.set()
+    await trio.sleep(12)
+    assert await ask_as(mesh, caller) == OK
+
+
 def secrets_in(state):
     """The file of each private key and credential. A backup has the same files."""
     files = read_directory(state, lambda _: True)

@@ -142,7 +142,8 @@ class Components:
 
     def load(self) -> None:
         """Load the extra roots, registrations, services and calls of the last run."""
-        if (trust := self.domains.stored_trust()) is not None and self.authority.set_federated_trust(trust):
+        trust = self.domains.stored_trust()
+        if trust is not None and self.authority.set_federated_trust(trust, is_saved=True):
             self.identity.renew()
         self.node_file.load()
         self.services.load()

@@ -67,6 +67,8 @@ class TrustBundle:
     foreign: str = attrs.field(default="", repr=False)
     banned: str = attrs.field(default="", repr=False)
     """The roots of other trust domains, and the bans: texts of ``certs/spiffe/federation.py``."""
+    unconfirmed: str | None = attrs.field(default=None, repr=False)
+    """Not None while the roots from MeshConfig are a saved copy: ``foreign``, and these of ``roots``, PEM."""
 
     @classmethod
     def of(cls, trust_domain: str, *texts: str) -> TrustBundle:
@@ -83,6 +85,13 @@ class TrustBundle:
     def merge(self, other: TrustBundle) -> TrustBundle:
         """Return the roots of both bundles, this one's first."""
         return TrustBundle.of(self.trust_domain, self.pem, other.pem)
+
+    def without_unconfirmed(self, trusted_pem: str, trusted_foreign: str) -> TrustBundle:
+        """Add no unconfirmed root to those that a proxy trusts, because another control plane may have removed it."""
+        if self.unconfirmed is None:
+            return self
+        roots = tuple(root for root in self.roots if root not in self.unconfirmed or root in trusted_pem)
+        return attrs.evolve(self, roots=roots, foreign=trusted_foreign)
 
     @property
     def roots_only(self) -> TrustBundle:

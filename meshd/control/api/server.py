@@ -290,11 +290,10 @@ class ControlApi:
         etag = f'"{bundle.version}"'.encode()
         if (request.headers.get(b"if-none-match") or b"") == etag:
             return Response(304, headers=((b"etag", etag),))
-        return Response(
-            200,
-            write(BundleResponse(bundle.trust_domain, bundle.pem, bundle.revocations, bundle.foreign, bundle.banned)),
-            (JSON, (b"etag", etag)),
+        response = BundleResponse(
+            bundle.trust_domain, bundle.pem, bundle.revocations, bundle.foreign, bundle.banned, bundle.unconfirmed
         )
+        return Response(200, write(response), (JSON, (b"etag", etag)))
 
     async def _certificates(self, request: Request) -> Response:
         message = read(CertificateRequest, request.body)

@@ -177,7 +177,7 @@ class Authority:
         means than a disk."""
         self.federated_trust = FederatedTrust()
         """The roots of other trust domains; see ``set_federated_trust``."""
-        self.is_federation_known = False
+        self.is_federation_known = self._is_saved_trust = False
         self._roots = roots
         self.wall_clock = wall_clock
         self._last_stamp: Hashable = source.stamp()
@@ -256,11 +256,15 @@ class Authority:
         """The value of ``--ca-hash`` for this mesh: the pin of the signing root."""
         return _root_pin(self.bundle)
 
-    def set_federated_trust(self, others: FederatedTrust) -> bool:
-        """Also trust these roots from now on. Return whether they differ from the previous ones."""
+    def set_federated_trust(self, others: FederatedTrust, *, is_saved: bool = False) -> bool:
+        """Also trust these roots from now on. Return whether they differ from the previous ones.
+
+        ``is_saved``: they come from an earlier process, and the store may have others by now.
+        """
         before, self.federated_trust = self.federated_trust, others
+        was_saved, self._is_saved_trust = self._is_saved_trust, is_saved
         self.is_federation_known = True
-        if others != before:
+        if others != before or is_saved != was_saved:
             self._renew_trust()
         return others != before
 
@@ -395,7 +399,9 @@ class Authority:
             root for text in self.federated_trust.roots for root in valid_roots("a configured extra root", text, now)
         ]
         self.configured_roots = (*bundle.roots, *extra)
-        for root in (*extra, *self._roots.usable()):
+        usable = tuple(self._roots.usable())
+        unconfirmed = "".join(root for root in extra if root not in (*bundle.roots, *usable))
+        for root in (*extra, *usable):
             try:
                 bundle = bundle.merge(TrustBundle.of(self.trust_domain, root))
             except IdentityError as error:
@@ -410,7 +416,11 @@ class Authority:
             self._bans_problem = str(error)
             log.error("the latest bans cannot be sent to the proxies", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
         bundle = attrs.evolve(
-            bundle, revocations=revocations, foreign=self.federated_trust.foreign, banned=self._banned
+            bundle,
+            revocations=revocations,
+            foreign=self.federated_trust.foreign,
+            banned=self._banned,
+            unconfirmed=unconfirmed if self._is_saved_trust else None,
         )
         return bundle, cross_signed
 

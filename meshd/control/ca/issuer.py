@@ -156,6 +156,7 @@ class Issuer:
             bundle.revocations,
             bundle.foreign,
             bundle.banned,
+            bundle.unconfirmed,
         )
 
     async def redeem_early(self, caller: Caller, request: CertificateRequest, now: float) -> None:

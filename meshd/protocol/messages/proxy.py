@@ -230,6 +230,9 @@ class CertificateResponse:
     revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
     foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
     banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    unconfirmed: str | None = attrs.field(
+        default=None, repr=False, validator=attrs.validators.optional(at_most(MAX_PEM_SIZE))
+    )
 
 
 @attrs.frozen
@@ -238,7 +241,7 @@ class BundleResponse:
 
     ``foreign``: the root certificates of other trust domains, those of each domain after a line ``#
     spiffe://DOMAIN``. ``banned``: the refused identities, one on each line: a SPIFFE ID, or ``serial`` and the number
-    of a certificate.
+    of a certificate. ``unconfirmed``: see ``TrustBundle``.
     """
 
     trust_domain: str = attrs.field(validator=at_most(255))
@@ -246,6 +249,9 @@ class BundleResponse:
     revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
     foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
     banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    unconfirmed: str | None = attrs.field(
+        default=None, repr=False, validator=attrs.validators.optional(at_most(MAX_PEM_SIZE))
+    )
 
 
 @attrs.frozen
