@@ -233,7 +233,7 @@ def open_components(
     publisher = Publisher(compiler.compile if access is None else access.compile, compiler.write)
     nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
     node_agents = _open_node_agents(settings, deps, ca, publisher, nodes)
-    services = _open_services(nodes, node_agents.docker, publisher, callbacks, deps.wall_clock)
+    services = _open_services(nodes, node_agents.docker, callbacks, deps.wall_clock)
     registry = Registry()
     context = _api_context(
         settings,
@@ -331,13 +331,7 @@ def _open_nodes(
     return Nodes(clock, on_scope_gone=publisher.forget, silent=SilentNodes(state / "silent.json", clock), sites=sites)
 
 
-def _open_services(
-    nodes: Nodes,
-    docker: DockerApi,
-    publisher: Publisher[Any, ProxyAttributes],
-    callbacks: Callbacks,
-    clock: Callable[[], float],
-) -> ServiceMemory:
+def _open_services(nodes: Nodes, docker: DockerApi, callbacks: Callbacks, clock: Callable[[], float]) -> ServiceMemory:
     def on_forgotten() -> None:
         callbacks.on_forgotten()
         if nodes.sites.claims:
@@ -345,8 +339,7 @@ def _open_services(
 
     def on_removed(hosts: frozenset[str]) -> None:
         services.removed = hosts
-        if publisher.mesh is not None:
-            callbacks.on_forgotten()
+        callbacks.on_forgotten()
 
     state = docker.authority.state
     services = ServiceMemory(state / "services.json", on_forgotten)

@@ -141,11 +141,14 @@ class ConfigPipeline:
 
     def on_forgotten(self) -> None:
         """Publish again, because an operator has removed a remembered service."""
-        self._update(self._merged, Change.CONTENT)
+        # Before the store has been read, this would publish a mesh without policies.
+        if self.published.is_set():
+            self._update(self._merged, Change.CONTENT)
 
     def on_rollout(self) -> None:
         """Publish again, because the state of a Rollout has changed."""
-        self._publish(Change.CONTENT)
+        if self.published.is_set():
+            self._publish(Change.CONTENT)
 
     def on_certificates(self, certificates: OrderedCertificates) -> None:
         """Publish these automatic certificates from now on. The resources and their findings stay the same."""
