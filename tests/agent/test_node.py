@@ -267,7 +267,7 @@ async def test_unconfirmed_roots_wait_for_the_store(control: RunningControl, nur
     await control.restart(nursery)
     control.authority.set_federated_trust(trust)
     control.publish_identities(workload_identity("payments"))
-    await until(agent, lambda held: "partner.example" in held.bundles, 12)
+    await until(agent, lambda held: "partner.example" in held.bundles, 8)
 
 
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(

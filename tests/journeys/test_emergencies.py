@@ -37,7 +37,9 @@ PAGE = ROOT / "docs/security/revoke-and-recover.md"
 SECRET = re.compile(rb"BEGIN [A-Z ]*PRIVATE KEY-----[^-]+|(?:local|meshd1\.\w+|meshdop1\.\w+)\.[\w-]{32,}")
 
 
-@pytest.mark.parametrize("failed", ["store", pytest.param("compiler", marks=pytest.mark.slow), "download"])
+@pytest.mark.parametrize(
+    "failed", ["store", "store and saved roots", pytest.param("compiler", marks=pytest.mark.slow), "download"]
+)
 async def test_a_ban_needs_no_configuration(mesh: Mesh, monkeypatch, failed) -> None:
     def fail(*_):
         raise ConfigError("failed")
@@ -58,11 +60,13 @@ async def test_a_ban_needs_no_configuration(mesh: Mesh, monkeypatch, failed) -> 
             app_policy("AuthorizationPolicy", "reviews", "rules: [{}]").replace("name: ", "name: new-"), "new.yaml"
         )
     else:
-        if failed == "store":
+        if failed.startswith("store"):
             monkeypatch.setattr(mesh.store, "run", lambda _: trio.Event().wait())
         else:
             monkeypatch.setattr("meshd.control.publisher.PublishedConfig.of", fail)
         await mesh.control.kill()
+        if failed.endswith("saved roots"):
+            (mesh.control.state / "domains/trust.json").unlink()
         mesh.control.start()
     await trio.sleep(40)
     bans = Bans(mesh.control.state / "bans", mesh.wall_clock)
@@ -71,7 +75,28 @@ async def test_a_ban_needs_no_configuration(mesh: Mesh, monkeypatch, failed) -> 
     assert (await ask_as(mesh, stolen), await ask_as(mesh, partner)) == ("refused", OK)
     bans.remove(IDENTITY, stolen.spiffe_id)
     await trio.sleep(12)
-    assert await ask_as(mesh, stolen) == OK
+    # Without saved roots, only a ban justifies a new bundle.
+    assert await ask_as(mesh, stolen) == ("refused" if failed.endswith("saved roots") else OK)
+
+
+@pytest.mark.parametrize("event", ["forget", "rollout"])
+async def test_no_event_publishes_a_mesh_before_the_store_is_read(mesh: Mesh, monkeypatch, event) -> None:
+    await add_reviews(mesh, app_policy("AuthorizationPolicy", "reviews", "rules: []"))
+    assert await statuses(mesh, 1) == [403]
+    monkeypatch.setattr(mesh.store, "run", lambda _: trio.Event().wait())
+    await mesh.control.kill()
+    mesh.control.start()
+    await trio.sleep(10)
+    components = mesh.control.components
+    caller = components.authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/orders"))
+    if event == "forget":
+        components.services.sidecars.learn("db.default.svc.cluster.local", ["db-1"], [])
+        assert components.services.forget("db.default.svc.cluster.local", "default")
+    else:
+        mesh.control.program.pipeline.on_rollout()
+    await trio.sleep(20)
+    assert await ask_as(mesh, caller) == "HTTP/1.1 403 Forbidden"
+    assert components.publisher.mesh is None
 
 
 @pytest.mark.parametrize("domain", ["other.example", "cluster.local"])

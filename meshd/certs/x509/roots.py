@@ -68,7 +68,7 @@ class TrustBundle:
     banned: str = attrs.field(default="", repr=False)
     """The roots of other trust domains, and the bans: texts of ``certs/spiffe/federation.py``."""
     unconfirmed: str | None = attrs.field(default=None, repr=False)
-    """Not None while the roots from MeshConfig are a saved copy: ``foreign``, and these of ``roots``, PEM."""
+    """None once the store has been read. Until then, ``foreign`` and these of ``roots`` (PEM) may be out of date."""
 
     @classmethod
     def of(cls, trust_domain: str, *texts: str) -> TrustBundle:
@@ -86,7 +86,7 @@ class TrustBundle:
         """Return the roots of both bundles, this one's first."""
         return TrustBundle.of(self.trust_domain, self.pem, other.pem)
 
-    def without_unconfirmed(self, trusted_pem: str, trusted_foreign: str) -> TrustBundle:
+    def without_unconfirmed(self, trusted_pem: str = "", trusted_foreign: str = "") -> TrustBundle:
         """Add no unconfirmed root to those that a proxy trusts, because another control plane may have removed it."""
         if self.unconfirmed is None:
             return self

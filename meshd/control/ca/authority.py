@@ -177,7 +177,7 @@ class Authority:
         means than a disk."""
         self.federated_trust = FederatedTrust()
         """The roots of other trust domains; see ``set_federated_trust``."""
-        self.is_federation_known = self._is_saved_trust = False
+        self.is_federation_known = self._is_federation_confirmed = False
         self._roots = roots
         self.wall_clock = wall_clock
         self._last_stamp: Hashable = source.stamp()
@@ -262,10 +262,11 @@ class Authority:
         ``is_saved``: they come from an earlier process, and the store may have others by now.
         """
         before, self.federated_trust = self.federated_trust, others
-        was_saved, self._is_saved_trust = self._is_saved_trust, is_saved
-        self.is_federation_known = True
-        if others != before or is_saved != was_saved:
+        self.is_federation_known, self._is_federation_confirmed = True, not is_saved
+        if others != before:
             self._renew_trust()
+        elif not is_saved:
+            self.bundle = attrs.evolve(self.bundle, unconfirmed=None)
         return others != before
 
     def may_send_bundle(self) -> bool:
@@ -420,7 +421,7 @@ class Authority:
             revocations=revocations,
             foreign=self.federated_trust.foreign,
             banned=self._banned,
-            unconfirmed=unconfirmed if self._is_saved_trust else None,
+            unconfirmed=None if self._is_federation_confirmed else unconfirmed,
         )
         return bundle, cross_signed
 

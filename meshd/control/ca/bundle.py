@@ -46,7 +46,7 @@ class BundleEndpoint:
 
     async def answer(self, _: Request) -> Response:
         """``GET /v1/spiffe-bundle``: for every client."""
-        roots, keys = self.authority.bundle.roots, self.tokens.jwks
+        roots, keys = self.authority.bundle.without_unconfirmed().roots, self.tokens.jwks
         version = hashlib.sha256("".join([*sorted(roots), keys]).encode()).hexdigest()
         if version != self._last.version:
             self._assign_sequence(version)

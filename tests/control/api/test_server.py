@@ -67,6 +67,8 @@ def proxy(control: RunningControl) -> Client:
 
 
 async def test_the_bundle_is_for_everybody(stranger: Client, control: RunningControl) -> None:
+    assert (await stranger.ask("GET", "/v1/bundle")).json["unconfirmed"] == ""
+    control.authority.set_federated_trust(FederatedTrust())
     answer = await stranger.ask("GET", "/v1/bundle")
     assert answer.json == {"bundle": control.authority.bundle.pem, "trust_domain": "cluster.local"}
     etag = answer.headers.get(b"etag").decode()
@@ -84,7 +86,9 @@ async def test_other_trust_domains_read_it_in_spiffes_format(control: RunningCon
     assert found.sequence >= int(control.clock()) - 5
     assert await fetch() == found
     another = make_ca("another")
-    assert control.authority.set_federated_trust(FederatedTrust((another.pem,)))
+    assert control.authority.set_federated_trust(FederatedTrust((another.pem,)), is_saved=True)
+    assert await fetch() == found, "the store may no longer have this root"
+    control.authority.set_federated_trust(FederatedTrust((another.pem,)))
     news = await fetch()
     assert another.pem in news.roots
     assert news.sequence > found.sequence
