@@ -67,8 +67,12 @@ class _File:
     content: ParsedText = ParsedText()
     findings: tuple[Finding, ...] = ()
     uncertain: bool = False
-    is_emptied: bool = False
-    """Whether the file is empty now, and the content is the previous one."""
+    emptied_at: float | None = None
+    """When a reading first found the file empty, while the content is still the previous one."""
+
+    @property
+    def is_emptied(self) -> bool:
+        return self.emptied_at is not None
 
 
 @attrs.frozen
@@ -305,8 +309,9 @@ class DirectoryStore:
         stamp = _stamp_of(status)
         last: _File | None = self._files.get(path)
         last = None if last is None or last.uncertain else last
-        is_old = self._wall_clock() - status.st_mtime > MTIME_RESOLUTION
-        if last is not None and last.stamp == stamp and is_old:
+        now = self._wall_clock()
+        is_old = now - status.st_mtime > MTIME_RESOLUTION
+        if last is not None and last.stamp == stamp and is_old and not last.is_emptied:
             return last
         limit = self._loader.limits.max_bytes
         if status.st_size > limit or (status.st_size > LARGE_FILE_SIZE and not self._is_configuration(path)):
@@ -316,10 +321,8 @@ class DirectoryStore:
                 text = stream.read(limit + 1)
         except OSError as error:
             return _File(stamp, b"", findings=(unreadable_finding(path, read_problem(path, error)),), uncertain=True)
-        if not text and not is_old:
-            # A program may have just started to write the file: the previous content counts until the file has content
-            # again, or stays empty.
-            return _File(stamp, b"", uncertain=True) if last is None else attrs.evolve(last, is_emptied=True)
+        if not text and (kept := _while_written(last, stamp, now, is_old=is_old)) is not None:
+            return kept
         if last is not None and last.content.text == text:
             return last if last.stamp == stamp and not last.is_emptied else _File(stamp, last.digest, last.content)
         adjust = (lambda entry: entry) if path in self._named else downgrade_foreign_file_findings
@@ -336,6 +339,17 @@ class DirectoryStore:
     def _is_configuration(self, path: str) -> bool:
         """Whether a large file is configuration."""
         return path in self._named or begins_with_an_object(path)
+
+
+def _while_written(last: _File | None, stamp: tuple[int, int, int], now: float, *, is_old: bool) -> _File | None:
+    """The previous state of an empty file that a program may have just started to write; None if it stays empty."""
+    if last is None:
+        return None if is_old else _File(stamp, b"", uncertain=True)
+    # The file's time is not enough: Linux truncates a file before it sets the time, and a file server has its own clock.
+    emptied_at = now if last.emptied_at is None else last.emptied_at
+    if is_old and abs(now - emptied_at) > MTIME_RESOLUTION:
+        return None
+    return attrs.evolve(last, emptied_at=emptied_at)
 
 
 def _is_ignored(path: Path) -> bool:

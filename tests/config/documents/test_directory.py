@@ -342,3 +342,23 @@ def test_load_paths(tmp_path: Path) -> None:
 def test_load_paths_never_fails(paths: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     assert load_paths(paths) == ((), ())
+
+
+def test_an_emptied_file_keeps_its_content_for_a_moment_even_with_an_old_time(tmp_path: Path) -> None:
+    file, now = tmp_path / "a.yaml", later()
+    files = store(tmp_path, wall_clock=lambda: now)
+    steps = [
+        (0, namespace("a"), ["a"]),
+        (9, "", ["a"]),
+        (1, "", ["a"]),
+        (0, namespace("a"), ["a"]),
+        (9, "", ["a"]),
+        (1.5, "", ["a"]),
+        (1.5, "", []),
+        (0, namespace("b"), ["b"]),
+    ]
+    for seconds, text, expected in steps:
+        now += seconds
+        file.write_text(text)
+        os.utime(file, (1e9, 1e9))
+        assert names(files.read()) == expected
