@@ -321,7 +321,7 @@ class DirectoryStore:
                 text = stream.read(limit + 1)
         except OSError as error:
             return _File(stamp, b"", findings=(unreadable_finding(path, read_problem(path, error)),), uncertain=True)
-        if not text and (kept := _while_written(last, stamp, now, is_old=is_old)) is not None:
+        if not text and (kept := _while_written(last, status, now)) is not None:
             return kept
         if last is not None and last.content.text == text:
             return last if last.stamp == stamp and not last.is_emptied else _File(stamp, last.digest, last.content)
@@ -341,13 +341,14 @@ class DirectoryStore:
         return path in self._named or begins_with_an_object(path)
 
 
-def _while_written(last: _File | None, stamp: tuple[int, int, int], now: float, *, is_old: bool) -> _File | None:
+def _while_written(last: _File | None, status: os.stat_result, now: float) -> _File | None:
     """The previous state of an empty file that a program may have just started to write; None if it stays empty."""
+    age = now - status.st_mtime
     if last is None:
-        return None if is_old else _File(stamp, b"", uncertain=True)
+        return None if age > MTIME_RESOLUTION else _File(_stamp_of(status), b"", uncertain=True)
     # The file's time is not enough: Linux truncates a file before it sets the time, and a file server has its own clock.
     emptied_at = now if last.emptied_at is None else last.emptied_at
-    if is_old and abs(now - emptied_at) > MTIME_RESOLUTION:
+    if min(abs(age), abs(now - emptied_at)) > MTIME_RESOLUTION:
         return None
     return attrs.evolve(last, emptied_at=emptied_at)
 

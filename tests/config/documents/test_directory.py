@@ -344,8 +344,9 @@ def test_load_paths_never_fails(paths: list[str], tmp_path: Path, monkeypatch: p
     assert load_paths(paths) == ((), ())
 
 
-def test_an_emptied_file_keeps_its_content_for_a_moment_even_with_an_old_time(tmp_path: Path) -> None:
-    file, now = tmp_path / "a.yaml", later()
+@pytest.mark.parametrize("mtime", [1e9, 2e9], ids=["past", "future"])
+def test_an_emptied_file_keeps_its_content_for_a_moment_whatever_its_time(tmp_path: Path, mtime: float) -> None:
+    file, now = tmp_path / "a.yaml", 1.5e9
     files = store(tmp_path, wall_clock=lambda: now)
     steps = [
         (0, namespace("a"), ["a"]),
@@ -360,5 +361,5 @@ def test_an_emptied_file_keeps_its_content_for_a_moment_even_with_an_old_time(tm
     for seconds, text, expected in steps:
         now += seconds
         file.write_text(text)
-        os.utime(file, (1e9, 1e9))
+        os.utime(file, (mtime, mtime))
         assert names(files.read()) == expected
