@@ -122,6 +122,7 @@ RELEASES = (
     Release("1cb6eff8e", None, None, bans_and_quotas=True),
     Release("156a8cc04", None, None, bans_and_quotas=True),
     Release("a4ffd6485", None, None, bans_and_quotas=True),
+    Release("0f1f5837c", None, None, bans_and_quotas=True),
 )
 
 
