@@ -55,6 +55,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "diff": Entry("config.command:diff", "Compare files with the live configuration"),
         "history": Entry("config.command:history", "Show who changed what, and when"),
         "rollback": Entry("config.command:rollback", "Roll back to an earlier version"),
+        "accept-loss": Entry("accept_loss:accept_loss", "Remove the resources that a store has lost"),
         "wait": Entry("config.command:wait", "Wait until the proxies run a version"),
         "rollout": Entry("rollout:app", "Show and control automatic canary releases"),
         "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),

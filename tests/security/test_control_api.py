@@ -51,6 +51,7 @@ BODIES = {
     "/v1/apply": {"texts": [{"name": "a.yaml", "text": RESOURCE}]},
     "/v1/delete": {"texts": [{"name": "a.yaml", "text": RESOURCE}]},
     "/v1/rollback": {},
+    "/v1/accept-loss": {"source": "files"},
     "/v1/node/proxy-tokens": {"namespace": "default", "service_account": "web", "container": "a"},
 }
 """These requests need a valid body. All others are refused before their body is read."""

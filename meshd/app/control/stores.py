@@ -20,7 +20,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.files import as_typed
-from meshd.config.documents.source import Source
+from meshd.config.documents.source import Pending, Source
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
@@ -175,6 +175,8 @@ class OpenStore:
     """The source, if it can be read again on request."""
     read_written: Callable[[], None] | None = None
     """Reads only the files of an operator's last change, if the store can do that."""
+    pending: Callable[[], Pending | None] = lambda: None
+    """Returns the change by hand that is not published yet."""
 
 
 def open_store(source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:

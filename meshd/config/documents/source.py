@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
 from itertools import chain
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
 
 import attrs
 
 from meshd.config.documents.substitute import reduced_resource, restrictive_policy
 from meshd.config.kinds.problems import NO_OBJECT, Level, limit_problems
-from meshd.config.model.findings import Finding, load_findings, problem_finding
+from meshd.config.model.findings import CANNOT_BE_READ, Finding, load_findings, problem_finding
 from meshd.config.validation.registry import validate_written
-from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.errors import MeshdError
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
 
 T = TypeVar("T")
@@ -53,6 +55,20 @@ class Entry:
     """The substitute for an invalid object without a valid version (``substitute.py``)."""
     creates: Key | None = None
     """The Secret that another program creates for the object."""
+
+
+@attrs.frozen
+class Pending:
+    """A change of files that is not published yet, because its writer may not have finished."""
+
+    delay: float
+    """Seconds until the files must be read again."""
+    is_held: bool = False
+    """Whether it waits for seconds, and not only for a moment."""
+    keys: frozenset[Key] = frozenset()
+    """The resources that it changes."""
+    is_first: bool = False
+    """Whether there is no earlier reading, so that nothing can be published."""
 
 
 @attrs.frozen
@@ -144,6 +160,31 @@ class Source(Protocol):
             MeshdError: The source cannot continue for now; the message has the position and the reason.
             OSError: Likewise.
         """
+
+
+@runtime_checkable
+class LosableSource(Protocol):
+    """A source that notices the loss of its content. It reports this with ``loss_finding`` or ``SourceLost``."""
+
+    async def accept_loss(self) -> bool:
+        """Take the present content for complete from now on. Return False if nothing is lost."""
+
+
+class SourceLost(MeshdError):
+    """A source has lost its content, and has nothing to publish. It runs again when the loss is accepted."""
+
+    def __init__(self, source: str, problem: str) -> None:
+        super().__init__(f"{problem}: {_loss_hint(source)}")
+
+
+def loss_finding(source: str, problem: str, *, file: str = "", flags: Sequence[str] = ()) -> Finding:
+    """The error of a source that still publishes what it has lost. ``flags`` belong to the command in its hint."""
+    message = f"{problem}, so its last content stays in force: {_loss_hint(source, *flags)}"
+    return Finding(CANNOT_BE_READ, Level.ERROR, message, origin=Origin(file or source))
+
+
+def _loss_hint(*arguments: str) -> str:
+    return f"restore it, or run `meshd accept-loss {shlex.join(arguments)}`"
 
 
 def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = OPERATOR_RANK) -> tuple[Entry, ...]:

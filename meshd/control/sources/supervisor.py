@@ -16,11 +16,11 @@ from random import Random
 import attrs
 import trio
 
-from meshd.config.documents.source import Entry, Source, SourceSet
+from meshd.config.documents.source import Entry, LosableSource, Source, SourceSet
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
-from meshd.errors import MeshdError
+from meshd.errors import ConfigError, MeshdError
 from meshd.incremental.persistent import ChunkCache
 from meshd.net.backoff import Backoff
 from meshd.net.owners import Owner, report_bug, run_job
@@ -132,6 +132,21 @@ class Supervisor:
         """Restart a source, because its configuration has changed. Its last set stays in force."""
         if name in self._runs:
             self._runs[name].cancel()
+
+    async def accept_loss(self, name: str) -> None:
+        """Let a source publish its present content in place of what it has lost.
+
+        Raises:
+            ConfigError: there is no such source, or it has lost nothing.
+        """
+        source = self._sources.get(name)
+        if source is None:
+            raise ConfigError(f"there is no source {name!r:.80}; the sources are {', '.join(self._sources)}")
+        if not isinstance(source, LosableSource) or not await source.accept_loss():
+            raise ConfigError(f"the source {name} has lost nothing")
+        log.warning("an operator has accepted that a source has lost its content", extra={"source": name})
+        if self._has(source) and self.status[name].state is State.FAILING:
+            self.restart(name)
 
     async def run(self) -> None:
         """Run all sources until cancelled."""

@@ -26,6 +26,7 @@ from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.plan import ChangeNotPossible, ConcurrentChange, NotWritable, StoreView
+from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import (
     MAX_UPLOAD_SIZE,
     ChangeRequest,
@@ -34,6 +35,7 @@ from meshd.protocol.messages.operator import (
     GuardResponse,
     HistoryRequest,
     HistoryResponse,
+    LostSource,
     ObjectName,
     ObjectsRequest,
     ObjectsResponse,
@@ -134,6 +136,7 @@ class ChangeApi:
             "rollback": self._rollback,
             "wait": self._wait,
             "guard": self._guard,
+            "accept-loss": self._accept_loss,
         }
 
     def handlers(self, allow: RoleGuard) -> Routes:
@@ -198,6 +201,21 @@ class ChangeApi:
         request = read(GuardRequest, body)
         assert self.guards is not None
         return await self.guards.status(request.id, min(max(request.seconds, 0), MAX_WAIT))
+
+    async def _accept_loss(self, body: bytes, operator: Operator) -> LostSource:
+        _check_editor(operator)
+        request = read(LostSource, body)
+        deps = self.changer.deps
+        assert deps.accept_loss is not None
+        # A change without an audit record must not happen.
+        how = f"accept-loss {request.source:.200}"
+        deps.record("configuration_changed", by=operator.name, how=how, objects="")
+        try:
+            await deps.accept_loss(request.source)
+        except (MeshdError, OSError) as error:
+            deps.record("configuration_not_changed", by=operator.name, how=how, reason=str(error))
+            raise Refusal(400, "bad_request", str(error)) from error
+        return request
 
     async def _delete(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)
@@ -273,12 +291,16 @@ def _change_options(operator: Operator, operation: str, request: ChangeRequest |
     Raises:
         Refusal: the operator may only read.
     """
-    if not request.dry_run and operator is ANONYMOUS:
+    if not request.dry_run:
+        _check_editor(operator)
+    return ChangeOptions(operator, operation, request.dry_run, request.force, getattr(request, "since", ""))
+
+
+def _check_editor(operator: Operator) -> None:
+    if operator is ANONYMOUS:
         hint = "send the request as an operator: omit --control, or give it the https URL"
         raise Refusal(403, "not_admin", "the console port does not accept changes", hint=hint)
-    if not request.dry_run:
-        check_role(operator, Role.EDITOR, "change the configuration")
-    return ChangeOptions(operator, operation, request.dry_run, request.force, getattr(request, "since", ""))
+    check_role(operator, Role.EDITOR, "change the configuration")
 
 
 def _find_version(history: ConfigurationHistory, version: str) -> int:

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 import attrs
 import trio
 
-from meshd.config.documents.source import downgrade_foreign_file_findings
+from meshd.config.documents.source import Pending, downgrade_foreign_file_findings
 from meshd.config.documents.text import WrittenResource, read_written, stamp_of
 from meshd.config.documents.version import pause_after_move
 from meshd.config.kinds.fields import grouped
@@ -145,6 +145,10 @@ class ChangeDependencies:
     """Starts reading the whole store, and not only the written texts."""
     definitions: Callable[[], tuple[Document, ...]] = tuple
     """Returns the valid or last valid resources of all texts, including those that another text overrides."""
+    accept_loss: Callable[[str], Awaitable[None]] | None = None
+    """``Supervisor.accept_loss``."""
+    pending: Callable[[], Pending | None] = lambda: None
+    """Returns the change by hand that is not published yet."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""

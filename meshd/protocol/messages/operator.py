@@ -333,6 +333,13 @@ class HistoryResponse:
 
 
 @attrs.frozen
+class LostSource:
+    """The request to accept that a source has lost its content, and the response."""
+
+    source: str
+
+
+@attrs.frozen
 class WaitRequest:
     """Wait until all proxies run a version ("" for the current one), for a maximum number of seconds."""
 

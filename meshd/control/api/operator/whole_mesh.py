@@ -249,7 +249,7 @@ class WholeMesh:
         bodies = await self._change_everywhere(request, local_handler)
         return uncached_response(write(merge.merge_forgotten([_parse(ForgetResponse, body) for body in bodies])))
 
-    async def _reset_quota(self, request: Request, local_handler: Handler) -> Response:
+    async def _change_at_all(self, request: Request, local_handler: Handler) -> Response:
         return uncached_response((await self._change_everywhere(request, local_handler))[0])
 
     async def _retry_orders(self, request: Request, local_handler: Handler) -> Response:
@@ -303,7 +303,8 @@ EXTENSIONS: Final[Mapping[str, Callable[[WholeMesh, Request, Handler], Awaitable
     "/v1/requests": WholeMesh._tap,
     "/v1/forget": WholeMesh._forget,
     "/v1/quotas": WholeMesh._quotas,
-    "/v1/quotas/reset": WholeMesh._reset_quota,
+    "/v1/quotas/reset": WholeMesh._change_at_all,
+    "/v1/accept-loss": WholeMesh._change_at_all,
     "/v1/certificates/retry": WholeMesh._retry_orders,
     "/v1/registrations": WholeMesh._registrations,
 }
