@@ -28,6 +28,8 @@ MAX_SEPARATE_WRITES = 8
 """Up to this number, files are written and flushed one by one."""
 _TEMPORARY = re.compile(r"\..+\.([0-9]{1,9})\.[0-9a-f]{8}")
 """The name of an unfinished file, with the ID of its process."""
+SET_ASIDE_PATTERN = ".*.unreadable"
+"""The names that ``set_aside`` gives. They are hidden, so no reader, replica or backup takes them for state."""
 
 
 def ensure_directory(path: Path) -> Path:
@@ -217,6 +219,13 @@ def remove(path: Path) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         return False
     return True
+
+
+def set_aside(path: Path) -> Path:
+    """Rename an unreadable file, so that a new one does not overwrite it. Return its new path. Raises OSError."""
+    new_path = path.with_name(f".{path.name}.{secrets.token_hex(4)}.unreadable")
+    DISKS.change(path.parent, lambda: path.rename(new_path))
+    return new_path
 
 
 def touch(path: Path, now: float) -> None:

@@ -74,13 +74,18 @@ def ensure_secret(state: Path) -> str:
     path = state / JOIN_FILE
     try:
         files.create(path, make_secret().encode())
-        secret = (files.read(path) or b"").decode("ascii", "replace")
+        return parse_secret(files.read(path) or b"")
     except OSError as error:
         raise ConfigError(f"the join secret cannot be read or written: {error.strerror}", origin=str(path)) from error
+    except ValueError as error:
+        raise ConfigError(f"{error}: remove it, and the control plane creates a new one", origin=str(path)) from error
+
+
+def parse_secret(data: bytes) -> str:
+    """Return the join secret in the content of its file. Raises ValueError."""
+    secret = data.decode("ascii", "replace")
     if not _SECRET.fullmatch(secret):
-        raise ConfigError(
-            "the file contains no join secret: remove it, and the control plane creates a new one", origin=str(path)
-        )
+        raise ValueError("the file contains no join secret")
     return secret
 
 

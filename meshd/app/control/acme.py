@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -30,9 +31,10 @@ from meshd.certs.spiffe.svid import SecretMaterial, utc_text
 from meshd.certs.x509.paths import first_expiry
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.secrets import acme_grants, automatic_hosts, may_have_key
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
+from meshd.control.state.files import StateDirectory, UnreadableState, list_state, load_state
 from meshd.errors import ConfigError
 from meshd.net.owners import run_job
 from meshd.protocol.snapshot.codec import read_json
@@ -121,6 +123,12 @@ class SharedHosts:
     wall_clock: Callable[[], float]
     _written: tuple[str, ...] = attrs.field(default=(), init=False)
     _next_write: float = attrs.field(default=0.0, init=False)
+    _files: StateDirectory[_SavedHosts] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._files = StateDirectory(
+            self.state / ACME, f"{HOSTS_FILE_PREFIX}*.json", partial(load_state, kind=_SavedHosts)
+        )
 
     def exchange(self, local_hosts: tuple[str, ...]) -> tuple[str, ...]:
         """Write the hosts of this control plane if necessary. Returns the hosts of all control planes."""
@@ -133,8 +141,9 @@ class SharedHosts:
                 self._written, self._next_write = local_hosts, now + LEASE_TTL / 3
             except (OSError, ConfigError) as error:
                 logger.debug("the hosts of the gateways cannot be stored: %s", error)
-        for path in directory.glob(f"{HOSTS_FILE_PREFIX}*.json"):
-            if path != local_path and (saved := load_json(path, _SavedHosts)) and now < saved.until:
+        self._files.refresh()
+        for path, saved in self._files.values.items():
+            if path != local_path and now < saved.until:
                 hosts.update(saved.hosts)
         return tuple(sorted(hosts))
 
@@ -157,13 +166,15 @@ class GatewayCertificates:
     """The published configuration for which the owners are stored."""
 
     def load(self) -> None:
-        """Put the stored certificates into force. This must happen before the first snapshot."""
+        """Put the stored certificates into force. This must happen before the first snapshot. Raises UnreadableState."""
+        # In a directory that cannot be listed, all certificates would seem to be missing.
+        list_state(self.components.state / ACME)
         self._secrets = {secret.name: secret for secret in self.certificates.stored()}
         self._owners = self._stored_owners()
         self._report()
 
     def _stored_owners(self) -> tuple[tuple[str, str], ...]:
-        return load_json(self.components.state / ACME / OWNERS_FILE, tuple[tuple[str, str], ...]) or ()
+        return load_state(self.components.state / ACME / OWNERS_FILE, tuple[tuple[str, str], ...]) or ()
 
     def _update_owners(self) -> None:
         """Remember who has the key of each host, so that a Gateway of another namespace cannot take it away."""
@@ -171,7 +182,11 @@ class GatewayCertificates:
         if publisher.mesh is None or publisher.generation == self._generation:
             return
         # Another control plane may have seen an earlier configuration.
-        stored = self._stored_owners()
+        try:
+            stored = self._stored_owners()
+        except UnreadableState:
+            # The known owners stay. `meshd check` reports the file, and the next call reads it again.
+            return
         known = {host: namespace for namespace, host in (*self._owners, *stored)}
         previous = ((namespace, host) for host, namespace in known.items())
         self._granted = acme_grants(publisher.mesh.gateways, publisher.mesh.root_namespace, previous)
@@ -284,5 +299,5 @@ def open_gateway_certificates(
     certificates.publish = gateways.publish
     ordered = components.api_context.ordered
     ordered.rows, ordered.waiting, ordered.retry = certificates.rows, gateways.waiting_rows, certificates.retry_now
-    gateways.load()
+    components.required_state.load(gateways.load)
     return gateways

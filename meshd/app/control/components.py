@@ -68,6 +68,8 @@ from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import refusal_of
 from meshd.control.sources.tombstone_file import ServiceMemory
+from meshd.control.state.check import explain_unreadable
+from meshd.control.state.required import RequiredState
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.errors import ConfigError, IdentityError
 from meshd.incremental.lists import ListMapper
@@ -115,6 +117,7 @@ class Components:
     domains: FederatedDomains
     on_trust: list[Callable[[], None]]
     """Called in this order when the signing root or the trusted roots change."""
+    required_state: RequiredState = attrs.field(factory=RequiredState)
 
     @property
     def calls(self) -> RecordedCallsApi:
@@ -146,12 +149,12 @@ class Components:
         if trust is not None and self.authority.set_federated_trust(trust, is_saved=True):
             self.identity.renew()
         self.node_file.load()
-        self.services.load()
+        self.required_state.load(self.services.load)
         self.nodes.silent.load()
         self.node_agents.workloads.load()
         self.calls.load()
         if claims := self.node_agents.docker.claims:
-            claims.load()
+            self.required_state.load(claims.load)
         self.disconnect_banned()
         self.on_trust.insert(0, self.disconnect_banned)
 
@@ -312,7 +315,9 @@ def _whole_mesh(context: ApiContext, identity: ControlIdentity, deps: ProcessDep
 
 def _open_ca(settings: ControlSettings, state: Path, deps: ProcessDependencies, agreement: Agreement | None) -> _Ca:
     files.ensure_directory(state)
-    authority = open_signing_authority(settings, state, deps.wall_clock)
+    with explain_unreadable(state):
+        authority = open_signing_authority(settings, state, deps.wall_clock)
+        authority.check_complete()
     authority.agreement = agreement or authority.agreement
     identity = ControlIdentity(authority, deps.wall_clock, deps.rng)
     identity.renew()

@@ -125,7 +125,7 @@ class ConfigPipeline:
         """The tasks that run while the control plane serves."""
         return (
             self.supervisor.run,
-            self._merger.run,
+            self._merge_sources,
             partial(self._components.publisher.run, deps.work),
             self.store.changes.history.run,
             partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock),
@@ -134,6 +134,10 @@ class ConfigPipeline:
             self._watch_keys,
             self._rollouts.run,
         )
+
+    async def _merge_sources(self) -> None:
+        await self._components.required_state.wait_loaded()
+        await self._merger.run()
 
     def _on_sources(self, merged: MergeResult, change: Change) -> None:
         # A newly listed cluster shows which objects were deleted, even if no resource has changed.
@@ -230,7 +234,7 @@ class ConfigPipeline:
 
     async def _check_reload(self) -> list[str]:
         """The errors for which a part of the store is not in use."""
-        await wait_until(lambda: self.settled or bool(self._source_problem()))
+        await wait_until(lambda: (self.settled and self.store.pending() is None) or bool(self._source_problem()))
         await self._components.publisher.catch_up(node.scope for node in self._components.nodes)
         return [*self._store_errors(), *error_lines(self.supervisor.findings)]
 
@@ -260,10 +264,14 @@ class ConfigPipeline:
         """Why there is no configuration yet; "" when there is one."""
         if self._components.publisher.mesh is not None:
             return ""
+        if problem := self._components.required_state.problem:
+            return problem
         return ": ".join(filter(None, ("the store has not been read yet", self._source_problem())))
 
     def _source_problem(self) -> str:
-        """Which source fails, and why; "" when none does."""
+        """Which source or required state file fails, and why; "" when none does."""
+        if problem := self._components.required_state.problem:
+            return problem
         status = self.supervisor.status.values()
         return next((f"{each.name}: {each.problem}" for each in status if each.state is State.FAILING), "")
 
@@ -326,6 +334,8 @@ class ConfigPipeline:
             without_certificate=settings.without_certificate,
             catch_up=trio.lowlevel.checkpoint if self.store.files is None else self.store.files.catch_up,
             errors=self._store_errors,
+            accept_loss=lambda name: self.supervisor.accept_loss(name),  # noqa: PLW0108 - `attach` creates it later
+            pending=self.store.pending,
             definitions=lambda: self._merger.in_force(self.store.source.name),
         )
         return ConfigurationChanger(deps, changes.history)

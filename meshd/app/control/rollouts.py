@@ -29,8 +29,10 @@ def open_rollouts(
         peers = context.peers
         return peers.is_read and all(peers.local().name < each.name for each in peers.running)
 
+    files = ProgressFiles(components.state / DIRECTORY)
+    components.required_state.load(files.load)
     deps = RolloutDependencies(
-        files=ProgressFiles(components.state / DIRECTORY),
+        files=files,
         agreement=components.authority.agreement,
         audit=components.audit.write,
         wall_clock=context.wall_clock,

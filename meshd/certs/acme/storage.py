@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 
@@ -25,6 +26,8 @@ from meshd.certs.acme.problems import STORAGE, AcmeError
 from meshd.certs.acme.records import CertificateRecord
 from meshd.errors import ConfigError, DirectoryError
 from meshd.protocol.snapshot.codec import read_json
+
+T = TypeVar("T")
 
 ACME: Final = "acme"
 _MAX_NAME_LENGTH: Final = 100
@@ -55,6 +58,8 @@ class StateFiles:
         self._prefix = hashlib.sha256(url.encode()).hexdigest()[:12]
         self._account_file = f"{self._prefix}.account.json"
         self._key_file = f"{self._prefix}.registration.json"
+        self._unreadable: set[str] = set()
+        """The files whose last read has failed."""
 
     def prepare(self) -> None:
         """Create the directory.
@@ -73,16 +78,7 @@ class StateFiles:
         Raises:
             ConfigError: it cannot be read.
         """
-        data = self._read(self._account_file)
-        if data is None:
-            return None
-        try:
-            saved = read_json(data, _SavedAccount)
-            return Account(AccountKey.read(saved.key), saved.url, saved.contact)
-        except ConfigError as error:
-            raise ConfigError(
-                "this is not a stored account", origin=str(self._directory / self._account_file)
-            ) from error
+        return self._read(self._account_file, _parse_account)
 
     def write_account(self, account: Account) -> None:
         """Store the account. Its key must not get lost, because authorities limit the number of new accounts."""
@@ -92,7 +88,7 @@ class StateFiles:
     def read_key(self) -> AccountKey | None:
         """Return the key of the last registration, None without a readable one."""
         try:
-            return AccountKey.read(read_json(self._read(self._key_file) or b"", _SavedKey).key)
+            return self._read(self._key_file, _parse_key)
         except ConfigError:
             return None
 
@@ -106,19 +102,14 @@ class StateFiles:
         Raises:
             ConfigError: it cannot be read.
         """
-        data = self._read(self._file_of(host))
-        if data is None:
-            return None
-        try:
-            return records.decode(data)
-        except ConfigError as error:
-            raise ConfigError(error.message, origin=str(self._directory / self._file_of(host))) from error
+        return self._read(self._file_of(host), records.decode)
 
     def read_all(self) -> Iterator[CertificateRecord]:
         """Return the readable records of all hosts. ``read`` reports a damaged one when its host needs it."""
         for path in self._directory.glob(f"{self._prefix}.host.*.json"):
             with suppress(ConfigError):
-                yield records.decode(self._read(path.name) or b"")
+                if record := self._read(path.name, records.decode):
+                    yield record
 
     def write(self, record: CertificateRecord) -> None:
         """Store the record of a host."""
@@ -129,7 +120,8 @@ class StateFiles:
         found = []
         for path in self._directory.glob("dns.*.json"):
             with suppress(ConfigError):
-                found.append(read_json(self._read(path.name) or b"", TxtRecord))
+                if record := self._read(path.name, partial(read_json, kind=TxtRecord)):
+                    found.append(record)
         return found
 
     def write_dns(self, record: TxtRecord) -> None:
@@ -141,16 +133,26 @@ class StateFiles:
         with suppress(OSError):
             files.remove(self._directory / _dns_file(record))
 
-    def _read(self, name: str) -> bytes | None:
+    def _read(self, name: str, parse: Callable[[bytes], T]) -> T | None:
+        path = self._directory / name
+        self._unreadable.discard(name)
         try:
-            return files.read(self._directory / name)
+            data = files.read(path)
+            return None if data is None else parse(data)
         except OSError as error:
-            raise ConfigError(
-                f"cannot be read: {error.strerror or error}", origin=str(self._directory / name)
-            ) from error
+            self._unreadable.add(name)
+            raise ConfigError(f"cannot be read: {error.strerror or error}", origin=str(path)) from error
+        except ConfigError as error:
+            self._unreadable.add(name)
+            raise ConfigError(error.message, origin=str(path)) from error
 
     def _write(self, name: str, data: bytes) -> None:
         try:
+            if name in self._unreadable:
+                # It may have the only copy of a key.
+                with suppress(FileNotFoundError):
+                    files.set_aside(self._directory / name)
+                self._unreadable.discard(name)
             files.write(self._directory / name, data)
         except OSError as error:
             raise AcmeError(
@@ -160,6 +162,18 @@ class StateFiles:
     def _file_of(self, host: str) -> str:
         short = host.replace("*", "_") if len(host) <= _MAX_NAME_LENGTH else hashlib.sha256(host.encode()).hexdigest()
         return f"{self._prefix}.host.{short}.json"
+
+
+def _parse_account(data: bytes) -> Account:
+    try:
+        saved = read_json(data, _SavedAccount)
+        return Account(AccountKey.read(saved.key), saved.url, saved.contact)
+    except ConfigError as error:
+        raise ConfigError("this is not a stored account") from error
+
+
+def _parse_key(data: bytes) -> AccountKey:
+    return AccountKey.read(read_json(data, _SavedKey).key)
 
 
 def _dns_file(record: TxtRecord) -> str:

@@ -30,12 +30,12 @@ from meshd.certs.x509.crl import list_blocks, read_lists
 from meshd.certs.x509.crypto import describe, load_certificates, make_key_and_request
 from meshd.certs.x509.roots import TrustBundle, der
 from meshd.control.audit import latest_expiry
-from meshd.control.autosave import load_json
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.new_root import ExistingMesh, check_new_ca
 from meshd.control.ca.signing.roots import OwnCa, Roots, root_id, valid_roots
 from meshd.control.ca.signing.source import Source
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
+from meshd.control.state.files import load_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
@@ -202,7 +202,7 @@ class Authority:
 
     def _resume_wait(self) -> None:
         """Let the previous CA sign again, if an earlier process has waited for the proxies to trust the new root."""
-        material = load_json(self.state / PREVIOUS_CA, CaMaterial)
+        material = load_state(self.state / PREVIOUS_CA, CaMaterial)
         if material is not None and self._roots.last_expiry(self.root) is None and not self.source.distributes_root:
             # The previous CA may have expired, or be revoked.
             with contextlib.suppress(IdentityError):
@@ -269,6 +269,12 @@ class Authority:
             self.bundle = attrs.evolve(self.bundle, unconfirmed=None)
         return others != before
 
+    def check_complete(self) -> None:
+        """Raise UnreadableState if the bundle may lack a ban or a root."""
+        self._roots.files.check_complete()
+        if self.bans.error is not None:
+            raise self.bans.error
+
     def may_send_bundle(self) -> bool:
         """Whether proxies should take the bundle. Only a ban or revocation justifies one that may lack configured roots."""
         return self.is_federation_known or bool(self.bundle.banned or self.bundle.revocations)
@@ -278,7 +284,8 @@ class Authority:
 
         Also log a warning about overdue revocation lists.
         """
-        return self.lists_changed() or self._source_changed() or self._roots.stamp() != self._roots_stamp
+        has_other_roots = self._roots.has_errors or self._roots.stamp() != self._roots_stamp
+        return self.lists_changed() or self._source_changed() or has_other_roots
 
     def reload(self) -> bool:
         """Read the signing CA, the trusted roots and the revocation lists again.

@@ -7,11 +7,9 @@ sends the bans to every proxy together with the mesh's roots.
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import json
 import logging
-import os
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -24,6 +22,7 @@ from meshd.certs import files
 from meshd.certs.spiffe.federation import write_banned
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.ca.serials import machine_prefix, prefix_of
+from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE, MAX_REASON_LENGTH, is_name
 from meshd.protocol.snapshot.codec import read_json
@@ -41,9 +40,10 @@ _PREFIX: Final = "prefix"
 _FILE = re.compile(r"[0-9a-f]{32}\.json")
 _SERIAL = re.compile(r"[0-9a-f]{8,40}")
 UNKNOWN_VERSION: Final = (-1, -1)
+MISSING_VERSION: Final = (0, 0)
 MAX_CLOCK_TICK: Final = 2.0
 """Seconds. Two changes within one tick of a file system's clock give a directory the same modification time."""
-Stamp = frozenset[tuple[str, int, int]]
+Stamp = frozenset[tuple[str, tuple[int, ...]]]
 
 
 @attrs.frozen
@@ -124,7 +124,9 @@ class Bans:
         self._by_key: dict[tuple[str, str], Ban] = {}
         self._read_stamp: Stamp = frozenset()
         self._sent_stamp: Stamp = frozenset()
-        self._directory_version = UNKNOWN_VERSION
+        self._directory_version: tuple[int, ...] = UNKNOWN_VERSION
+        self.error: UnreadableState | None = None
+        """Why the last read may have missed a ban."""
 
     def add(self, ban: Ban) -> None:
         """Add or replace a ban.
@@ -156,26 +158,29 @@ class Bans:
         This is read for every request, so it first checks whether the directory has changed.
         """
         unwritten = self.unwritten()
-        try:
-            directory = self._stat_directory()
-            if directory == self._directory_version and not unwritten:
-                return self._known
-            stamp = found = self._stamp()
-        except OSError:
-            # If the directory cannot be read, the known bans stay in force.
+        directory = files.stamp(self._directory) or MISSING_VERSION
+        if directory == self._directory_version and not unwritten:
             return self._known
-        if stamp != self._read_stamp:
+        before, self.error = self.error, None
+        try:
+            stamp = found = self._stamp()
+        except UnreadableState as error:
+            self._note_error(error, before)
+            return self._known
+        if stamp != self._read_stamp or before is not None:
             bans: dict[str, Ban] = {}
             for each in found:
                 name = each[0]
+                ban = self._files.get(name)
                 try:
-                    ban = self._files.get(name) if each in self._read_stamp else _read_ban(self._directory / name)
-                except OSError:
-                    # For example, too many open files. The known ban stays in force, and the file is read again next
-                    # time.
-                    ban, stamp = self._files.get(name), stamp - {each}
-                if name in unwritten:
-                    ban = _parse_ban(unwritten[name], self._directory / name)
+                    if name in unwritten:
+                        ban = _parse_ban(unwritten[name], self._directory / name) or ban
+                    elif each not in self._read_stamp:
+                        ban = load_state(self._directory / name, Ban)
+                except UnreadableState as error:
+                    self._note_error(error, before)
+                    # The file is read again next time.
+                    stamp = stamp - {each}
                 if ban is not None:
                     bans[name] = ban
             self._files, self._read_stamp = bans, stamp
@@ -186,6 +191,11 @@ class Bans:
         is_settled = abs(time.time() - directory[0] / 1e9) > MAX_CLOCK_TICK  # noqa: TID251 - the clock of files
         self._directory_version = directory if stamp is found and is_settled and not unwritten else UNKNOWN_VERSION
         return self._known
+
+    def _note_error(self, error: UnreadableState, before: UnreadableState | None) -> None:
+        self.error = error
+        if before is None:
+            log.error("%s; the known bans stay in force", error)
 
     def identities(self) -> Mapping[str, str]:
         """The banned identities with the reasons."""
@@ -230,34 +240,11 @@ class Bans:
     def _path(self, key: tuple[str, str]) -> Path:
         return self._directory / f"{hashlib.sha256(' '.join(key).encode()).hexdigest()[:32]}.json"
 
-    def _stat_directory(self) -> tuple[int, int]:
-        """A value that changes whenever a ban is added or removed. Raises OSError."""
-        try:
-            status = self._directory.stat()
-        except FileNotFoundError:
-            return 0, 0
-        return status.st_mtime_ns, status.st_ino
-
     def _stamp(self) -> Stamp:
-        """The names and versions of all files. Raises OSError."""
-        found = {}
-        with contextlib.suppress(FileNotFoundError), os.scandir(self._directory) as entries:
-            for entry in entries:
-                with contextlib.suppress(FileNotFoundError):  # The file was removed in the meantime.
-                    status = entry.stat()
-                    found[entry.name] = status.st_mtime_ns, status.st_ino
-        found |= {name: (hash(data), 0) for name, data in self.unwritten().items()}
-        return frozenset((name, *version) for name, version in found.items() if _FILE.fullmatch(name))
-
-
-def _read_ban(path: Path) -> Ban | None:
-    """Read a ban. Return None if the file does not exist or is invalid.
-
-    Raises:
-        OSError: the file cannot be read now.
-    """
-    source = files.read(path)
-    return None if source is None else _parse_ban(source, path)
+        """The names and versions of all files. Raises UnreadableState."""
+        found = {path.name: files.stamp(path) for path in list_state(self._directory)}
+        found |= {name: (hash(data),) for name, data in self.unwritten().items()}
+        return frozenset((name, version) for name, version in found.items() if _FILE.fullmatch(name))
 
 
 def _parse_ban(source: bytes, path: Path) -> Ban | None:

@@ -16,15 +16,18 @@ import attrs
 
 from meshd.certs.spiffe.bundle import write_bundle
 from meshd.control.api.requests import JSON, Request, Response, Routes
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.jwt import JwtAuthority
+from meshd.control.state.files import load_or_set_aside
 
 log = logging.getLogger(__name__)
 
 
 @attrs.frozen
-class _Sequence:
+class SavedSequence:
+    """The last published bundle, and its number."""
+
     version: str
     sequence: int
 
@@ -38,7 +41,7 @@ class BundleEndpoint:
     authority: Authority
     tokens: JwtAuthority
     wall_clock: Callable[[], float]
-    _last: _Sequence = attrs.field(default=_Sequence("", 0), init=False)
+    _last: SavedSequence = attrs.field(default=SavedSequence("", 0), init=False)
 
     @property
     def routes(self) -> Routes:
@@ -54,12 +57,12 @@ class BundleEndpoint:
         return Response(200, write_bundle(roots, self._last.sequence, tokens=tokens), (JSON,))
 
     def _assign_sequence(self, version: str) -> None:
-        self._last = load_json(self.path, _Sequence) or _Sequence("", 0)
+        self._last = load_or_set_aside(self.path, SavedSequence) or self._last
         if self._last.version != version:
             # The clock keeps the numbers of control planes with separate directories nearly equal.
-            self._last = _Sequence(version, max(self._last.sequence + 1, int(self.wall_clock())))
+            self._last = SavedSequence(version, max(self._last.sequence + 1, int(self.wall_clock())))
             try:
-                save_json(self.path, _Sequence, self._last)
+                save_json(self.path, SavedSequence, self._last)
             except OSError as error:
                 log.warning(
                     "the sequence number of the published trust bundle cannot be stored",

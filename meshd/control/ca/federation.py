@@ -29,7 +29,8 @@ from meshd.certs.x509.roots import split_pem
 from meshd.config.kinds.mesh.config import CertificateData
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
+from meshd.control.state.files import UnreadableState, load_or_set_aside, read_state, set_aside
 from meshd.errors import IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.owners import run_job_in
@@ -107,7 +108,7 @@ class FederatedDomains:
 
     def stored_trust(self) -> FederatedTrust | None:
         """The last result of an earlier process. It applies until the store has been read."""
-        return load_json(self.directory / TRUST_FILE, FederatedTrust, MAX_TRUST_FILE_SIZE)
+        return load_or_set_aside(self.directory / TRUST_FILE, FederatedTrust, MAX_TRUST_FILE_SIZE)
 
     def adopt(self, entries: tuple[CertificateData, ...]) -> None:
         """Use the entries of a new MeshConfig."""
@@ -287,9 +288,9 @@ class FederatedDomains:
 
     def _load(self, url: str) -> SpiffeBundle | None:
         try:
-            source = files.read(self._path(url))
-            return None if source is None else read_bundle(source)
-        except (OSError, IdentityError):
+            return read_state(self._path(url), read_bundle)
+        except UnreadableState as error:
+            set_aside(error)
             return None
 
     def _save(self, url: str, source: bytes) -> None:

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from meshd.certs import files
 from meshd.certs.jwt import signing
 from meshd.certs.x509.crypto import key_to_pem
+from meshd.control.state.files import list_state, read_state
 from meshd.errors import IdentityError
 from meshd.protocol.messages.node import JwtResponse
 from meshd.text import to_base64url
@@ -30,6 +31,8 @@ from meshd.units import DAYS, MINUTES
 log = logging.getLogger(__name__)
 
 
+RETRY_INTERVAL = 5.0
+"""Seconds until an unreadable key is read again."""
 JWT_DIRECTORY = "jwt"
 TOKEN_TTL = 5 * MINUTES
 """Source: SPIRE's default_jwt_svid_ttl."""
@@ -58,16 +61,19 @@ class JwtAuthority:
         self._keys: dict[int, _Key] = {}
         self._today = -1
         self._jwks = ""
+        self._failed_days: set[int] = set()
 
     @property
     def jwks(self) -> str:
-        """The public keys as a JSON Web Key Set (RFC 7517). Unreadable keys are left out."""
+        """The public keys as a JSON Web Key Set (RFC 7517). Keys that were never readable are left out."""
         self._current_key()
         return self._jwks
 
     @property
     def time_to_rotation(self) -> float:
-        """Seconds until the set of keys changes."""
+        """Seconds until the set of keys may change."""
+        if self._failed_days:
+            return RETRY_INTERVAL
         return DAYS - self._wall_clock() % DAYS
 
     def reload(self) -> None:
@@ -101,6 +107,7 @@ class JwtAuthority:
         today = int(self._wall_clock() // DAYS)
         if today != self._today:
             days = (today - 1, today, today + 1)
+            self._failed_days.intersection_update(days)
             keys = {day: key for day in days if (key := self._key(day, make=day >= today)) is not None}
             self._keys, self._today = keys, today
             self._jwks = json.dumps({"keys": [key.public for key in keys.values()]}, separators=(",", ":"))
@@ -112,14 +119,14 @@ class JwtAuthority:
         try:
             if make and not path.exists():
                 files.create(path, _new_key())
-            data = files.read(path)
-            return None if data is None else _load_key(data)
+            key = read_state(path, parse_key)
         except OSError as error:
-            reason = error.strerror or str(error)
-        except (ValueError, TypeError, UnsupportedAlgorithm):
-            reason = "it contains no P-256 key: remove the file, and the control plane creates a new key"
-        log.error("a key for signing tokens cannot be used", extra={"file": str(path), "error": reason})
-        return None
+            if day not in self._failed_days:
+                log.error("a key for signing tokens cannot be used", extra={"file": str(path), "error": str(error)})  # noqa: TRY400 - no bug of ours
+            self._failed_days.add(day)
+            return self._keys.get(day)
+        self._failed_days.discard(day)
+        return key
 
     def _remove_keys(self, *, before: int) -> None:
         for path in self._directory.glob("*.pem"):
@@ -133,7 +140,7 @@ def replace_keys(directory: Path) -> None:
 
     The files are not removed, because each control plane with a copy would then create another key.
     """
-    for path in sorted(directory.glob("*.pem")):
+    for path in list_state(directory, "*.pem"):
         files.write(path, _new_key())
 
 
@@ -141,10 +148,14 @@ def _new_key() -> bytes:
     return key_to_pem(ec.generate_private_key(ec.SECP256R1())).encode()
 
 
-def _load_key(data: bytes) -> _Key:
-    key = serialization.load_pem_private_key(data, None)
+def parse_key(data: bytes) -> _Key:
+    """Parse the file of a key. Raises ValueError."""
+    try:
+        key = serialization.load_pem_private_key(data, None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise TypeError("the key has another type")
+        raise ValueError("it contains no P-256 key")  # noqa: TRY004 - the content is wrong, not an argument
     public = signing.public_key_of(key)
     name = signing.thumbprint_of(public)
     return _Key(name, key, {**public, "kid": name, "alg": "ES256"})

@@ -16,8 +16,8 @@ import json
 import re
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import attrs
 
@@ -25,10 +25,9 @@ from meshd.certs import files
 from meshd.certs.spiffe.id import NODE_PATH
 from meshd.control.audit import AuditWriteError
 from meshd.control.ca.hashes import hash_secret, matches_secret_hash
+from meshd.control.state.files import CorruptState, UnreadableState, list_state, load_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
-from meshd.protocol.snapshot.codec import cached_codec
-from meshd.text import json_object
 from meshd.units import DAYS, MINUTES
 
 DEFAULT_TTL = 10 * MINUTES
@@ -81,6 +80,14 @@ class Token:
         if self.used:
             return "used"
         return "valid" if self.created - MAX_CLOCK_SKEW <= now < self.expires else "expired"
+
+
+@attrs.frozen
+class TokenUse:
+    """The file that marks a token as used."""
+
+    used: float
+    used_by: str
 
 
 class TokenStore:
@@ -145,9 +152,18 @@ class TokenStore:
         return token, f"meshd1.{identifier}.{secret}"
 
     def list(self) -> tuple[Token, ...]:
-        """Return all tokens, the oldest first, including used and expired ones of the last day."""
-        tokens = [self._load(path.stem) for path in self._directory.glob("*.json")]
-        return tuple(sorted((token for token in tokens if token), key=lambda token: (token.created, token.id)))
+        """Return the readable tokens, the oldest first, including used and expired ones of the last day.
+
+        Raises:
+            UnreadableState: the directory cannot be listed.
+        """
+        tokens = []
+        for path in list_state(self._directory, "*.json"):
+            # `meshd check` reports the file. It must not prevent new tokens.
+            with suppress(UnreadableState):
+                if token := self._load(path.stem):
+                    tokens.append(token)
+        return tuple(sorted(tokens, key=lambda token: (token.created, token.id)))
 
     def revoke(self, identifier: str) -> bool:
         """Revoke a token. Return False if the ID does not exist. Certificates that were issued for it stay valid."""
@@ -162,11 +178,12 @@ class TokenStore:
 
         Raises:
             IdentityError: it is unknown, expired, or for another node.
+            AuditWriteError: it cannot be read at the moment.
         """
         match = _TOKEN.fullmatch(text.strip()) if len(text) <= MAX_TOKEN_LENGTH else None
         if match is None:
             raise IdentityError("this is not a join token: expected the whole line that `meshd token create` printed")
-        token = self._load(match[1])
+        token = self._load_for_use(match[1])
         if token is None or not matches_secret_hash(match[2], token.hash):
             raise IdentityError("the control plane does not know this join token: create one with `meshd token create`")
         # An agent may not know its machine's name in the mesh yet. The token contains it.
@@ -193,7 +210,7 @@ class TokenStore:
         if not token.used:
             self._mark_used(token.id, pin)
             # The first process that created the file has used the token. The content of the file decides.
-            token = self._load(token.id) or token
+            token = self._load_for_use(token.id) or token
         if not token.used or not hmac.compare_digest(token.used_by, pin):
             raise IdentityError("the join token has been used already: create a new one with `meshd token create`")
         return token
@@ -213,28 +230,31 @@ class TokenStore:
             # If the token cannot be marked as used, it must be rejected. Otherwise it could be used again.
             raise AuditWriteError(f"the join token cannot be marked as used: {error.strerror}") from error
 
-    def _load(self, identifier: str) -> Token | None:
-        plain = _read_token_file(self._record_path(identifier))
-        if plain is None:
-            return None
-        used = _read_token_file(self._used_path(identifier))
-        if used is None and self._used_path(identifier).exists():
-            used = {"used": 1.0, "used_by": "unreadable"}
+    def _load_for_use(self, identifier: str) -> Token | None:
         try:
-            token: Token = cached_codec(Token).read({**plain, **(used or {})}, "")
-        except ConfigError:
+            return self._load(identifier)
+        except CorruptState as error:
+            raise IdentityError(
+                "the record of this join token is corrupt: create a new one with `meshd token create`"
+            ) from error
+        except UnreadableState as error:
+            # After this error, a proxy tries the same token again.
+            raise AuditWriteError("the record of this join token cannot be read; see `meshd check`") from error
+
+    def _load(self, identifier: str) -> Token | None:
+        token = load_state(self._record_path(identifier), Token, lenient=False)
+        if token is None:
             return None
-        return token
+        try:
+            use = load_state(self._used_path(identifier), TokenUse)
+        except CorruptState:
+            use = TokenUse(1.0, "unreadable")
+        if use is None:
+            return token
+        return attrs.evolve(token, used=use.used, used_by=use.used_by)
 
     def _record_path(self, identifier: str) -> Path:
         return self._directory / f"{identifier}.json"
 
     def _used_path(self, identifier: str) -> Path:
         return self._directory / f"{identifier}.used"
-
-
-def _read_token_file(path: Path) -> dict[str, Any] | None:
-    try:
-        return json_object(files.read(path) or b"")
-    except OSError:
-        return None

@@ -23,6 +23,7 @@ from meshd.control.api.proxy.handlers import ProxyApi
 from meshd.control.api.requests import Request, Response, Routes, uncached_response
 from meshd.control.graph.routes import RouteReports
 from meshd.control.registry.status import Node
+from meshd.control.state.files import UnreadableState, read_state, set_aside
 from meshd.errors import ConfigError
 from meshd.net.writes import run_write
 from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse
@@ -146,13 +147,15 @@ class RecordedCallsApi:
         if self._path is None:
             return
         try:
-            data = files.read(self._path, limit=MAX_FILE_SIZE) or b""
-            restore(self.record, (read(SavedCalls, line, lenient=True) for line in data.splitlines()))
-        except (OSError, ValueError, ConfigError) as error:
-            log.warning(
-                "cannot read all recorded calls from disk; `meshd propose` and `--traffic` will miss some",
-                extra={"file": str(self._path), "error": str(error)},
-            )
+            read_state(self._path, self._restore, MAX_FILE_SIZE)
+        except UnreadableState as error:
+            log.warning("cannot read all recorded calls from disk; `meshd propose` and `--traffic` will miss some")
+            set_aside(error)
+            # The lines before the damage need a new file.
+            self._changed = True
+
+    def _restore(self, data: bytes) -> None:
+        restore(self.record, (read(SavedCalls, line, lenient=True) for line in data.splitlines()))
 
     async def run(self) -> None:
         """Write the file regularly, until cancelled. The last calls are then written, too."""

@@ -26,13 +26,14 @@ from meshd.config.documents.source import ListedClusters, SourceSet
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import Write, encode_json, load_json, save_on_change
+from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.registry.pods import PodIndex
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, has_failed, scope_of, status_row
 from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import RegisteredEntries, Workload
+from meshd.control.state.files import load_or_set_aside
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
@@ -492,7 +493,9 @@ def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
 
 
 @attrs.frozen
-class _SavedNode:
+class SavedNode:
+    """One entry of the file."""
+
     spiffe_id: str
     name: str
     namespace: str
@@ -514,8 +517,7 @@ class NodeFile:
 
         Call this inside trio, before ``run``.
         """
-        warning = "the stored registrations cannot be used and are ignored"
-        saved = load_json(self._path, tuple[_SavedNode, ...], MAX_FILE_SIZE, warning, lenient=False) or ()
+        saved = load_or_set_aside(self._path, tuple[SavedNode, ...], MAX_FILE_SIZE, lenient=False) or ()
         self._nodes.is_from_backup = self._path.with_name(RESTORED_MARK).exists()
         self._nodes.expect_returns()
         for each in saved:
@@ -532,7 +534,7 @@ class NodeFile:
 
     def _prepare_save(self) -> Write:
         # After a rollback, the older release refuses the whole file if a new field is not marked as optional.
-        data = encode_json(tuple[_SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes), FORMAT)
+        data = encode_json(tuple[SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes), FORMAT)
         is_confirmed = self._nodes.is_from_backup and all(node.last_seen for node in self._nodes)
 
         def write() -> None:
@@ -543,9 +545,9 @@ class NodeFile:
         return write
 
 
-def _to_saved_node(node: Node) -> _SavedNode:
+def _to_saved_node(node: Node) -> SavedNode:
     workload = node.workload
-    return _SavedNode(
+    return SavedNode(
         node.key.spiffe_id,
         node.key.name,
         workload.namespace,

@@ -15,11 +15,12 @@ import trio
 
 from meshd.certs import files
 from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
-from meshd.control.autosave import Write, encode_json, load_json, save_on_change
+from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
 from meshd.control.registry.targets import Target, proxy_targets
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.control.state.files import load_or_set_aside
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import NodeStatus, SilentNode
 from meshd.units import HOURS, MIB
@@ -33,7 +34,9 @@ NO_WORKLOAD = GraphNode("", "", "", "")
 
 
 @attrs.frozen
-class _SilentProxy:
+class SilentProxy:
+    """One entry of the file."""
+
     spiffe_id: str
     since: float
     node: NodeStatus
@@ -64,7 +67,7 @@ class SilentNodes:
         self._path = path
         self._wall_clock = wall_clock
         # The proxy that has been silent for the longest time is first.
-        self._silent: dict[NodeKey, _SilentProxy] = {}
+        self._silent: dict[NodeKey, SilentProxy] = {}
         self.loaded_trust_domains: frozenset[str] = frozenset()
         """Those of the proxies from the previous process."""
         self._changed = trio.Event()
@@ -102,8 +105,7 @@ class SilentNodes:
         """Restore the list of the previous process."""
         if self._path is None:
             return
-        warning = "the stored list of silent proxies cannot be used and is ignored"
-        saved = load_json(self._path, tuple[_SilentProxy, ...], MAX_FILE_SIZE, warning) or ()
+        saved = load_or_set_aside(self._path, tuple[SilentProxy, ...], MAX_FILE_SIZE) or ()
         self._silent = {NodeKey(each.spiffe_id, each.node.name): each for each in saved}
         self.loaded_trust_domains = frozenset(key.trust_domain for key in self._silent)
         self._prune()
@@ -113,7 +115,7 @@ class SilentNodes:
         # Use the version that it ran last. No configuration is compiled for it any more.
         last = status_row(node, node.status.applied if node.status is not None else "")
         self._silent.pop(node.key, None)
-        self._silent[node.key] = _SilentProxy(
+        self._silent[node.key] = SilentProxy(
             node.key.spiffe_id,
             since,
             attrs.evolve(last, published="", healthy=False),
@@ -186,7 +188,7 @@ class SilentNodes:
     def _prepare_save(self) -> Write:
         if self._path is None:
             return lambda: None
-        return partial(files.write, self._path, encode_json(tuple[_SilentProxy, ...], tuple(self._silent.values())))
+        return partial(files.write, self._path, encode_json(tuple[SilentProxy, ...], tuple(self._silent.values())))
 
 
 def _matches_name(node: NodeStatus, name: str, namespace: str, *, by_pod: bool) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -10,11 +11,11 @@ import attrs
 
 from meshd.certs import files
 from meshd.config.model.discovery.endpoints import ServiceKey
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
 from meshd.control.releases.progress import Progress
+from meshd.control.state.files import StateDirectory, load_state
 
 DIRECTORY: Final = "rollouts"
-UNREADABLE: Final = "the state of a Rollout cannot be read, so its stable version is unknown"
 
 
 @attrs.define(eq=False)
@@ -22,32 +23,31 @@ class ProgressFiles:
     """One file for each service."""
 
     directory: Path
-    _read: dict[Path, tuple[tuple[int, int], Progress | None]] = attrs.field(factory=dict, init=False)
-    """The content of each file, with its time and inode."""
+    _files: StateDirectory[Progress] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._files = StateDirectory(self.directory, "*.json", partial(load_state, kind=Progress))
+
+    def load(self) -> None:
+        """Read all files before the first configuration. Raises UnreadableState."""
+        self._files.refresh()
+        self._files.check_complete()
 
     def read_all(self) -> dict[ServiceKey, Progress]:
-        """Return the states by the host and the namespace of their services. Raises OSError."""
-        before, present = self._read, {}
-        for path in self.directory.glob("*.json"):
-            try:
-                stat = path.stat()
-            except FileNotFoundError:
-                continue
-            stamp = (stat.st_mtime_ns, stat.st_ino)
-            is_known = path in before and before[path][0] == stamp
-            present[path] = before[path] if is_known else (stamp, load_json(path, Progress, warning=UNREADABLE))
-        self._read = present
-        return {(each.host, each.namespace): each for _, each in present.values() if each is not None}
+        """Return the states by the host and the namespace of their services. An unreadable file keeps its last state."""
+        self._files.refresh()
+        return {(each.host, each.namespace): each for each in self._files.values.values()}
 
     def read(self, key: ServiceKey) -> Progress:
-        return load_json(self._path(key), Progress) or Progress(*key)
+        """Return the state on which a change is based. Raises UnreadableState, so that the change is not written."""
+        return load_state(self._path(key), Progress) or Progress(*key)
 
     def write(self, progress: Progress) -> None:
         """Raises OSError."""
         files.make_directory(self.directory)
         path = self._path((progress.host, progress.namespace))
         save_json(path, Progress, progress)
-        self._read.pop(path, None)
+        self._files.note_written(path, progress)
 
     def remove(self, key: ServiceKey) -> None:
         """Raises OSError."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import io
 import logging
-import os
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
@@ -22,13 +21,11 @@ import attrs
 import trio
 
 from meshd.certs import files
-from meshd.control.ca.authority import PREVIOUS_CA
-from meshd.control.ca.signing import upstream
-from meshd.control.quotas.counters import QUOTAS_FILE
-from meshd.control.registry.proxies import RESTORED_MARK
 from meshd.control.replicas.client import KeyValueClient
 from meshd.control.replicas.state import Encryption, NoEncryption, StateStore
-from meshd.control.sources.tombstone_file import CLUSTERS_FILE, SIDECARS_FILE
+from meshd.control.state.check import StateCheck
+from meshd.control.state.files import list_state
+from meshd.control.state.table import KEPT_FILES, Sharing, names_with
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.abc import Work
 from meshd.units import KIB, SECONDS
@@ -37,22 +34,9 @@ log = logging.getLogger(__name__)
 
 
 PREFIX: Final = "checkpoint/"
-ETCD_NAMES: Final = ("services.json", SIDECARS_FILE, CLUSTERS_FILE, "silent.json", "domains")
+ETCD_NAMES: Final = names_with(Sharing.COPIED)
 """What a control plane cannot learn from the running proxies and from etcd. The other files stay on its own disk."""
-NAMES: Final = (
-    *ETCD_NAMES,
-    "last-good",
-    "history",
-    "clusters",
-    "published-bundle.json",
-    QUOTAS_FILE,
-    "calls.jsonl",
-    "nodes.json",
-    RESTORED_MARK,
-    # With the intermediate certificate from Vault, a new pod starts while Vault does not respond.
-    upstream.FILE,
-    PREVIOUS_CA,
-)
+NAMES: Final = names_with(Sharing.COPIED, Sharing.COPIED_IN_KUBERNETES)
 """The files and directories of the copy in Secrets."""
 CHUNK_SIZE: Final = 500 * KIB
 MAX_ARCHIVE_SIZE: Final = 6 * CHUNK_SIZE
@@ -77,12 +61,15 @@ def _stamp(path: Path) -> Stamp:
 def _files(path: Path) -> Iterator[Path]:
     if path.is_file():
         yield path
-    for folder, _, names in os.walk(path):
-        yield from (Path(folder, name) for name in sorted(names) if not name.startswith("."))
+        return
+    for child in list_state(path):
+        yield from _files(child)
 
 
 def _pack(state: Path, name: str) -> bytes | None:
-    """Return the archive of a file or directory; None if it is too large."""
+    """Return the archive of a file or directory; None if it is too large. Raises OSError if it is unreadable."""
+    for _, error in StateCheck(state).find_unreadable(each for each in KEPT_FILES if each.name == name):
+        raise error
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w:gz", compresslevel=6, format=tarfile.GNU_FORMAT) as archive:
         for path in _files(state / name):
@@ -142,11 +129,17 @@ class Checkpoint:
     async def save(self) -> int:
         """Store what has changed. Return the number of bytes."""
         size = 0
+        unreadable: OSError | None = None
         for name in self.names:
-            stamp = await self.work(partial(_stamp, self.state / name))
-            if stamp == self._saved.get(name, frozenset()):
+            try:
+                stamp = await self.work(partial(_stamp, self.state / name))
+                if stamp == self._saved.get(name, frozenset()):
+                    continue
+                data = await self.work(partial(_pack, self.state, name))
+            except OSError as error:
+                # The previous copy of this file stays, and the other files are still stored.
+                unreadable = error
                 continue
-            data = await self.work(partial(_pack, self.state, name))
             if data is not None:
                 data = self.encryption.encrypt(PREFIX + name, data)
                 data = data if len(data) <= MAX_ARCHIVE_SIZE else None
@@ -157,6 +150,8 @@ class Checkpoint:
             await self.client.change((), dict(zip(keys, chunks, strict=False)), keys[len(chunks) :])
             self._saved[name] = stamp
             size += MAX_ARCHIVE_SIZE if data is None else len(data)
+        if unreadable is not None:
+            raise unreadable
         return size
 
     def _note_size(self, name: str, *, fits: bool) -> None:

@@ -25,8 +25,8 @@ from meshd.control.audit import AuditLog, certificate_expiry, unexpired_lines
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.state import REPORTS_PREFIX, StateFiles, StateStore
+from meshd.control.state.files import parse_object, read_state
 from meshd.errors import ConfigError
-from meshd.text import json_object
 
 log = logging.getLogger(__name__)
 
@@ -116,23 +116,28 @@ class Mirror:
             return True
         folder, self._folder = StateFiles(self.state, flush=True), None
         if change_log is None:
-            await self._initialize(_without_reports(folder.differences()))
+            await self._initialize(folder.contents())
             return False
         self.store.change_log = change_log
         stored = _without_reports(await self.store.read_all(change_log))
         local = _without_reports(folder.differences())
         base = self._read_base(change_log, local, stored)
+        # An unreadable file is not a deleted one. Both sides keep their version until it can be compared.
+        postponed = {name: base[name] for name in folder.skipped if name in base}
+        stored = {name: data for name, data in stored.items() if name not in folder.skipped}
         changes = merge(base, local, stored)
         self._save_replaced(changes.replaced)
         folder.take(changes.to_directory)
         if changes.to_store and not await self.store.write(changes.to_store, b"", 0.0):
             return False
         common = {name: _hash(data) for name, data in _without_reports({**stored, **changes.to_store}).items()}
+        common |= postponed
         if common != base:
             files.write(self.state / BASE_FILE, json.dumps({"mesh": change_log.mesh, "files": common}).encode())
         if not await self._exchange_certificates(revision):
             return False
-        self._folder = folder
+        if not folder.skipped:
+            self._folder = folder
         return True
 
     def _size_of_log(self) -> int:
@@ -148,7 +153,7 @@ class Mirror:
         self._lines, self._log_size, self._revision = set(), -1, 0
 
     def _read_file(self) -> dict[str, object]:
-        return json_object(files.read(self.state / BASE_FILE, limit=MAX_BASE_SIZE) or b"") or {}
+        return read_state(self.state / BASE_FILE, parse_object, MAX_BASE_SIZE) or {}
 
     def _read_base(self, change_log: ChangeLog, local: Files, stored: Files) -> dict[str, str]:
         found = self._read_file()

@@ -40,6 +40,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from meshd.certs import files
 from meshd.control.replicas.changes import ChangeLog, Step, parse_change_log
 from meshd.control.replicas.client import KeyValueClient
+from meshd.control.state.check import explain_unreadable
+from meshd.control.state.files import CorruptState, UnreadableState, list_names, read_state, set_aside
+from meshd.control.state.table import Sharing, StateFile, Unreadable, find_state_file, names_with
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.clients.etcd import Compare, Event
@@ -54,24 +57,11 @@ MAX_FILE_SIZE: Final = 512 * KIB
 
 REPORTS_PREFIX: Final = "control-planes/"
 """Each file in this directory belongs to one control plane and is removed after its end."""
-SHARED_DIRECTORIES: Final = (
-    "ca",
-    "next-ca",
-    "roots",
-    "in-use",
-    "jwt",
-    "bans",
-    "operators",
-    "tokens",
-    "control-planes",
-    "acme",
-    "sites",
-    "rollouts",
-)
+SHARED_DIRECTORIES: Final = names_with(Sharing.SHARED)
 """The shared directories within the state directory. All other files belong to one control plane."""
 OPTIONAL_DIRECTORIES: Final = frozenset({"ca", "next-ca"})
 """Directories whose existence has a meaning."""
-Stamp = tuple[int, int, int]
+Stamp = tuple[int, ...]
 WRITE_ONCE_STAMP: Final[Stamp] = (0, 0, 0)
 Keep = Callable[[str, bytes | None], bool]
 
@@ -100,7 +90,8 @@ def needs_no_agreement(name: str) -> bool:
 
 def is_protective_file(name: str) -> bool:
     """Whether a loss of this file would allow banned identities, or reject valid ones."""
-    return name.startswith(("ca/", "roots/", "in-use/", "jwt/", "bans/")) or name.endswith(".used")
+    state_file = find_state_file(name)
+    return state_file is not None and state_file.protects
 
 
 def is_used_token_marker(name: str, contents: Container[str]) -> bool:
@@ -130,7 +121,8 @@ class StateFiles:
     known: dict[str, bytes] = attrs.field(factory=dict, init=False, repr=False)
     _synced_stamps: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _changed_stamps: dict[str, Stamp] = attrs.field(factory=dict, init=False)
-    _unreadable: set[str] = attrs.field(factory=set, init=False)
+    skipped: dict[str, OSError] = attrs.field(factory=dict, init=False)
+    """The files that ``differences`` has left out, because they are unreadable or too large for the store."""
     _unwritten: dict[str, bytes | None] = attrs.field(factory=dict, init=False, repr=False)
     _times: tuple[int, ...] = attrs.field(default=(), init=False)
 
@@ -149,18 +141,19 @@ class StateFiles:
         self._times = self._directory_times()
         local = dict(self._scan())
         self._changed_stamps = {}
+        before, self.skipped = self.skipped, {}
         for name, stamp in local.items():
-            if self._synced_stamps.get(name) == stamp:
+            if stamp and self._synced_stamps.get(name) == stamp:
                 continue
             try:
-                data = files.read(self.state / name, limit=MAX_FILE_SIZE)
+                data = self._read_to_share(name)
             except OSError as error:
-                if name not in self._unreadable:
+                if name not in before:
                     log.warning(
                         "a file of the state directory cannot be shared with the other control planes",
                         extra={"file": str(self.state / name), "error": str(error)},
                     )
-                self._unreadable.add(name)
+                self.skipped[name] = error
                 continue
             if data is None:
                 continue
@@ -172,20 +165,55 @@ class StateFiles:
         found |= {name: None for name in self.known.keys() - local.keys() if not name.startswith(REPORTS_PREFIX)}
         return found
 
+    def _read_to_share(self, name: str) -> bytes | None:
+        try:
+            data = self._read(name)
+        except CorruptState:
+            if name not in self.known:
+                raise
+            # Other errors may hide a valid change, but here the store has the only usable version.
+            self.restore([name])
+            return None
+        if data is not None and len(data) > MAX_FILE_SIZE:
+            raise OSError(f"it is larger than {MAX_FILE_SIZE} bytes")
+        return data
+
+    def _read(self, name: str) -> bytes | None:
+        """Return the content of a file, if it has the declared type or comes from the store. Raises UnreadableState."""
+
+        def check_type(data: bytes) -> bytes:
+            # With any content, this file keeps other control planes from accepting the token.
+            is_new_use = name.endswith(".used") and name not in self.known
+            if data != self.known.get(name) and not is_new_use:
+                state_file = find_state_file(name)
+                if state_file is not None and state_file.parse is not None:
+                    state_file.parse(data)
+            return data
+
+        return read_state(self.state / name, check_type)
+
+    def _unreadable_files(self) -> Iterator[tuple[str, StateFile]]:
+        """Yield the skipped files whose content a control plane needs."""
+        for name, error in self.skipped.items():
+            state_file = find_state_file(name)
+            if isinstance(error, UnreadableState) and state_file and state_file.unreadable is not Unreadable.UNUSED:
+                yield name, state_file
+
     def unwritten_bans(self) -> dict[str, bytes]:
         """Return the bans from etcd that the disk has rejected, by file name."""
         unwritten = self._unwritten.items()
         return {name.removeprefix("bans/"): data for name, data in unwritten if data and name.startswith("bans/")}
 
     def contents(self) -> dict[str, bytes]:
-        """Return the local files for a new state."""
+        """Return the local files for a new state. Raises ConfigError if a required one is unreadable."""
         self.known, self._synced_stamps = {}, {}
+        with explain_unreadable(self.state):
+            found = self.differences()
+            for name, state_file in self._unreadable_files():
+                if state_file.is_required or state_file.protects:
+                    raise self.skipped[name]
         # A report needs a lease. Without one it would stay, and every rotation would wait for its control plane.
-        return {
-            name: data
-            for name, data in self.differences().items()
-            if data is not None and not name.startswith(REPORTS_PREFIX)
-        }
+        return {name: data for name, data in found.items() if data is not None and not name.startswith(REPORTS_PREFIX)}
 
     def assume_equal(self) -> None:
         """Assume that etcd contains the local files, as it did at the last contact."""
@@ -224,6 +252,8 @@ class StateFiles:
         self._write({})
         self.known, self._synced_stamps = dict(contents), {}
         others = self.differences()
+        # An outdated file would look like a local change as soon as it is readable again.
+        others |= {name: b"" for name, _ in self._unreadable_files()}
         others |= {
             name: None for name in contents if name.startswith(REPORTS_PREFIX) and not (self.state / name).exists()
         }
@@ -258,16 +288,12 @@ class StateFiles:
 
     def _scan(self) -> Iterator[tuple[str, Stamp]]:
         for directory in SHARED_DIRECTORIES:
-            with contextlib.suppress(FileNotFoundError):
-                names = [name for name in os.listdir(self.state / directory) if name[0] != "."]  # noqa: PTH208 - many
+            for name in list_names(self.state / directory):
                 if directory == "tokens":
                     # There may be thousands of them, and their content never changes.
-                    yield from ((f"tokens/{name}", WRITE_ONCE_STAMP) for name in names)
-                    continue
-                for name in names:
-                    with contextlib.suppress(FileNotFoundError):  # The file was removed in the meantime.
-                        found = (self.state / directory / name).stat()
-                        yield f"{directory}/{name}", (found.st_mtime_ns, found.st_ino, found.st_size)
+                    yield f"tokens/{name}", WRITE_ONCE_STAMP
+                else:
+                    yield f"{directory}/{name}", files.stamp(self.state / directory / name)
 
     def _write(self, changes: Mapping[str, bytes | None]) -> None:
         self._unwritten |= changes
@@ -281,12 +307,13 @@ class StateFiles:
         certificate, key = changes.get("ca/root.pem"), changes.get("ca/key.pem")
         if certificate and key:
             # A reader at this moment must find a key with its certificate; see ``OwnCa.activate``.
-            old = files.read(self.state / "ca/root.pem") or b""
+            old = self._read_or_set_aside("ca/root.pem") or b""
             self._replace("ca/root.pem", certificate + old)
         for name, data in sorted(changes.items()):
+            present = self._read_or_set_aside(name)
             if data is None:
                 files.remove(self.state / name)
-            elif files.read(self.state / name) != data:
+            elif present != data:
                 self._replace(name, data)
         for directory, time in before.items():
             path = self.state / directory
@@ -297,6 +324,13 @@ class StateFiles:
             # one.
             if time and _mtime(path) == time:
                 DISKS.change(self.state, partial(os.utime, path, ns=(time, time + 1)))
+
+    def _read_or_set_aside(self, name: str) -> bytes | None:
+        try:
+            return self._read(name)
+        except UnreadableState as error:
+            set_aside(error)
+            return None
 
     def _replace(self, name: str, data: bytes) -> None:
         path = self.state / name

@@ -22,7 +22,6 @@ import trio
 from meshd.certs import files
 from meshd.certs.x509.roots import split_pem
 from meshd.control.audit import unexpired_lines
-from meshd.control.autosave import load_json
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.bans import Ban
 from meshd.control.replicas.changes import ChangeLog, Step
@@ -34,6 +33,7 @@ from meshd.control.replicas.state import (
     is_used_token_marker,
     needs_no_agreement,
 )
+from meshd.control.state.files import UnreadableState, load_state
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.snapshot.codec import read_json
@@ -202,8 +202,15 @@ class StateCopy:
         )
 
     def _banned(self, names: Iterable[str]) -> list[str]:
-        bans = {name: load_json(self.folder.state / name, Ban) for name in names if name.startswith("bans/")}
-        return [name if ban is None else ban.name for name, ban in bans.items()]
+        banned = []
+        for name in names:
+            if name.startswith("bans/"):
+                try:
+                    ban = load_state(self.folder.state / name, Ban)
+                except UnreadableState:
+                    ban = None
+                banned.append(name if ban is None else ban.name)
+        return banned
 
     async def initialize(self) -> bool:
         """Write the state of the directory to etcd. Return False if etcd already has a state."""

@@ -22,7 +22,7 @@ from meshd.config.model.findings import LIMIT_REACHED, Finding
 from meshd.config.model.hosts import namespace_of, service_aliases
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import Write, encode_json, load_json, save_on_change
+from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.sources.sidecars.history import SavedHistory, SidecarHistory
 from meshd.control.sources.tombstones import (
     DeclaredServices,
@@ -31,6 +31,7 @@ from meshd.control.sources.tombstones import (
     is_protected,
     undeclared_services,
 )
+from meshd.control.state.files import load_state
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import changed_keys, concatenate, difference
 from meshd.protocol.snapshot.codec import cached_codec
@@ -103,11 +104,13 @@ class ServiceMemory:
         )
 
     def load(self) -> None:
-        """Restore the services of the previous process."""
-        self._known = {service.key: service for service in _read(self._path, tuple[KnownService, ...]) or ()}
+        """Restore the services of the previous process. Raises UnreadableState, and then restores nothing."""
+        services = _read(self._path, tuple[KnownService, ...]) or ()
         clusters = _read(self._path.with_name(CLUSTERS_FILE), tuple[tuple[str, str], ...]) or ()
+        history = _read(self._path.with_name(SIDECARS_FILE), SavedHistory) or SavedHistory()
+        self._known = {service.key: service for service in services}
         self._clusters = {(host, namespace_of(host)): cluster for host, cluster in clusters}
-        self.sidecars.restore(_read(self._path.with_name(SIDECARS_FILE), SavedHistory) or SavedHistory())
+        self.sidecars.restore(history)
 
     def complete(self, documents: Sequence[Document], listed: ListedClusters = ListedClusters()) -> Sequence[Document]:
         """Return the resources, and one for each known service that none of them declares."""
@@ -225,7 +228,4 @@ def _to_json(service: KnownService) -> str:
 
 
 def _read(path: Path, kind: type[T]) -> T | None:
-    warning = (
-        "the stored services cannot be read: calls to services that were removed since then may be sent in plaintext"
-    )
-    return load_json(path, kind, MAX_FILE_SIZE, warning, lenient=False)
+    return load_state(path, kind, MAX_FILE_SIZE, lenient=False)

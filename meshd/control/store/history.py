@@ -16,6 +16,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -27,8 +28,8 @@ from meshd import __version__
 from meshd.certs import files
 from meshd.config.documents.version import object_digests, pause_after_move
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import load_json
 from meshd.control.sources.sidecars.workloads import ORIGIN
+from meshd.control.state.files import UnreadableState, load_or_set_aside, load_state
 from meshd.control.store.changes import (
     AnnouncedChange,
     Change,
@@ -69,16 +70,27 @@ class History:
         self._lock = threading.Lock()
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
-        warning = "the history of the configuration cannot be read, and a new history begins"
-        self.recorded = (
-            load_json(directory / INDEX, ConfigurationHistory, MAX_INDEX_SIZE, warning) or ConfigurationHistory()
-        )
+        self.recorded = ConfigurationHistory()
+        self._is_loaded = False
         self._present: Digests = {}
         self._fresh: Mapping[str, bytes] = {}
         self._is_writable = True
         self._written = self.recorded
         self._written_at = -math.inf
         self._added_size = 0
+        try:
+            self._load()
+        except UnreadableState as error:
+            log.warning("%s; new versions of the configuration are recorded only in memory", error)
+
+    def _load(self) -> None:
+        """Continue the saved history, unless that has happened. Raises UnreadableState."""
+        if self._is_loaded:
+            return
+        saved = load_state(self._directory / INDEX, ConfigurationHistory, MAX_INDEX_SIZE)
+        if saved is not None:
+            self.recorded = self._written = saved
+        self._is_loaded = True
 
     def keep_texts(self, digests: Digests, fresh: Mapping[str, bytes]) -> None:
         """Keep new texts that were read from the store, so that they can be restored later.
@@ -108,9 +120,13 @@ class History:
                 self._try_write(lambda: self._add(self._fresh))
                 unwritten = () if self._is_writable else self._present.values()
                 self._fresh = {digest: self._fresh[digest] for digest in unwritten if digest in self._fresh}
+            with suppress(UnreadableState):
+                self._load()
             if marks is self.recorded.marks and digests is self.recorded.digests:
                 return self.recorded
-            announced = load_json(self._directory / ANNOUNCED, AnnouncedChange, MAX_INDEX_SIZE) or AnnouncedChange()
+            announced = (
+                load_or_set_aside(self._directory / ANNOUNCED, AnnouncedChange, MAX_INDEX_SIZE) or AnnouncedChange()
+            )
             history = extend_history(
                 self.recorded,
                 marks,
@@ -152,6 +168,9 @@ class History:
         self._added_size += sum(map(len, fresh.values()))
 
     def _write(self) -> None:
+        if not self._is_loaded:
+            # The unreadable index stays, with all texts that it may name.
+            return
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
         stored = os.listdir(texts)  # noqa: PTH208 - a path for each of thousands of files takes too long
         sizes = {

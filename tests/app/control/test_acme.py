@@ -20,6 +20,7 @@ from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.served_certs import CertificateJudge
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.agreement import SingleControlPlane
+from meshd.control.state.required import RequiredState
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.testing import Mesh
 from meshd.testing.processes import API
@@ -248,7 +249,9 @@ async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None
 async def test_a_challenge_gets_time_to_reach_other_control_planes(tmp_path, shared):
     settings = ControlSettings(store=tmp_path, acme=AcmeSettings("a@example.com", "https://127.0.0.1/"), **shared)
     authority, context = SimpleNamespace(agreement=SingleControlPlane()), SimpleNamespace(ordered=SimpleNamespace())
-    components = SimpleNamespace(state=tmp_path, authority=authority, api_context=context)
+    components = SimpleNamespace(
+        state=tmp_path, authority=authority, api_context=context, required_state=RequiredState()
+    )
     gateways = open_gateway_certificates(settings, components, memory_dependencies(), lambda _: None)
     assert bool(gateways.certificates.lease.propagation_delay) == bool(shared)
 

@@ -39,8 +39,8 @@ def test_a_ban_counts_at_once_and_for_every_reader(tmp_path: Path, caplog: pytes
     assert not other.remove(IDENTITY, REVIEWS)
     assert [each.name for each in bans.all] == ["vm7"]
     next((tmp_path / "bans").glob("*.json")).write_text('{"kind": 5}')
-    assert bans.text() == "", "a broken file bans nobody, and is told"
-    assert "repeat the ban" in caplog.text
+    assert read_banned(bans.text()).serials == {0xAB12}, "a corrupt file ends no ban"
+    assert "is unreadable" in caplog.text
 
 
 async def test_the_certificates_of_a_banned_node_are_refused_under_every_name(control: RunningControl) -> None:
@@ -57,10 +57,10 @@ def test_trouble_with_the_disk_lets_nobody_in(tmp_path: Path, monkeypatch: pytes
     assert len(bans.all) == 1
     with monkeypatch.context() as trouble:
 
-        def refuse(*_: object) -> None:
+        def refuse(*_: object, **__: object) -> None:
             raise OSError(errno.EMFILE, "Too many open files")
 
-        trouble.setattr(os, "scandir", refuse)
+        trouble.setattr(os, "listdir", refuse)
         assert len(bans.all) == 1
         trouble.undo()
         bans.add(Ban(IDENTITY, REVIEWS, 1.0, "said anew"))
@@ -186,7 +186,7 @@ def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, mon
     with pytest.raises(IdentityError, match="more than proxies can receive"):
         bans.text()
     with monkeypatch.context() as removal:
-        removal.setattr("meshd.certs.files.read", lambda _path: None)
+        removal.setattr("meshd.certs.files.read", lambda _path, limit: None)
         assert not Bans(tmp_path, time.time).all
     next(tmp_path.glob("*.json")).rename(tmp_path / ".temporary")
     assert not bans.all

@@ -71,10 +71,12 @@ def test_a_broken_key_signs_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "key", [ec.generate_private_key(ec.SECP384R1()), ed25519.Ed25519PrivateKey.generate()], ids=type
 )
-def test_a_reload_drops_a_key_of_another_type(tmp_path: Path, key, caplog) -> None:
+def test_a_key_of_another_type_is_not_used(tmp_path: Path, key, caplog) -> None:
     authority = JwtAuthority(tmp_path, "example.org", ManualClock(NOW))
     assert (len(json.loads(authority.jwks)["keys"]), caplog.text) == (2, "")
     for name in ("20001.pem", "other.pem"):
         (tmp_path / name).write_text(key_to_pem(key))
+    before = authority.jwks
     authority.reload()
-    assert len(json.loads(authority.jwks)["keys"]) == 1
+    assert authority.jwks == before
+    assert len(json.loads(JwtAuthority(tmp_path, "example.org", ManualClock(NOW)).jwks)["keys"]) == 1

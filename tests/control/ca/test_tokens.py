@@ -157,7 +157,7 @@ def test_old_ones_are_forgotten_when_a_new_one_is_made(
 def test_garbage_in_the_directory_is_no_token(store: TokenStore, tmp_path: Path, garbage: bytes, text: str) -> None:
     (tmp_path / "tokens" / ("0" * 16 + ".json")).write_bytes(garbage)
     assert len(store.list()) == 1
-    with pytest.raises(IdentityError, match="does not know this join token"):
+    with pytest.raises(IdentityError, match="is corrupt"):
         store.redeem(f"meshd1.{'0' * 16}.{'A' * 43}", PIN)
     store.redeem(text, PIN)
 
@@ -173,7 +173,7 @@ def test_fields_of_another_kind_are_no_token(store: TokenStore, tmp_path: Path) 
     token, text = store.create("default", "reviews")
     path = tmp_path / "tokens" / f"{token.id}.json"
     path.write_text(json.dumps({**json.loads(path.read_bytes()), "expires": "never"}))
-    with pytest.raises(IdentityError, match="does not know this join token"):
+    with pytest.raises(IdentityError, match="is corrupt"):
         store.redeem(text, PIN)
 
 

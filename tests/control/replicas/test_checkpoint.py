@@ -31,7 +31,7 @@ async def restored(etcd, state, files=None):
 
 
 async def test_only_missing_files_are_restored(tmp_path):
-    etcd, files = FakeEtcd(), {"history/index.json": b"1", "history/texts/a": b"2", "services.json": b"3"}
+    etcd, files = FakeEtcd(), {"history/index.json": b"{}", "history/texts/a": b"2", "services.json": b"[]"}
     names = (
         "last-good/a",
         "domains/a",
@@ -41,10 +41,9 @@ async def test_only_missing_files_are_restored(tmp_path):
         "nodes.json",
         "nodes.restored",
         "silent.json",
-        "sidecars.json",
         "service-clusters.json",
     )
-    files |= dict.fromkeys((*names, QUOTAS_FILE, upstream.FILE), b"5")
+    files |= dict.fromkeys((*names, QUOTAS_FILE, upstream.FILE), b"[]") | {"sidecars.json": b"{}"}
     checkpoint = checkpoint_of(etcd, tmp_path / "old", {**files, "history/.half": b"", "audit.log": b"line"})
     assert await checkpoint.save()
     assert not await checkpoint.save(), "nothing has changed"
@@ -70,7 +69,7 @@ async def test_a_file_above_the_limit_leaves_no_outdated_copy(tmp_path, caplog, 
 async def test_the_writer_saves_at_intervals_and_at_its_end(tmp_path, autojump_clock, is_writer, intervals):
     etcd = FakeEtcd()
     with trio.move_on_after(SAVE_INTERVAL * intervals):
-        await checkpoint_of(etcd, tmp_path / "old", {"services.json": b"1"}).run(
+        await checkpoint_of(etcd, tmp_path / "old", {"services.json": b"[]"}).run(
             lambda: is_writer and 0 < trio.current_time() <= SAVE_INTERVAL
         )
     assert bool(etcd.items) == is_writer
@@ -94,11 +93,11 @@ async def test_etcd_gets_only_the_knowledge_about_services_and_encrypted(tmp_pat
         state = checkpoint_of(etcd, tmp_path / name, files).state
         return Checkpoint.of(state, StateStore(FakeClient(etcd), "shop/state/", Encryption((key,))), inline)
 
-    await in_etcd("old", files={"services.json": b"1", "calls.jsonl": b"2"}).save()
+    await in_etcd("old", files={"services.json": b"[]", "calls.jsonl": b"2"}).save()
     ((key, item),) = etcd.items.items()
     assert key == "shop/state/checkpoint/services.json/0"
     assert not item.value.startswith(b"\x1f\x8b")
     await in_etcd("new").restore()
-    assert [(path.name, path.read_bytes()) for path in (tmp_path / "new").iterdir()] == [("services.json", b"1")]
+    assert [(path.name, path.read_bytes()) for path in (tmp_path / "new").iterdir()] == [("services.json", b"[]")]
     await in_etcd("other", b"o" * 32).restore()
     assert not list((tmp_path / "other").iterdir())

@@ -11,6 +11,7 @@ import trio
 
 from meshd.app.control.ca import rotation_steps
 from meshd.certs import files
+from meshd.certs.x509.ca_keys import make_root
 from meshd.control.audit import AuditLog, unexpired_certificates
 from meshd.control.ca.authority import SIGNING_ROOT, open_authority
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
@@ -157,6 +158,7 @@ def test_which_side_wins(name, directory, store, expected):
 async def mirror(volume):
     for name in ("ca/key.pem", "roots/a.pem", "control-planes/a"):
         files.write(files.ensure_directory((volume / name).parent) / name.partition("/")[2], b"1")
+    files.write(volume / "ca/key.pem", make_root("a", 1_700_000_000).key_pem.encode())
     found = mirror_of(volume, FakeEtcd())
     assert [await found.synchronize() for _ in range(2)] == [False, True]
     return found

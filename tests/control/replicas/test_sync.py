@@ -11,7 +11,9 @@ import trio
 
 from meshd.certs import files
 from meshd.certs.x509.ca_keys import make_root
+from meshd.control.autosave import encode_json
 from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.control.ca.tokens import Token
 from meshd.control.replicas.changes import MAX_NAMES_PER_STEP
 from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
 from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, is_copy_locked, lock_copy, read_mark
@@ -20,6 +22,7 @@ from meshd.net.clients.etcd import Event
 from meshd.net.clients.service import ServiceError
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
+TOKEN = encode_json(Token, Token("a", "default", "web", "", 0.0, 1.0, ""))
 PROTECTIVE = {"ca/a", "roots/a", "in-use/a", "jwt/a", "bans/a", "tokens/a.used"}
 OTHERS = {"next-ca/a", "operators/a", "tokens/a.json", "acme/a", "sites/a"}
 
@@ -27,7 +30,7 @@ OTHERS = {"next-ca/a", "operators/a", "tokens/a.json", "acme/a", "sites/a"}
 def put(copy, *names, data=b"1"):
     for name in names:
         files.ensure_directory((copy.folder.state / name).parent)
-        files.write(copy.folder.state / name, data)
+        files.write(copy.folder.state / name, TOKEN if name == "tokens/a.json" else data)
 
 
 def files_of(copy):
@@ -97,7 +100,7 @@ async def test_two_meshes_are_never_mixed_and_a_lost_one_is_not_replaced(start, 
 async def test_an_older_store_takes_no_protection_away(start, etcd, is_empty):
     one, other = await start("one", "bans/old"), await start("other")
     backup = (1, {}) if is_empty else etcd.backup()
-    await publish(one, dict.fromkeys(PROTECTIVE | OTHERS, b"1") | {"bans/old": None})
+    await publish(one, dict.fromkeys(PROTECTIVE | OTHERS, b"1") | {"bans/old": None, "tokens/a.json": TOKEN})
     etcd.set_back(backup)
     if is_empty:
         # The other control plane is faster, with the older state.

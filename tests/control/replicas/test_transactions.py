@@ -283,8 +283,9 @@ async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
     open_authority(one.state, "cluster.local", one.clock)
     tokens = TokenStore(one.state / "tokens", one.clock)
     text = tokens.create("default", "web")[1]
+    (record,) = (one.state / "tokens").iterdir()
     for number in range(300):
-        (one.state / "tokens" / f"{number:016x}.json").write_text("{}")
+        (one.state / "tokens" / f"{number:016x}.json").write_bytes(record.read_bytes())
     before, log = one.key, AuditLog(one.state / "audit.log", one.clock)
     log.write("certificate_issued", identity=WEB, serial="ab", node="vm1", not_after=one.clock() + 60)
     log.close()
@@ -374,12 +375,12 @@ async def test_a_control_plane_that_dies_is_not_waited_for(
     one, other = two
     await trio.sleep(1)
     (one.state / "control-planes").mkdir()
-    (one.state / "control-planes" / "one.json").write_text("{}")
+    (one.state / "control-planes" / "one").write_text("{}")
     await trio.sleep(1)
-    there = other.state / "control-planes" / "one.json"
+    there = other.state / "control-planes" / "one"
     assert there.exists()
     third = await ReplicaNode(etcd, tmp_path / "third").start(nursery)
-    assert (third.state / "control-planes" / "one.json").exists(), "a change of roots waits for the proxies of all"
+    assert (third.state / "control-planes" / "one").exists(), "a change of roots waits for the proxies of all"
     etcd.end_lease(f"lease-{id(one.client)}")
     await trio.sleep(1)
     assert not there.exists()

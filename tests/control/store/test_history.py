@@ -140,11 +140,18 @@ def test_it_is_bounded(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(without_oldest(ConfigurationHistory(changes=(change, change)), sizes, 10).changes) == 1
 
 
-def test_a_broken_index_begins_anew(life: Life, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_history_continues_when_its_index_is_readable_again(life: Life) -> None:
     life.put({SERVICE: "1"}, a=b"a")
-    (life.directory / "index.json").write_text('{"changes": 1}')
-    assert Life(life.directory).history.recorded == ConfigurationHistory()
-    assert "a new history begins" in caplog.text
+    index = life.directory / "index.json"
+    intact = index.read_bytes()
+    index.write_text('{"changes": 1}')
+    restarted = Life(life.directory)
+    restarted.put({SERVICE: "2"}, a=b"b")
+    assert index.read_text() == '{"changes": 1}'
+    assert b"a" in [path.read_bytes() for path in life.directory.glob("texts/*")]
+    index.write_bytes(intact)
+    restarted.put({SERVICE: "3"}, a=b"c")
+    assert restarted.history.recorded.changes[-1].version == life.history.recorded.changes[0].version
 
 
 def test_a_disk_that_takes_nothing_costs_only_the_history(

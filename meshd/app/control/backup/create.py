@@ -48,7 +48,7 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
         return backup
     with installation.as_service():
         source = open_state(location, installation.state, deps)
-        state, mesh = await source.read()
+        state, mesh, problem = await source.read()
         if not state:
             raise ConfigError(f"there is no state in {source.place}: use the same flags as the control plane")
         if location.is_directory:
@@ -61,4 +61,6 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
     if sum(len(data) for part in (state, store, backup.settings) for data in part.values()) > MAX_BACKUP_SIZE:
         raise ConfigError(f"the files are larger than {MAX_BACKUP_SIZE // MIB} MiB, the limit of a backup")
     check_ca(backup)
+    if problem:
+        raise ConfigError(f"the backup would be incomplete: {problem}")
     return backup

@@ -143,7 +143,7 @@ class Restore:
         """Return whether the state must be written."""
         if not self.backup.state:
             return False
-        present, mesh = await state.read()
+        present, mesh, _ = await state.read()
         self._present = attrs.evolve(self._present, state=present, mesh=mesh)
         if present:
             roots = root_ids(present)

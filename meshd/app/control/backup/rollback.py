@@ -8,19 +8,17 @@ from typing import Any, Final
 
 from meshd.app.control.backup.archive import Files, root_ids
 from meshd.control.registry.proxies import RESTORED_MARK
+from meshd.control.state.table import InBackup, names_with
 from meshd.text import first_names, json_object, mask_unprintable
 
 MAX_LISTED_NAMES: Final = 50
 REVOCATION_LIST: Final = "ca/ca-crl.pem"
-PRESENCE_FILES: Final = ("silent.json", "agents.json", "peers/")
-"""The processes that were running or missing at the time of the backup. `meshd check` would report them as lost."""
-GUARD_FILES: Final = "guards/"
-"""A guard must not take back a change that an operator has restored."""
 
 
 def prepare_state(state: Files, now: float, *, keep_tokens: bool) -> Files:
     """The files to write. Each unused join token counts as used, because a machine may have joined with it since."""
-    prepared = {name: data for name, data in state.items() if not name.startswith((*PRESENCE_FILES, GUARD_FILES))}
+    outdated = names_with(InBackup.NOT_RESTORED)
+    prepared = {name: data for name, data in state.items() if name.partition("/")[0] not in outdated}
     if "nodes.json" in state:
         prepared[RESTORED_MARK] = b""
     used = json.dumps({"used": float(now), "used_by": "restore"}).encode()

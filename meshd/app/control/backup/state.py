@@ -18,7 +18,7 @@ import trio
 from meshd.app.control.backup.archive import Backup, Files, differences
 from meshd.app.control.backup.cluster import create_namespace, running_control_planes
 from meshd.app.control.backup.directory import read_directory, read_stable
-from meshd.app.control.backup.location import LOCATION_FILE, Location, write_location
+from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.control.replication import open_shared_state
@@ -28,19 +28,16 @@ from meshd.control import discovery
 from meshd.control.audit import unexpired_lines
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
-from meshd.control.replicas import receipts, sync
+from meshd.control.replicas import sync
 from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.kubernetes.client import SecretClient
 from meshd.control.replicas.state import REPORTS_PREFIX, is_shared_name
-from meshd.control.store.directory import JOURNAL
+from meshd.control.state.check import StateCheck, repair_hint
+from meshd.control.state.table import KEPT_FILES, InBackup, names_with
 from meshd.errors import ConfigError, MeshdError
 
 IN_USE: Final = "a control plane uses this directory: stop it first"
-PROCESS_FILES: Final = frozenset(
-    {LOCK_FILE, sync.LOCK, sync.FILE, LOCATION_FILE, JOURNAL, receipts.DIRECTORY, REPORTS_PREFIX.rstrip("/")}
-)
-"""The names in a state directory that describe a running process or its place, and not the mesh."""
 RECORD_PREFIXES: Final = ("log/", "used/", "checkpoint/")
 """The keys of a shared state beside its files."""
 
@@ -50,10 +47,20 @@ class StateContent(NamedTuple):
 
     files: Files
     mesh: str = ""
+    problem: str = ""
+    """Why a backup of these files would be incomplete, with the fix."""
+
+
+def _find_problem(directory: Path) -> str:
+    kept = (each for each in KEPT_FILES if each.backup is InBackup.RESTORED)
+    for state_file, error in StateCheck(directory).find_unreadable(kept):
+        return f"{error}; {repair_hint(state_file)}"
+    return ""
 
 
 def _read_state(directory: Path) -> Files:
-    contents = read_directory(directory, lambda path: path.parent != directory or path.name not in PROCESS_FILES)
+    left_out = names_with(InBackup.LEFT_OUT)
+    contents = read_directory(directory, lambda path: path.parent != directory or path.name not in left_out)
     # A process may be in the middle of the last line.
     return {
         name: data[: data.rfind(b"\n") + 1] if name.endswith((".log", ".jsonl")) else data
@@ -90,7 +97,7 @@ class DirectoryState:
             return _read_state(self.directory)
 
         state = await read_stable(read_once, self.place, _is_compared)
-        return StateContent(state if any(map(_is_compared, state)) else {})
+        return StateContent(state if any(map(_is_compared, state)) else {}, problem=_find_problem(self.directory))
 
     async def check_writable(self) -> None:
         """Raises ConfigError if a control plane uses the directory, or if it cannot be replaced."""
@@ -166,10 +173,10 @@ class RemoteState:
 
     async def read(self) -> StateContent:
         """The files and the ID are empty if there is no state."""
-        mesh = ""
+        mesh = problem = ""
 
         async def read_once() -> Files:
-            nonlocal mesh
+            nonlocal mesh, problem
             async with self._open() as copy:
                 change_log, _ = await copy.store.read_change_log()
                 if change_log is None:
@@ -177,9 +184,10 @@ class RemoteState:
                 mesh = change_log.mesh
                 await copy.save()
                 await Checkpoint.of(copy.folder.state, copy.store, self.deps.work).restore()
+                problem = _find_problem(copy.folder.state)
                 return _read_state(copy.folder.state)
 
-        return StateContent(await read_stable(read_once, self.place, _is_compared), mesh)
+        return StateContent(await read_stable(read_once, self.place, _is_compared), mesh, problem)
 
     async def check_writable(self) -> None:
         """Raises ConfigError if control planes use the state, because they would write their own one back."""

@@ -7,6 +7,7 @@ control plane reads the file of operators for every request, so removing an oper
 from __future__ import annotations
 
 import json
+import logging
 import re
 import secrets
 from collections.abc import Callable
@@ -17,11 +18,13 @@ import attrs
 from meshd.certs import files
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Caller, Refusal
-from meshd.control.autosave import load_json
 from meshd.control.ca.hashes import hash_secret, matches_secret_hash
+from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
 from meshd.units import DAYS
+
+log = logging.getLogger(__name__)
 
 OPERATORS_DIRECTORY = "operators"
 """The name of the directory within the state directory."""
@@ -79,9 +82,19 @@ class OperatorStore:
         return record, f"meshdop1.{name}.{secret}"
 
     def list(self) -> tuple[OperatorRecord, ...]:
-        """Return all operators by name, including those with an expired credential."""
-        found = (self._load(path.stem) for path in sorted(self._directory.glob("*.json")))
-        return tuple(record for record in found if record is not None)
+        """Return the readable operators by name, including those with an expired credential.
+
+        Raises:
+            UnreadableState: the directory cannot be listed.
+        """
+        records = []
+        for path in list_state(self._directory, "*.json"):
+            try:
+                if record := self._load(path.stem):
+                    records.append(record)
+            except UnreadableState as error:
+                log.warning("%s; this operator is not listed", error)
+        return tuple(records)
 
     def remove(self, name: str) -> bool:
         """Remove an operator. Return False if the name does not exist."""
@@ -94,7 +107,12 @@ class OperatorStore:
             IdentityError: the credential is unknown or has expired.
         """
         match = _CREDENTIAL.fullmatch(credential) if len(credential) <= MAX_CREDENTIAL_LENGTH else None
-        record = self._load(match[1]) if match is not None else None
+        try:
+            record = self._load(match[1]) if match is not None else None
+        except UnreadableState as error:
+            raise IdentityError(
+                "the control plane cannot read the record of this operator: run `meshd check` on its machine"
+            ) from error
         if match is None or record is None or not matches_secret_hash(match[2], record.hash):
             raise IdentityError(
                 "the control plane does not know this operator credential: create a new one with `meshd operator add`"
@@ -106,7 +124,7 @@ class OperatorStore:
         return Operator(record.name, Role[record.role.upper()])
 
     def _load(self, name: str) -> OperatorRecord | None:
-        record = load_json(self._file(name), OperatorRecord, lenient=False)
+        record = load_state(self._file(name), OperatorRecord, lenient=False)
         return record if record and record.name == name and record.role.upper() in Role.__members__ else None
 
     def _file(self, name: str) -> Path:

@@ -40,6 +40,7 @@ from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.releases.rollout_status import check_rollouts
 from meshd.control.sources.supervisor import State, Supervisor
+from meshd.control.state.check import StateCheck
 from meshd.net import open_files
 from meshd.net.address import Address, is_loopback
 from meshd.net.disk import DISKS, DiskStalled
@@ -289,6 +290,7 @@ class Health:
     """Returns the members of the store's etcd with their problems."""
     mismatches: RootMismatches = attrs.field(factory=RootMismatches, init=False)
     capture: CaptureCheck = attrs.field(init=False)
+    _state_check: StateCheck = attrs.field(init=False)
     _problems: Problems = attrs.field(factory=process_problems, init=False)
     _changed_at: float = attrs.field(default=-math.inf, init=False)
     _started_at: float = attrs.field(factory=trio.current_time, init=False)
@@ -299,6 +301,7 @@ class Health:
 
     def __attrs_post_init__(self) -> None:
         self.capture = CaptureCheck(lambda: self.context.nodes.documents)
+        self._state_check = StateCheck(self.context.authority.state)
 
     async def watch_changes(self) -> None:
         """Note when the configuration last changed, until cancelled."""
@@ -415,6 +418,9 @@ class Health:
             if self._probed_at < started - max_age:
                 vault = () if self.vault is None else (check_vault(await self.vault()),)
                 directory = await check_directory(self.context.authority.state, self.audit)
+                # Reads have no deadline, so they would wait for a stalled disk.
+                if all(line.hint != STALLED_DISK_HINT for line in directory):
+                    directory += await run_write(self._state_check.lines)
                 self._probed = (*label(Check.SIGNER, vault), *label(Check.STATE_DIRECTORY, directory))
                 self._probed_at = trio.current_time()
         return self._probed

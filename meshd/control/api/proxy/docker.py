@@ -121,7 +121,7 @@ class DockerApi:
             except (MeshdError, OSError) as error:
                 # The next report repeats this. An error response would make the agent unhealthy at its start.
                 log.warning("the hosts of a Docker machine cannot be saved", extra={"node": node, "error": str(error)})
-            files.load()
+            files.refresh()
 
     def container_at(self, proxy: str, address: str) -> str:
         """The container outside the mesh with an address on the machine of a proxy; "" if there is none."""

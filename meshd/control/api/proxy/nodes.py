@@ -26,11 +26,12 @@ from meshd.control.api.proxy.handlers import known_versions, preferred_wait, rea
 from meshd.control.api.proxy.identities import entries_for
 from meshd.control.api.requests import JSON, NO_STORE, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.audit import AuditLog
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.issuer import audit_certificate
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.registry.status import AGENT_TIMEOUT, absent_agents
+from meshd.control.state.files import load_or_set_aside
 from meshd.errors import IdentityError
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.net.writes import run_write
@@ -108,7 +109,9 @@ class KnownNodeAgent:
 
 
 @attrs.frozen
-class _SavedAgent:
+class SavedAgent:
+    """One entry of the file."""
+
     name: str
     at: float
     certificate_expiry: float
@@ -130,7 +133,7 @@ class NodeAgentApi:
     _wall_clock: Callable[[], float]
     _path: Path | None = None
     """The file for the agents that are not connected; None keeps them only in memory."""
-    _saved: tuple[_SavedAgent, ...] = attrs.field(default=(), init=False)
+    _saved: tuple[SavedAgent, ...] = attrs.field(default=(), init=False)
     _inputs: tuple[Identities, str, tuple[tuple[str, str], ...]] = attrs.field(default=((), "", ()), init=False)
     _encoded: dict[str, EncodedWorkloadEntries] = attrs.field(factory=dict, init=False)
     _agents: dict[str, KnownNodeAgent] = attrs.field(factory=dict, init=False)
@@ -169,8 +172,7 @@ class NodeAgentApi:
         """Restore the agents that the previous process has reported as not connected. The others poll again."""
         if self._path is None:
             return
-        warning = "the stored list of lost node agents cannot be used and is ignored"
-        self._saved = load_json(self._path, tuple[_SavedAgent, ...], MAX_FILE_SIZE, warning) or ()
+        self._saved = load_or_set_aside(self._path, tuple[SavedAgent, ...], MAX_FILE_SIZE) or ()
         for each in self._saved:
             self._agents[each.name] = KnownNodeAgent(
                 each.at, each.certificate_expiry, each.address, frozenset(each.known)
@@ -186,19 +188,19 @@ class NodeAgentApi:
         finally:
             self._save(self._lost())
 
-    def _lost(self) -> tuple[_SavedAgent, ...]:
+    def _lost(self) -> tuple[SavedAgent, ...]:
         self._prune()
         return tuple(
-            _SavedAgent(node, agent.at, agent.certificate_expiry, agent.address, tuple(sorted(agent.known)))
+            SavedAgent(node, agent.at, agent.certificate_expiry, agent.address, tuple(sorted(agent.known)))
             for node, agent in self._agents.items()
             if not self._is_connected(node)
         )
 
-    def _save(self, lost: tuple[_SavedAgent, ...]) -> None:
+    def _save(self, lost: tuple[SavedAgent, ...]) -> None:
         if self._path is not None and lost != self._saved:
             # The next call tries again, and the state directory has its own check.
             with suppress(OSError):
-                save_json(self._path, tuple[_SavedAgent, ...], lost)
+                save_json(self._path, tuple[SavedAgent, ...], lost)
                 self._saved = lost
 
     def _prune(self) -> None:

@@ -27,7 +27,8 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from fnmatch import fnmatchcase
+from functools import lru_cache, partial
 from pathlib import Path
 
 import attrs
@@ -36,6 +37,7 @@ from meshd.certs import files
 from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.certs.x509.roots import split_pem
+from meshd.control.state.files import StateDirectory, list_state, read_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.disk import DISKS
 from meshd.protocol.snapshot.codec import read_json
@@ -49,6 +51,8 @@ EXPIRY_MARGIN = 0.05
 needs a write."""
 
 CERTIFICATE, KEY, PLAN = "root.pem", "key.pem", "plan.json"
+OWN_ROOTS = "[0-9a-f]" * 16 + ".pem"
+"""The files in ``roots`` that control planes write. Operators may add others."""
 EARLIEST_PLAUSIBLE_TIME = 1_735_689_600
 """1 January 2025. A clock with an earlier time has not been set yet."""
 MAX_READ_ATTEMPTS = 5
@@ -88,6 +92,25 @@ def _lock(descriptor: int) -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
 
 
+def parse_certificates(data: bytes) -> str:
+    """Return the text of a file with certificates. Raises IdentityError or ValueError."""
+    text = read_text(data)
+    load_certificates(text)
+    return text
+
+
+def _read_roots(path: Path) -> str | None:
+    if fnmatchcase(path.name, OWN_ROOTS):
+        return read_state(path, parse_certificates)
+    # An operator who empties such a file wants to end the trust, so its last content must not stay.
+    data = read_state(path, bytes)
+    try:
+        return None if data is None else read_text(data)
+    except NotText as error:
+        log.warning("a trusted root is ignored", extra={"origin": str(path), "error": str(error)})
+        return None
+
+
 class Roots:
     """The directory of trusted roots. Several instances may use it."""
 
@@ -102,6 +125,13 @@ class Roots:
         self._in_use = files.ensure_directory(state / "in-use")
         self._wall_clock = wall_clock
         self._expiries: dict[str, float] = {}
+        self.files = StateDirectory(self.directory, "*.[pP][eE][mM]", _read_roots)
+        self._cross_signed = StateDirectory(self.directory, "*.vouched", partial(read_state, parse=parse_certificates))
+
+    @property
+    def has_errors(self) -> bool:
+        """Whether a file was unreadable. Its repair may not change ``stamp``."""
+        return bool(self.files.errors or self._cross_signed.errors)
 
     def stamp(self) -> tuple[int, ...]:
         """A value that changes when a file is created, removed or replaced.
@@ -114,14 +144,10 @@ class Roots:
         return ()
 
     def usable(self) -> Iterator[str]:
-        """Yield all valid roots. Invalid ones are logged."""
-        for path in sorted(self.directory.glob("*.[pP][eE][mM]")):
-            try:
-                text = read_text(path.read_bytes())
-            except (OSError, NotText) as error:
-                log.warning("a trusted root is ignored", extra={"origin": str(path), "error": str(error)})
-            else:
-                yield from valid_roots(str(path), text, self._wall_clock())
+        """Yield all valid roots. Invalid ones are logged. An unreadable file keeps its last roots."""
+        self.files.refresh()
+        for path, text in self.files.values.items():
+            yield from valid_roots(str(path), text, self._wall_clock())
 
     def remember(self, root: str) -> None:
         """Trust a root until it is removed.
@@ -138,14 +164,14 @@ class Roots:
 
     def has_unknown_use(self, name: str) -> bool:
         """Whether a root may have signed certificates whose expiry is not stored."""
-        return self.last_expiry(name) is None and not (self.directory / f"{name}.unused").exists()
+        return not (self._in_use / name).exists() and not (self.directory / f"{name}.unused").exists()
 
     def remembered(self) -> dict[str, str]:
-        """Return the former, present and next signing roots by ID."""
+        """Return the former, present and next signing roots by ID. Raises UnreadableState."""
         found = {}
-        for path in sorted(self.directory.glob("*.pem")):
-            with contextlib.suppress(OSError, NotText, IdentityError):
-                root = split_pem(read_text(path.read_bytes()))[0]
+        for path in list_state(self.directory, OWN_ROOTS):
+            if text := _read_roots(path):
+                root = split_pem(text)[0]
                 if path.stem == root_id(root):
                     found[path.stem] = root
         return found
@@ -176,11 +202,12 @@ class Roots:
         return tuple(name for name in names if (self.last_expiry(name) or 0.0) < now)
 
     def last_expiry(self, name: str) -> float | None:
-        """Return when the last certificate below a root expires; None if this was never stored."""
-        try:
-            return float(files.read(self._in_use / name) or b"")
-        except (OSError, ValueError):
-            return None
+        """Return when the last certificate below a root expires; None if this was never stored.
+
+        Raises:
+            UnreadableState: it is unknown, so the root must stay.
+        """
+        return read_state(self._in_use / name, float)
 
     def note(self, name: str, end: float) -> None:
         """Record when a certificate below a root expires."""
@@ -206,14 +233,9 @@ class Roots:
 
     def cross_signed(self, name: str, trusted: str) -> str:
         """Return the valid cross-signed certificates that lead to a root in ``trusted`` (PEM)."""
-        try:
-            text = (files.read(self.directory / f"{name}.vouched") or b"").decode("ascii", "replace")
-            found = load_certificates(text) if text.strip() else []
-        except (OSError, IdentityError) as error:
-            log.warning(
-                "the cross-signed certificates for this root cannot be used", extra={"root": name, "error": str(error)}
-            )
-            return ""
+        self._cross_signed.refresh()
+        text = self._cross_signed.values.get(self.directory / f"{name}.vouched", "")
+        found = load_certificates(text) if text else []
         issuers = {each.subject for each in load_certificates(trusted)}
         now = self._wall_clock()
         useful: list[str] = []
@@ -256,7 +278,9 @@ class Successor:
 
 
 @attrs.frozen
-class _Plan:
+class RotationPlan:
+    """The file with the fields of a ``Successor``."""
+
     prepared: float
     by_itself: bool
 
@@ -335,7 +359,7 @@ class OwnCa:
         """
         if not self.is_from_future() or self.wall_clock() < EARLIEST_PLAUSIBLE_TIME:
             return
-        if any(any((self.state / name).glob("*.json")) for name in ("tokens", "operators")):
+        if any(list_state(self.state / name, "*.json") for name in ("tokens", "operators")):
             return
         with lock_roots(self.state):
             root = backdate_root(self.read(), self.wall_clock())
@@ -356,7 +380,7 @@ class OwnCa:
             # A process was interrupted between its last two steps.
             return None
         try:
-            plan = read_json(data, _Plan)
+            plan = read_json(data, RotationPlan)
             return Successor(material, plan.prepared, plan.by_itself)
         except ConfigError as error:
             raise ConfigError(
@@ -410,7 +434,7 @@ class OwnCa:
 
 
 def _encode_plan(successor: Successor) -> bytes:
-    return json.dumps(attrs.asdict(_Plan(successor.prepared, successor.by_itself))).encode()
+    return json.dumps(attrs.asdict(RotationPlan(successor.prepared, successor.by_itself))).encode()
 
 
 def _read_material(directory: Path) -> CaMaterial:

@@ -32,7 +32,6 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.ca_keys import MAX_BACKDATE
 from meshd.certs.x509.crl import list_blocks
 from meshd.certs.x509.crypto import load_certificates
-from meshd.control.autosave import load_json
 from meshd.control.ca.authority import SIGNING_ROOT, Authority, cross_sign_root
 from meshd.control.ca.jwt import JWT_DIRECTORY, replace_keys
 from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, lock_roots, root_id
@@ -40,9 +39,9 @@ from meshd.control.ca.signing.schedule import RotationState, Step, due_step, ext
 from meshd.control.discovery import JOIN_FILE
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable, SingleControlPlane
-from meshd.errors import ConfigError, MeshdError
+from meshd.control.state.files import UnreadableState, list_state, load_state
+from meshd.errors import MeshdError
 from meshd.net import clock_jumps
-from meshd.protocol.snapshot.codec import read_json
 from meshd.text import format_count
 from meshd.units import MIB, SECONDS
 
@@ -151,15 +150,25 @@ class Reports:
             files.touch(self._report_file, self._wall_clock() - REPORT_TTL)
 
     def read(self) -> LatestReports:
-        """Read the reports of all control planes."""
-        found = [
-            (report, self._is_alive(path)) for path in self._directory.glob("*.json") if (report := _read_report(path))
-        ]
+        """Read the reports of all control planes.
+
+        Raises:
+            UnreadableState: it is unknown which roots the proxies of a running control plane trust.
+        """
+        found = []
+        for path in list_state(self._directory, "*.json"):
+            is_alive = self._is_alive(path)
+            try:
+                if report := load_state(path, Report):
+                    found.append((report, is_alive))
+            except UnreadableState:
+                if is_alive:
+                    raise
         alive = tuple(report for report, is_alive in found if is_alive)
         return LatestReports(alive or tuple(report for report, _ in found), bool(alive))
 
     def _is_alive(self, path: Path) -> bool:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(FileNotFoundError):
             return -MAX_BACKDATE < self._wall_clock() - path.stat().st_mtime < REPORT_TTL
         return False
 
@@ -175,10 +184,6 @@ def proxies_without_root(reports: Iterable[Report], root: str) -> ProxiesWithout
         else:
             uninformed = True
     return ProxiesWithoutRoot(tuple(names[:MAX_LISTED_PROXIES]), others + len(names[MAX_LISTED_PROXIES:]), uninformed)
-
-
-def _read_report(path: Path) -> Report | None:
-    return load_json(path, Report, warning="the report of a control plane cannot be read")
 
 
 class RotationRefused(MeshdError):
@@ -349,11 +354,8 @@ class _StoredProxy:
 
 def _registered_proxies(path: Path) -> tuple[str, ...]:
     """Return the proxies that were registered when the last control plane stopped. None of them knows a newer root."""
-    data = files.read(path, limit=256 * MIB)
-    try:
-        return tuple(each.name for each in read_json(data or b"[]", tuple[_StoredProxy, ...]))
-    except ConfigError:
-        return ()
+    proxies = load_state(path, tuple[_StoredProxy, ...], 256 * MIB) or ()
+    return tuple(each.name for each in proxies)
 
 
 @attrs.define(eq=False, repr=False)

@@ -34,6 +34,7 @@ from meshd.certs.x509.crypto import make_key_and_request
 from meshd.certs.x509.parser import KeyAndRequest
 from meshd.control.ca.authority import check_handshake
 from meshd.control.ca.signing.vault import VaultSettings
+from meshd.control.state.files import load_or_set_aside
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
@@ -122,6 +123,8 @@ class UpstreamCa:
         Raises:
             OSError: it cannot be written.
         """
+        # An unreadable file may have the only copy of a key.
+        load_or_set_aside(self._path, CaMaterial)
         files.write(self._path, json.dumps(attrs.asdict(material)).encode())
         files.remove(self._request_file)
 

@@ -26,7 +26,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import CORE, Kind
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
 from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
 from meshd.control.sources.kubernetes.cache import NAME, Objects
 from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
@@ -40,6 +40,7 @@ from meshd.control.sources.kubernetes.kinds import (
     select_watchable_resources,
     versions_to_discover,
 )
+from meshd.control.state.files import load_or_set_aside
 from meshd.errors import ConfigError
 from meshd.net.abc import Work
 from meshd.net.clients.http import ClientContext
@@ -132,7 +133,7 @@ class ClusterObjectCache:
         save_json(self.file, _SavedObjects, stored)
 
     def _read(self) -> _SavedObjects | None:
-        return load_json(self.file, _SavedObjects, MAX_CACHE_SIZE, "the stored objects of a cluster cannot be read")
+        return load_or_set_aside(self.file, _SavedObjects, MAX_CACHE_SIZE)
 
 
 class _Changes(ManualWatcher):

@@ -176,7 +176,7 @@ async def test_a_restore_is_complete_or_changes_nothing_whichever_write_fails(
 ):
     installation = in_cluster if is_cluster else in_etcd
     failing = FailingWrite(monkeypatch, loses_response=loses_response)
-    new = {"state": STATE | {"services.json": b"new"}, "mesh": "new", "store": store}
+    new = {"state": STATE | {"services.json": b"[]"}, "mesh": "new", "store": store}
     old = {"state": {"in-use/old": b"1", "audit.log": b"", "domains/a": b"old"}, "mesh": "old"}
     old["store"] = {
         name: text if "Namespace" in name else text.replace(b"backup", b"old")

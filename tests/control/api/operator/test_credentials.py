@@ -28,7 +28,7 @@ def test_a_damaged_or_missing_record_is_no_operator(tmp_path: Path, change: dict
         path.unlink()
     else:
         path.write_text(json.dumps(json.loads(path.read_text()) | change))
-    with pytest.raises(IdentityError, match="does not know"):
+    with pytest.raises(IdentityError, match=r"does not know|cannot read"):
         store.check(credential)
     assert store.list() == ()
 
