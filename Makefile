@@ -107,8 +107,8 @@ test-applications: $(VENV)/.interop ## real applications on a real Docker engine
 test-arm: $(VENV)/.interop ## the arm64 files of `make release` under qemu, outside CI (needs root)
 	tests/arm/run.sh $(RELEASE) $(ARGS)
 
-test-nodes: $(VENV)/.interop ## upgrade, drain and failures on two nodes, if a file that they depend on has changed
-	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m pytest -p tests.kubernetes.changes --exitfirst --verbose --durations=0 tests/kubernetes/test_failures.py $(ARGS)
+test-nodes: $(VENV)/.interop ## upgrade, drain and failures on two nodes, before a release (needs root)
+	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 tests/kubernetes/test_failures.py $(ARGS)
 
 # Python finds the modules of the wheel only outside of the checkout. `*.pyc.*` are temporary files of other test runs.
 test-compiled: $(VENV)/.dev ## the fast tests that send requests, with the modules of `make wheel-compiled`

@@ -8,10 +8,7 @@ has_passed() { grep -qs '^passed' "$SCRATCH/$1.result"; }
 run_stage() {
     local STAGE=$1 started status=0 result=passed
     rm -f "$REPORTS/$STAGE".{log,xml} "$REPORTS/$STAGE"-*.xml
-    if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}"; then
-        until [ -s "$SCRATCH/release.result" ]; do sleep 1; done
-        has_passed release || { echo "omitted 0" >"$SCRATCH/$STAGE.result" && return; }
-    fi
+    if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}" && ! has_passed release; then return 0; fi
     started=$SECONDS
     echo "== $STAGE starts after $SECONDS s, and writes ${REPORTS#"$PWD"/}/$STAGE.log"
     # In a condition, Bash would ignore `set -e` for the whole function.
@@ -33,6 +30,14 @@ run_lane() {
     done
 }
 
+run_phase() {
+    local lane lanes
+    IFS='|' read -ra lanes <<<"$1"
+    # shellcheck disable=SC2086
+    for lane in "${lanes[@]}"; do run_lane $lane & done
+    wait
+}
+
 # Fails unless all these stages have passed.
 print_results() {
     local stage result seconds rows="" status=0
@@ -49,8 +54,10 @@ print_results() {
 
 select_stages() {
     local all stage wanted=("$@")
-    read -ra all <<<"install ${LANES[*]} $LAST_STAGE"
-    [ $# != 0 ] || wanted=("${all[@]}")
+    read -ra all <<<"install ${PHASES[*]//|/} $LAST_STAGE"
+    if [ $# = 0 ]; then
+        for stage in "${all[@]}"; do is_one_of "$stage" "$ONLY_BY_NAME" || wanted+=("$stage"); done
+    fi
     for stage in "$@"; do
         is_one_of "$stage" "${all[@]}" || { echo "$0: there is no stage $stage; use some of: ${all[*]}" >&2 && exit 2; }
         [ "$stage" = "$LAST_STAGE" ] || wanted+=(install)
@@ -66,7 +73,7 @@ select_stages() {
 require_commit() {
     local stage
     for stage in "${SELECTED[@]}"; do
-        if is_one_of "$stage" fast release "$NEED_RELEASE" && [ -n "$(git status --porcelain 2>/dev/null)" ]; then
+        if is_one_of "$stage" fast demo release "$NEED_RELEASE" && [ -n "$(git status --porcelain 2>/dev/null)" ]; then
             echo "$0: the stage $stage tests only the last commit; commit or stash what \`git status\` shows" >&2
             exit 2
         fi
@@ -86,7 +93,7 @@ clean_up() {
 }
 
 run_stages() {
-    local lane
+    local phase
     select_stages "$@"
     require_commit
     SCRATCH=$(mktemp -d)
@@ -94,9 +101,7 @@ run_stages() {
     mkdir -p "$REPORTS"
     run_lane install
     if has_passed install || ! is_one_of install "${SELECTED[@]}"; then
-        # shellcheck disable=SC2086
-        for lane in "${LANES[@]}"; do run_lane $lane & done
-        wait
+        for phase in "${PHASES[@]}"; do run_phase "$phase"; done
         run_lane "$LAST_STAGE"
     fi
     print_results "${SELECTED[@]}"

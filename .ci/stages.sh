@@ -1,12 +1,17 @@
 # shellcheck shell=bash disable=SC2034
 # The stages of .ci/run. Each is a function `stage_NAME`, and .ci/runner.sh runs them.
 
-# The stages of a lane run in turn, and the lanes run side by side: real nodes and engines often wait.
-LANES=(
-    "release node nodes"
-    "docker applications"
-    "fast slow files compiled libraries static"
+# A phase starts when the previous one has ended. `|` separates its lanes, which run side by side.
+PHASES=(
+    # The builds, and the checks that do not depend on real time.
+    "release compiled | static image fast"
+    # Tests with real deadlines. They often wait, so they share the machine.
+    "node | docker applications | slow"
+    # Each of these runs the demo, whose certificates would expire beside the slow tests.
+    "files | libraries | demo"
+    "nodes"
 )
+ONLY_BY_NAME=nodes
 LAST_STAGE=skips
 NEED_RELEASE="node docker applications nodes files compiled libraries"
 
@@ -34,29 +39,48 @@ stage_release() {
 
 has_release() { [ -e "$RELEASE/SHA256SUMS" ] && grep -qsx "$(git rev-parse HEAD)" "$RELEASE.commit"; }
 
+# Without this stage, `applications` builds the image itself.
+stage_image() { .venv/bin/python -m tests.applications.image; }
+
 # The README's commands, as a newcomer runs them: without root rights, in a shallow clone with nothing beside it.
-stage_fast() {
-    local home=$SCRATCH/nobody files
+make_as_nobody() {
+    local home=$SCRATCH/nobody
+    setpriv --reuid=nobody --regid=nogroup --clear-groups env --chdir="$home/meshd" \
+        -u MESHD_CORPUS -u XDG_CACHE_HOME -u XDG_CONFIG_HOME -u XDG_STATE_HOME -u XDG_RUNTIME_DIR \
+        HOME="$home" USER=nobody LOGNAME=nobody PATH=/usr/bin:/bin make "$@"
+}
+
+clone_for_nobody() {
+    local home=$SCRATCH/nobody
+    [ ! -d "$home" ] || return 0
     git clone --quiet --depth 1 "file://$PWD" "$home/meshd"
     chmod 711 "$SCRATCH"
     chown -R nobody: "$home"
-    local make=(
-        setpriv --reuid=nobody --regid=nogroup --clear-groups env --chdir="$home/meshd"
-        -u MESHD_CORPUS -u XDG_CACHE_HOME -u XDG_CONFIG_HOME -u XDG_STATE_HOME -u XDG_RUNTIME_DIR
-        HOME="$home" USER=nobody LOGNAME=nobody PATH=/usr/bin:/bin make
-    )
-    attempt "${make[@]}" .venv/.dev
-    "${make[@]}" test ARGS="--junit-xml=$home/fast.xml"
+}
+
+stage_fast() {
+    local home=$SCRATCH/nobody files
+    # Most steps of the release use one core. If they had to share it, the other core would be idle in the end.
+    renice --priority 4 --pid "$BASHPID" >/dev/null
+    clone_for_nobody
+    attempt make_as_nobody .venv/.dev
+    make_as_nobody test ARGS="--junit-xml=$home/fast.xml"
     cp "$home/fast.xml" "$REPORTS/fast-nobody.xml"
-    "${make[@]}" demo ARGS=--check
-    # The stage `release` compiles, so plain Python is enough here. The command must work without the clone.
-    attempt "${make[@]}" install ARGS=--plain
-    rm -rf "$home/meshd/meshd"
-    "$home/.local/bin/meshd" version | grep "request path: plain Python"
 
     echo "The fast tests that this user has skipped:"
     mapfile -t files < <(.venv/bin/python -m tools.skips --files "$REPORTS/fast-nobody.xml")
     .venv/bin/pytest -q -m "not slow" --junit-xml="$REPORTS/fast.xml" "${files[@]}"
+}
+
+stage_demo() {
+    local home=$SCRATCH/nobody
+    clone_for_nobody
+    attempt make_as_nobody .venv/.run
+    make_as_nobody demo ARGS=--check
+    # The stage `release` compiles, so plain Python is enough here. The command must work without the clone.
+    attempt make_as_nobody install ARGS=--plain
+    rm -rf "$home/meshd/meshd"
+    "$home/.local/bin/meshd" version | grep "request path: plain Python"
 }
 
 # Its many processes would delay the commands for the real nodes and engines, which have time limits.
@@ -91,8 +115,12 @@ stage_docker() { tests test-docker RELEASE="$RELEASE"; }
 
 stage_applications() { SELECTION='-m "not long"' tests test-applications RELEASE="$RELEASE"; }
 
-stage_nodes() { tests test-nodes RELEASE="$RELEASE"; }
+# The stage `skips` does not expect this report.
+stage_nodes() {
+    tests test-nodes RELEASE="$RELEASE"
+    "$PYTHON" -m tools.skips "$REPORTS/nodes.xml"
+}
 
 stage_skips() {
-    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,slow,compiled,node,docker,applications,nodes}.xml
+    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,slow,compiled,node,docker,applications}.xml
 }

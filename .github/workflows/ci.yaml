@@ -45,7 +45,7 @@ jobs:
       fail-fast: false
       matrix:
         # A job builds the release itself if its stage needs one.
-        stage: [fast, slow, files, compiled, libraries, static, node, docker, applications, nodes]
+        stage: [fast, demo, slow, files, compiled, libraries, static, node, docker, applications]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # The tests need Debian's packages, and start nodes and engines in namespaces of their own.
@@ -96,6 +96,17 @@ jobs:
           merge-multiple: true
       - run: .ci/run skips
 
+  nodes:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: *debian
+    steps:
+      - *prerequisites
+      - *checkout
+      - *micromamba
+      - run: HOME=/root .ci/run nodes
+
   night:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
@@ -123,7 +134,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [fast, stage, skips]
+    needs: [fast, stage, skips, nodes]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container: *debian

@@ -37,7 +37,7 @@ def listens(port):
     return f"busybox netstat -ltn | grep ':{port} '"
 
 
-@scenario("PostgreSQL", "postgresql", in_ci=True)
+@scenario("PostgreSQL", "postgresql")
 def postgresql(project):
     def psql(query, target="host=db1,db2 target_session_attrs=read-write"):
         return f"psql '{target} user=postgres connect_timeout=30' -Atc \"{query}\""

@@ -10,7 +10,7 @@ from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE)
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
 # Docker does not close the network `back`. The server responds with the identity of the caller.
 OVERRIDE = r"""
@@ -56,7 +56,7 @@ def engine(tmp_path_factory):
         yield running
 
 
-@pytest.fixture(params=["docker-compose", pytest.param("debian-compose", marks=pytest.mark.long)])
+@pytest.fixture(params=["docker-compose", "debian-compose"])
 def compose(engine, request):
     if engine.attempt(f"command -v {request.param}").returncode:
         pytest.skip("needs the Compose of tests/docker/install.sh")
@@ -70,16 +70,13 @@ def test_the_included_file_reads_the_policies_and_variables_of_the_project(engin
     assert services["mesh-agent"]["environment"]["MESHD_AGENT_HTTP_PORT"] == "8000"
 
 
-@pytest.mark.parametrize(
-    "command", ["$compose run --rm -T shop", *(pytest.param(each, marks=pytest.mark.long) for each in FURTHER_COMMANDS)]
-)
+@pytest.mark.parametrize("command", ["$compose run --rm -T shop", *FURTHER_COMMANDS])
 def test_the_first_call_uses_the_mesh(engine, compose, command):
     engine.run(f"{compose} --profile front down; rm -f work/response")
     engine.run(f"compose={compose}; {command}\nuntil [ -s work/response ]; do sleep 0.2; done")
     assert "URI=spiffe://cluster.local/ns/store/sa/shop" in engine.run("cat work/response")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "remedy"),
     [
@@ -93,14 +90,12 @@ def test_a_file_that_gives_no_working_mesh_fails_with_the_remedy(engine, change,
     assert remedy in engine.run("docker compose logs mesh-agent")
 
 
-@pytest.mark.long
 def test_without_the_control_plane_a_call_fails_with_a_hint(engine):
     engine.run("docker compose --profile front down; docker compose run --rm -T shop; docker stop store-mesh-1")
     output = engine.run("! docker compose run --rm -T --no-deps shop wget http://10.200.0.1:9/ 2>&1")
     assert "docker compose up -d mesh" in output
 
 
-@pytest.mark.long
 def test_the_engine_never_waits_for_a_paused_agent(engine):
     lookup = "--label sidecar.istio.io/inject=true --network store_back busybox:local cat /etc/resolv.conf"
     engine.run(f"docker compose up --detach db; docker create --name new {lookup}")

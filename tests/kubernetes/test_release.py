@@ -250,6 +250,7 @@ def test_a_canary_gets_its_share(node):
     assert {answer(node, "http://reviews/new")["version"] for _ in range(5)} == {"v2"}
 
 
+@pytest.mark.long
 def test_a_good_version_is_promoted_and_a_bad_one_is_rolled_back(node):
     # A busy machine delays one pod more than another.
     spec = "{stable: v1, steps: [50], stepDuration: 2s, maxErrorIncrease: 30, maxLatencyFactor: 1000}"
@@ -304,7 +305,8 @@ def test_jobs_end_and_their_init_containers_have_a_network(node):
         assert "sa/default" in node.run(f"kubectl -n shop logs job/{name} -c work")
 
 
-def test_unusual_pods_start(node):
+@pytest.mark.long
+def test_a_pod_with_unusual_settings_starts(node):
     own = {"name": "istio-proxy", "image": "auto", "securityContext": {"runAsUser": 1234}}
     own |= {"resources": {"limits": {"memory": "300Mi"}}, "args": ["proxy", "sidecar", "--domain", "x"]}
     own |= {"lifecycle": {"postStart": {"exec": {"command": ["pilot-agent", "wait"]}}}}
@@ -325,6 +327,9 @@ def test_unusual_pods_start(node):
     node.run(f"kubectl -n shop wait --for=condition=Ready pod/{name} --timeout=150s")
     assert "sa/default" in node.until(call("http://reviews/").replace("client", name, 1))
     node.run(f"kubectl -n shop delete pod {name} --wait=false")
+
+
+def test_an_init_container_captures_a_pod(node):
     annotations = {"meshd.dev/capture": "init", "proxy.istio.io/config": "interceptionMode: TPROXY"}
     with_init = template({"app": "init"}, server(), annotations=annotations)
     node.run(f"kubectl create configmap application --from-file={APPLICATION}")

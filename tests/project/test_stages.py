@@ -12,18 +12,18 @@ from tests.support.system.programs import needs_linux, run_command
 pytestmark = needs_linux
 
 STAGES = """
-LANES=("release node" "fast slow")
-LAST_STAGE=skips NEED_RELEASE=node REPORTS=$PWD/reports
+PHASES=("release | fast" "node | slow" nodes)
+LAST_STAGE=skips NEED_RELEASE="node nodes" ONLY_BY_NAME=nodes REPORTS=$PWD/reports
 has_release() { [ -e built ]; }
-for name in install release node fast slow skips; do
+for name in install release fast node slow nodes skips; do
     eval "stage_$name() { echo $name has started; [ $name != \\"\\$FAILING\\" ]; echo $name has ended; }"
 done
 """
 
 
-def run_ci(directory, *stages, failing=""):
+def run_ci(directory, *stages, failing="", functions=""):
     shutil.copytree(ROOT / ".ci", directory / ".ci")
-    (directory / ".ci/stages.sh").write_text(STAGES)
+    (directory / ".ci/stages.sh").write_text(STAGES + functions)
     done = run_command(["env", f"FAILING={failing}", "bash", directory / ".ci/run", *stages])
     return done, dict(re.findall(r"^(\w+) +(passed|FAILED|omitted) +\d+:\d\d$", done.stdout, re.MULTILINE))
 
@@ -34,7 +34,7 @@ def run_ci(directory, *stages, failing=""):
 )
 def test_a_failure_omits_only_the_stages_that_need_its_result(tmp_path, failing, omitted):
     done, results = run_ci(tmp_path, failing=failing)
-    assert list(results) == ["install", "release", "node", "fast", "slow", "skips"]
+    assert list(results) == ["install", "release", "fast", "node", "slow", "skips"]
     for stage, result in results.items():
         assert result == ("FAILED" if stage == failing else "omitted" if stage in omitted.split() else "passed")
         assert (f"{stage} has started" in done.stdout) is (result != "omitted")
@@ -48,6 +48,7 @@ def test_a_failure_omits_only_the_stages_that_need_its_result(tmp_path, failing,
         ("slow fast", "other", "install fast slow"),
         ("node", "other", "install release node"),
         ("node", "built", "install node"),
+        ("nodes", "other", "install release nodes"),
         ("skips", "other", "skips"),
     ],
 )
@@ -55,6 +56,17 @@ def test_named_stages_run_with_what_they_need(tmp_path, stages, file, expected):
     (tmp_path / file).touch()
     done, results = run_ci(tmp_path, *stages.split())
     assert (done.returncode, results) == (0, dict.fromkeys(expected.split(), "passed"))
+
+
+def test_lanes_run_side_by_side_and_phases_in_turn(tmp_path):
+    functions = """
+        stage_install() { mkfifo pipe; }
+        stage_release() { timeout 60 cat pipe; sleep 0.1; touch built; }
+        stage_fast() { timeout 60 tee pipe; }
+        stage_slow() { has_release; }
+    """
+    done, _ = run_ci(tmp_path, functions=functions)
+    assert done.returncode == 0, done.stdout
 
 
 def test_an_unknown_stage_is_refused(tmp_path):
@@ -74,8 +86,17 @@ def test_a_stage_that_tests_the_commit_refuses_other_changes(tmp_path, stage, st
 def test_each_stage_has_a_lane_a_job_and_a_row_in_the_manual():
     script = (ROOT / ".ci/stages.sh").read_text()
     stages = set(re.findall(r"^stage_(\w+)\(", script, re.MULTILINE))
-    lanes = re.search(r"LANES=\((.*?)\)", script, re.DOTALL)[1]
-    assert set(re.findall(r"\w+", lanes)) == stages - {"install", "skips"}
+    phases = re.search(r"PHASES=\((.*?)\n\)", script, re.DOTALL)[1]
+    assert set(re.findall(r"\w+", re.sub(r"#.*", "", phases))) == stages - {"install", "skips"}
     jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
-    assert set(jobs["stage"]["strategy"]["matrix"]["stage"]) == stages - {"install", "release", "skips"}
+    assert set(jobs["stage"]["strategy"]["matrix"]["stage"]) == stages - {
+        "install",
+        "release",
+        "image",
+        "nodes",
+        "skips",
+    }
+    for stage in ("nodes", "skips"):
+        assert jobs[stage]["steps"][-1]["run"].endswith(f".ci/run {stage}")
+        assert stage in jobs["release"]["needs"]
     assert set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/ci.md").read_text(), re.MULTILINE)) == stages

@@ -117,11 +117,14 @@ class Node:
     def until(self, commands, pattern=""):
         """Repeat commands until they succeed with a matching output, as a reader does who was too early."""
         deadline = time.monotonic() + self.patience
+        pause = 0.3
         while (done := self.attempt(commands)).returncode or not re.search(pattern, done.stdout):
             assert time.monotonic() < deadline, (
                 f"{commands}\nno {pattern!r} in {done.stdout}{done.stderr}\n{self.state()}"
             )
-            time.sleep(0.3)
+            time.sleep(pause)
+            # Each attempt starts several programs, which would keep a core busy during a long wait.
+            pause = min(pause * 1.3, 2.0)
         return done.stdout
 
     def get(self, what):
