@@ -210,6 +210,7 @@ STATE_FILES: Final = (
     StateFile("change.json", json.loads, LOCAL, LEFT_OUT, SKIP,
               "an interrupted change stays incomplete, so repeat it", limit=MAX_JOURNAL_SIZE),
     StateFile("etcd-configuration", None, LOCAL, RESTORED, SKIP, "an empty etcd counts as an empty configuration"),
+    StateFile("store/etcd", None, SHARED, RESTORED, SKIP, "an empty etcd counts as an empty configuration", protects=True),
 
     # Records.
     StateFile("quotas.jsonl", None, COPIED_IN_KUBERNETES, RESTORED, SKIP, "the use of quotas begins at zero"),
