@@ -22,7 +22,7 @@ ROUNDING_TOLERANCE: Final = 1e-6
 
 
 class Buckets:
-    """Implements ``LimitCounter`` for one process."""
+    """Implements ``LocalCounter`` for one process."""
 
     __slots__ = ("_burst", "_levels", "_on_eviction", "rate")
 
@@ -69,3 +69,8 @@ class Buckets:
         # The bucket for another key of the same request may have displaced this one.
         bucket = self._levels.get(key) or self._add_bucket(key, exchange.started)
         bucket[0] += 1.0
+
+    def refund(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LocalCounter
+        bucket = self._levels.get(key)
+        if bucket is not None:
+            bucket[0] = max(0.0, bucket[0] - 1.0)

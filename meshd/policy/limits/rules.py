@@ -53,6 +53,14 @@ class LimitCounter(Protocol):
         ...
 
 
+class LocalCounter(LimitCounter, Protocol):
+    """The counter of a limit for one proxy, with all of its workers."""
+
+    def refund(self, key: bytes, exchange: Exchange) -> None:
+        """Undo an earlier ``take``."""
+        ...
+
+
 def seconds_to_wait(counter: LimitCounter, left: float) -> int:
     """The whole seconds until the next request is possible, for this remaining number."""
     return math.ceil(round(max(0.0, 1.0 - left) / counter.rate, 3))
@@ -65,6 +73,11 @@ def counter_for(limit: RateLimit, owner: tuple[object, ...], context: FilterCont
         from meshd.policy.limits.leases.client import open_shared_counter
 
         return open_shared_counter(limit, context)
+    return local_counter(limit, owner, context)
+
+
+def local_counter(limit: RateLimit, owner: tuple[object, ...], context: FilterContext) -> LocalCounter:
+    """``counter_for`` for a limit that no other proxy shares."""
     notes, on_eviction = context.processes.notes, eviction_counter(limit.resource, context.registry)
     if notes is not None:
         # Most proxies have one process.

@@ -8,6 +8,7 @@ of all processes minus the total in that note.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
@@ -23,7 +24,7 @@ MAX_CACHED_KEYS: Final = 10_000
 
 
 class WorkerBuckets:
-    """Implements ``LimitCounter`` for several processes."""
+    """Implements ``LocalCounter`` for several processes."""
 
     __slots__ = ("_burst", "_name", "_notes", "_on_eviction", "_pending_note", "_subjects", "rate")
 
@@ -71,3 +72,12 @@ class WorkerBuckets:
     def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
         if self._notes.write(*self._pending_note) > exchange.started + self._notes.ahead:
             self._on_eviction()
+
+    def refund(self, key: bytes, exchange: Exchange) -> None:
+        self.left(key, exchange)
+        # The pending note already counts one more request, which does not happen.
+        subject, (passed, level, total, now, empty_at) = self._pending_note
+        level = max(0.0, level - 2.0)
+        # Only the latest note gives the level, so this one must be later than all others.
+        now = math.nextafter(now, math.inf)
+        self._notes.write(subject, (passed - 1.0, level, total - 1.0, now, empty_at))

@@ -23,4 +23,4 @@ class BasicAuthentication:
         if not hashes and not self._read_secret():
             return verifier.unavailable("its auth-secret is missing or has no users: create it")
         credentials = credentials_of(exchange)
-        return verifier.challenge() if credentials is None else await verifier.check(credentials, hashes)
+        return verifier.challenge() if credentials is None else await verifier.check(credentials, hashes, exchange)

@@ -11,20 +11,18 @@ import trio
 
 from meshd.htpasswd import read_hashes
 from meshd.policy.context import FilterContext, filter_step
-from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
-from meshd.policy.limits.rules import counter_for, seconds_to_wait
+from meshd.policy.limits.rules import local_counter, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.parser import SearchableList, Steps, decode_list
-from meshd.policy.passwords.verifier import Credentials, Verifier, credentials_of, digest_of
+from meshd.policy.passwords.verifier import Credentials, Verifier, client_address, credentials_of, digest_of
 from meshd.policy.rewrites import redirector
 from meshd.protocol.snapshot.filters import Password, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Redirect
 from meshd.request.exchange import Exchange, Next, Reply, Response
 
 MAX_ATTEMPTS_PER_MINUTE: Final = 10
-"""For one user from one address, without remembered passwords. It leaves room for typing errors."""
-_client_address: Final = reader_of("remote.ip")
+"""Different wrong passwords for one user from one address. It leaves room for typing errors."""
 
 
 @attrs.frozen(eq=False)
@@ -36,14 +34,6 @@ def _read_file(data: bytes) -> Steps[SearchableList]:
     hashes = read_hashes(decode_list(data))
     yield
     return _PasswordFile(hashes.__contains__, len(hashes), hashes)
-
-
-@attrs.define
-class _Attempt:
-    """A password whose hash is being computed. Browsers send many requests with the same one at once."""
-
-    ended: trio.Event = attrs.Factory(trio.Event)
-    refusal: Reply | None = None
 
 
 def _https_redirect(exchange: Exchange) -> Reply | None:
@@ -68,8 +58,12 @@ class PasswordFilter:
         self._specification = specification
         self._verifier = Verifier(resource, specification.realm, specification.secret, context)
         limit = RateLimit(resource, 0, MAX_ATTEMPTS_PER_MINUTE, 60.0, MAX_ATTEMPTS_PER_MINUTE, by=("remote.ip",))
-        self._attempts = counter_for(limit, ("wrong passwords", resource), context)
-        self._running: dict[bytes, _Attempt] = {}
+        self._attempts = local_counter(limit, ("wrong passwords", resource), context)
+        once = attrs.evolve(limit, requests=1, burst=1)
+        self._counted = local_counter(once, ("counted passwords", resource), context)
+        """Has a full bucket for each password that one of the workers has counted in the last minute."""
+        self._running: dict[bytes, trio.Event] = context.kept.find(("running passwords", resource), dict)
+        """The passwords whose hash is being computed. Browsers send many requests with the same one at once."""
         self._file = None
         if file and context.surroundings is not None:
             self._file = keep_list(resource, file, 0.0, ListReader("htpasswd", _read_file), context)
@@ -99,27 +93,29 @@ class PasswordFilter:
         return await self._attempt(credentials, hashes, exchange)
 
     async def _attempt(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
-        key = blake2b(b"%b %b" % (_client_address(exchange), credentials.user.encode()), digest_size=16).digest()
+        key = blake2b(b"%b %b" % (client_address(exchange), credentials.user.encode()), digest_size=16).digest()
         digest = key + digest_of(credentials, hashes)
-        while (attempt := self._running.get(digest)) is not None:
-            await attempt.ended.wait()
-            if attempt.refusal is not None:
-                return attrs.evolve(attempt.refusal)
-            if self._verifier.is_remembered(credentials, hashes):
-                return None
+        while (ended := self._running.get(digest)) is not None:
+            await ended.wait()
         # The limit precedes the cache, which would otherwise confirm a correct guess.
-        reply = self._limit_reply(key, exchange)
-        if reply is not None or self._verifier.is_remembered(credentials, hashes):
+        if (reply := self._limit_reply(key, exchange)) is not None:
             return reply
+        if self._verifier.is_remembered(credentials, hashes):
+            return await self._verifier.check(credentials, hashes, exchange)
         # An attempt counts at its start, because a client can send many at once, or cancel those that take long.
-        self._attempts.take(key, exchange)
-        attempt = self._running[digest] = _Attempt()
+        is_new = self._counted.left(digest, exchange) >= 1.0
+        if is_new:
+            self._counted.take(digest, exchange)
+            self._attempts.take(key, exchange)
+        ended = self._running[digest] = trio.Event()
         try:
-            attempt.refusal = await self._verifier.check(credentials, hashes)
-            return attempt.refusal
+            reply = await self._verifier.check(credentials, hashes, exchange)
         finally:
             del self._running[digest]
-            attempt.ended.set()
+            ended.set()
+        if is_new and reply is None:
+            self._attempts.refund(key, exchange)
+        return reply
 
     def _take_credentials(self, exchange: Exchange) -> Credentials | None:
         # An earlier Password may have removed the header.

@@ -1,7 +1,8 @@
 """Basic authentication (RFC 7617) with the hashes of an htpasswd file.
 
-A hash is slow on purpose. So one thread computes the hashes, few requests may wait for it, and correct passwords are
-remembered. Hashes and passwords never appear in a reason or a log.
+A hash is slow on purpose. So one thread computes the hashes, and the results are remembered. Resources take turns for
+the thread, and so do the client addresses of each resource. An unknown user takes the same steps as a wrong password,
+so that the response time reveals no user names. Hashes and passwords never appear in a reason or a log.
 """
 
 from __future__ import annotations
@@ -12,8 +13,10 @@ import hashlib
 import hmac
 import re
 from collections.abc import Mapping
+from contextlib import ExitStack
 from functools import partial
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import passlib.hash
 import trio
@@ -23,14 +26,19 @@ from meshd.htpasswd import BCRYPT, MAX_BCRYPT_PASSWORD_SIZE, hash_problem, read_
 from meshd.net.shares import Slots
 from meshd.optional import BCRYPT_LIBRARY, library_problem
 from meshd.policy.context import FilterContext
+from meshd.policy.limits.attributes import reader_of
 from meshd.request.exchange import Exchange, Reply
 
 MAX_CREDENTIALS_SIZE: Final = 1024
 """Bytes of the header. The time for SHA-crypt grows with the square of the password's length."""
-MAX_WAITING_REQUESTS: Final = 64
-"""Requests of one process that wait for a hash. Further ones get the status 503."""
+MAX_WAITING_REQUESTS: Final = 512
+"""Requests of one process that wait for a hash: 30 s with the hashes of `meshd password`. Further ones get 503."""
+MAX_WAITING_PER_RESOURCE: Final = 384
+"""Less than a resource's share of the process, so that its busiest address is refused before the others."""
 MAX_CACHED_PASSWORDS: Final = 4096
-"""Correct passwords of one process."""
+"""Correct passwords of one process, and as many wrong ones."""
+
+client_address: Final = reader_of("remote.ip")
 
 _MANY_ROUNDS: Final = re.compile(r"\$[56]\$rounds=[0-9]{7}")
 _HANDLERS: Final = (
@@ -80,7 +88,16 @@ def credentials_of(exchange: Exchange) -> Credentials | None:
 
 def digest_of(credentials: Credentials, hashes: Mapping[str, str]) -> bytes:
     """Identifies one attempt against the user's current hash."""
-    return hashlib.sha256(hashes.get(credentials.user, "").encode() + b":" + credentials.password).digest()
+    entry = f"{credentials.user}:{hashes.get(credentials.user, '')}:"
+    return hashlib.sha256(entry.encode() + credentials.password).digest()
+
+
+def _hash_to_compute(user: str, hashes: Mapping[str, str]) -> str:
+    """The user's hash. An unknown name always gets that of the same other user, because hashes differ in their cost."""
+    candidates = list(hashes.values())
+    # Clients do not know the key, so they cannot predict the choice.
+    choice = hmac.digest(candidates[0].encode(), user.encode(), "sha256")
+    return hashes.get(user, candidates[int.from_bytes(choice) % len(candidates)])
 
 
 class _ProcessState:
@@ -90,6 +107,22 @@ class _ProcessState:
         self.thread = trio.CapacityLimiter(1)
         self.waiting = Slots(MAX_WAITING_REQUESTS)
         self.correct: dict[bytes, None] = {}
+        self.wrong: dict[bytes, None] = {}
+        """Separate from ``correct``, so that guesses displace no login."""
+
+    def has_result(self, digest: bytes) -> bool:
+        return digest in self.correct or digest in self.wrong
+
+
+class _Queue:
+    """The requests of one resource that wait for the thread."""
+
+    def __init__(self) -> None:
+        self.waiting = Slots(MAX_WAITING_PER_RESOURCE)
+        self.turn = trio.Lock()
+        """Only one request of each resource waits for the thread."""
+        self.address_turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        """Only one request of each address waits for ``turn``."""
 
 
 class Verifier:
@@ -101,8 +134,7 @@ class Verifier:
         self._secret = secret
         self._context = context
         self._process: _ProcessState = context.kept.find(("passwords",), _ProcessState)
-        self._turn = trio.Lock()
-        """Only one request of each verifier waits for the thread, so the verifiers take turns."""
+        self._queue: _Queue = context.kept.find(("password queue", resource), _Queue)
         self._text = ""
         self._hashes: dict[str, str] = {}
 
@@ -114,30 +146,41 @@ class Verifier:
         return self._hashes
 
     def is_remembered(self, credentials: Credentials, hashes: Mapping[str, str]) -> bool:
-        """Whether the password is known to be correct."""
-        return digest_of(credentials, hashes) in self._process.correct
+        """Whether the password is known to be correct, or known to be wrong."""
+        return self._process.has_result(digest_of(credentials, hashes))
 
-    async def check(self, credentials: Credentials, hashes: Mapping[str, str]) -> Reply | None:
+    async def check(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
         """None if the password is correct."""
+        digest = digest_of(credentials, hashes)
+        if hashes and not self._process.has_result(digest):
+            problem = await self._compute(credentials, hashes, client_address(exchange).decode())
+            if problem:
+                return self.unavailable(problem)
+        if digest in self._process.correct:
+            return None
         if credentials.user not in hashes:
             return self.challenge()
-        hashed, password, process = hashes[credentials.user], credentials.password, self._process
+        return self.challenge(hash_problem(credentials.user, hashes[credentials.user]))
+
+    async def _compute(self, credentials: Credentials, hashes: Mapping[str, str], address: str) -> str:
+        """Compute the hash, and remember the result. Returns why this is impossible, or ""."""
+        process, queue = self._process, self._queue
         digest = digest_of(credentials, hashes)
-        if digest in process.correct:
-            return None
+        hashed = _hash_to_compute(credentials.user, hashes)
         if BCRYPT.fullmatch(hashed) and (problem := library_problem(BCRYPT_LIBRARY)):
-            return self.unavailable(f"this user's hash {problem}")
-        if not process.waiting.take(self._secret or self._resource):
-            return self.unavailable("too many password checks are pending: try again later")
-        try:
-            async with self._turn, process.thread:
-                correct = digest in process.correct or await self._context.in_thread(partial(verify, password, hashed))
-        finally:
-            process.waiting.release(self._secret or self._resource)
-        if not correct:
-            return self.challenge(hash_problem(credentials.user, hashed))
-        put_or_reset(process.correct, digest, None, MAX_CACHED_PASSWORDS)
-        return None
+            return f"this user's hash {problem}"
+        with ExitStack() as taken:
+            for slots, holder in ((queue.waiting, address), (process.waiting, self._secret or self._resource)):
+                if not slots.take(holder):
+                    return "too many password checks are pending: try again later"
+                taken.callback(slots.release, holder)
+            async with queue.address_turns.setdefault(address, trio.Lock()), queue.turn, process.thread:
+                if process.has_result(digest):
+                    return ""
+                matches = await self._context.in_thread(partial(verify, credentials.password, hashed))
+                results = process.correct if matches and credentials.user in hashes else process.wrong
+                put_or_reset(results, digest, None, MAX_CACHED_PASSWORDS)
+        return ""
 
     def challenge(self, problem: str = "") -> Reply:
         """The response to a request without a correct password."""

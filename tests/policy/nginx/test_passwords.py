@@ -15,6 +15,7 @@ from meshd.policy.nginx.passwords import BasicAuthentication
 from meshd.policy.passwords.verifier import verify
 from meshd.protocol.snapshot.nginx import NginxLocation
 from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.exchanges import exchange
 from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import SETTING, ingress, secret, seen, serve
 
@@ -100,7 +101,7 @@ async def test_only_few_passwords_wait_for_their_check(autojump_clock, nursery, 
     context = Mock(secret=lambda _: f"ann:{{SHA}}{hashed}", in_thread=in_thread, kept=Mock(find=lambda _, make: make()))
     check = BasicAuthentication(NginxLocation("web"), context)
     right, wrong = (
-        Mock(request=Mock(headers={b"authorization": b"Basic  " + base64.b64encode(each)}))
+        exchange(headers=(("authorization", "Basic  " + base64.b64encode(each).decode()),))
         for each in (b"ann:a:b", b"ann:a")
     )
     assert await check(right) is None
@@ -118,9 +119,6 @@ async def test_a_remembered_password_belongs_to_one_hash() -> None:
     users = "ann:{PLAIN}one\nbob:{PLAIN}two"
     context = Mock(secret=lambda _: users, in_thread=in_thread, kept=Mock(find=lambda _, make: make()))
     check = BasicAuthentication(NginxLocation("web"), context)
-    ann, bob = (
-        Mock(request=Mock(headers={b"authorization": b"Basic " + base64.b64encode(each)}))
-        for each in (b"ann:one", b"bob:one")
-    )
+    ann, bob = (exchange(headers=tuple(basic(each).items())) for each in ("ann:one", "bob:one"))
     assert await check(ann) is None
     assert (await check(bob)).status == 401

@@ -79,6 +79,7 @@ async def test_the_last_attempt_admits_all_requests_that_wait_for_it(autojump_cl
         for _ in range(3):
             clients.start_soon(send)
     assert replies == [None] * 3
+    assert (await check(sending("ann:last"))).status == 401
     assert dict((await check(sending("ann:x"))).headers)[b"retry-after"] == b"6"
 
 
