@@ -1,4 +1,4 @@
-"""Says what a value is, if it is not the expected PEM text. Pure.
+"""Decodes PEM files, and says what a value is if it is not the expected PEM text. Pure.
 
 Binary content is a text in which each byte outside of ASCII is U+FFFD. No message repeats the content.
 """
@@ -8,10 +8,17 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from meshd.text import NotText, read_text
+
+MAX_PEM_SIZE: Final = 4 * 1024 * 1024
+"""Maximum bytes of a file: a revocation list with about 80,000 certificates. Mozilla's roots have 0.2 MB."""
+
 CERTIFICATE: Final = "CERTIFICATE"
 PRIVATE_KEY: Final = "PRIVATE KEY"
 REVOCATION_LIST: Final = "X509 CRL"
 
+_BEGIN: Final = "-----BEGIN "
+_BLOCK: Final = re.compile(rf"{_BEGIN}([A-Z0-9 ]{{1,64}})-----(?>[^-]+|(?!-----(?:BEGIN|END) )-)*+-----END \1-----")
 _COMMANDS: Final = {CERTIFICATE: "x509", PRIVATE_KEY: "pkey", REVOCATION_LIST: "crl"}
 _FORMS: Final = {
     r"\s*\Z": "is empty",
@@ -26,6 +33,20 @@ _FORMS: Final = {
     r".*REQUEST-----": "is a certificate request (CSR): use the certificate that the CA issued for it",
     r"\s*\.{0,2}/\S+\s*\Z": "is the name of a file: use its content",
 }
+
+
+def decode_pem(source: bytes) -> str:
+    """The blocks of a PEM file in any encoding, without the text around them.
+
+    A file with a damaged block, or without any block, is returned whole, so that the caller can report the error.
+    """
+    try:
+        text = read_text(source)
+    except NotText:
+        # Blocks are ASCII. The text around them may have another encoding.
+        text = source.decode("ascii", "replace")
+    blocks = [match[0] for match in _BLOCK.finditer(text)]
+    return "\n".join([*blocks, ""]) if len(blocks) == text.count(_BEGIN) > 0 else text
 
 
 def pem_problem(text: str, label: str) -> str:

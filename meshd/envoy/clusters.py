@@ -321,7 +321,8 @@ def _transport_sockets(
     if tls is None or tls.mode is TlsMode.DISABLE:
         return {"transport_socket": _with_proxy_protocol(cluster, PLAIN)} if cluster.proxy_protocol else {}
     if tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
-        return {"transport_socket": _with_proxy_protocol(cluster, web_client_socket(tls, cluster.service, sockets))}
+        web_socket = web_client_socket(tls, cluster.service, sockets, peers)
+        return {"transport_socket": _with_proxy_protocol(cluster, web_socket)}
     tls = attrs.evolve(tls, sni=tls.sni or cluster.service)
     alpn = ANY_HTTP_OFFER if cluster.follows_clients else H2_OFFER if cluster.http2 else HTTP1_OFFER
     endpoints = [each for each in group.endpoints if cluster.uses_mesh_mtls(each)] if group is not None else []

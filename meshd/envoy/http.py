@@ -243,8 +243,24 @@ class FilterChainContext:
     """See ``FilterChain.identifies_callers``."""
 
 
+def _remove_client_port(hops: int) -> Json:
+    """Remove the port of the entry ``hops`` before the last one in x-forwarded-for, or Envoy would ignore its address."""
+    header = "request.headers['x-forwarded-for']"
+    entry = r"(?:([0-9.]+):[0-9]+|\[([0-9A-Fa-f:.]+)\](?::[0-9]+)?)"
+    # Unlike a dot, \C also matches the bytes that are not UTF-8, which a client may put into the first entries.
+    pattern = rf"r'^(\C*,)?\s*{entry}\s*((?:,[^,]*){{{hops}}})$'"
+    has_port = f"'x-forwarded-for' in request.headers && {header}.contains(':') && {header}.matches({pattern})"
+    # An empty value leaves the header as it is.
+    value = rf"%CEL({has_port} ? re.extract({header}, {pattern}, r'\1\2\3\4') : '')%"
+    return _early_mutation([{"append": header_option("x-forwarded-for", value, "OVERWRITE_IF_EXISTS")}])
+
+
 def _early_mutations(manager: HttpManager, chain: FilterChainContext) -> list[Json]:
     mutations = [remove_untrusted_headers(manager)]
+    if manager.use_remote_address and manager.trusted_hops:
+        mutations.append(_remove_client_port(manager.trusted_hops - 1))
+    elif not manager.use_remote_address and chain.direction is not Direction.OUTBOUND:
+        mutations.append(_remove_client_port(manager.trusted_hops))
     if chain.direction is Direction.OUTBOUND:
         mutations.append(save_application_headers())
     elif chain.direction is Direction.INBOUND and chain.identifies_callers:

@@ -7,7 +7,7 @@ exclude banned identities.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import attrs
@@ -35,6 +35,17 @@ class AcceptedIdentities:
     """Banned SPIFFE IDs."""
     serials: frozenset[int] = frozenset()
     """The serial numbers of revoked certificates: see ``revoked_certificate_filters``."""
+    generations: Mapping[str, int] = attrs.field(factory=dict, hash=False)
+    """How often each secret with an operator's roots has withdrawn trust."""
+
+    def secret_name(self, name: str) -> str:
+        """The name under which Envoy requests a secret.
+
+        Envoy checks no open connection again, and keeps a secret that has become invalid. With a new name, it drains
+        the connections, and accepts new ones only with the new content.
+        """
+        generation = self.generations.get(name)
+        return f"{name}#{generation}" if generation else name
 
 
 def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:

@@ -6,11 +6,10 @@ with ``|`` and their purpose, because one Secret may contain a certificate, root
 which are several secrets in Envoy:
 
 - ``clients``: to verify clients;
-- ``servers``: to verify servers, with the secret's revocation lists if it has any, and with the system's root
-  certificates if it has none;
-- the name of revocation lists: to verify clients with these lists, too.
+- ``servers``: to verify servers, with the system's root certificates if the secret has none;
+- the name of further revocation lists: to verify peers with these lists, too.
 
-For files on this machine, Envoy gets the paths. It loads them again whenever another file replaces them.
+Envoy gets the content of roots and lists, as ``certs/tls/trust.py`` reads it for meshd's own proxy.
 
 Certificates and root certificates are secrets, so they can change without other resources. The allowed peers are part
 of the transport socket (``sans.py``).
@@ -19,13 +18,14 @@ of the transport socket (``sans.py``).
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from typing import Final
 
 from meshd.certs.spiffe.federation import read_banned, read_federated_roots
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
+from meshd.certs.tls.trust import TrustMaterial, TrustSource
 from meshd.certs.x509.crl import read_lists
 from meshd.certs.x509.parser import certificates_of, leaf_first
 from meshd.envoy.context import EnvoySockets
@@ -39,15 +39,12 @@ from meshd.envoy.values import Json, extension, non_empty, typed
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.names import TCP_OFFER
 from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
-    FILE_LISTS,
-    FILE_ROOT,
     Snapshot,
     certificate_files,
-    revocation_list_file,
     root_file,
 )
 
@@ -55,7 +52,6 @@ OWN_ROOTS: Final = "ROOTCA-alone"
 """The mesh's roots without the mesh's data about other trust domains and revoked certificates: for a gateway's clients."""
 SYSTEM: Final = root_file("system")
 """The root certificates of this machine (Istio's name)."""
-SYSTEM_ROOTS_FILE: Final = "/etc/ssl/certs/ca-certificates.crt"
 SERVERS: Final = "servers"
 CLIENTS: Final = "clients"
 
@@ -78,10 +74,8 @@ def roots_of_servers(tls: UpstreamTls) -> str:
         return MESH_ROOTS
     if tls.insecure_skip_verify or tls.mode is TlsMode.DISABLE:
         return ""
-    if tls.validation:
-        return f"{tls.validation}|{SERVERS}"
-    roots = SYSTEM if tls.ca_certificates in {"", "system"} else root_file(tls.ca_certificates)
-    return f"{roots}|{revocation_list_file(tls.revocations) if tls.revocations else SERVERS}"
+    source = TrustSource.of_servers(tls)
+    return f"{source.roots or SYSTEM}|{source.lists or SERVERS}"
 
 
 def roots_of_clients(tls: DownstreamTls) -> str:
@@ -91,7 +85,19 @@ def roots_of_clients(tls: DownstreamTls) -> str:
     if not tls.validation or (tls.of_the_mesh and not tls.revocations):
         return tls.validation
     roots = OWN_ROOTS if tls.validation == MESH_ROOTS and not tls.of_the_mesh else tls.validation
-    return f"{roots}|{tls.revocations or CLIENTS}"
+    return f"{roots}|{TrustSource.of_clients(tls).lists or CLIENTS}"
+
+
+def trust_source(name: str) -> TrustSource | None:
+    """The operator's roots and lists in a secret. None for a certificate, and for the mesh's roots alone."""
+    roots, _, purpose = name.partition("|")
+    if not purpose:
+        return None
+    if roots in {MESH_ROOTS, OWN_ROOTS, SYSTEM}:
+        roots = ""
+    if purpose in {SERVERS, CLIENTS}:
+        return TrustSource(roots, is_for_servers=purpose == SERVERS)
+    return TrustSource(roots, purpose)
 
 
 def names_of_mesh(snapshot: Snapshot) -> tuple[str, ...]:
@@ -118,7 +124,12 @@ def secrets_of(snapshot: Snapshot) -> frozenset[str]:
 
 
 def secret(
-    name: str, identity: Identity | None, secrets: Mapping[str, SecretMaterial], *, trust_domains: Iterable[str] = ()
+    name: str,
+    identity: Identity | None,
+    secrets: Mapping[str, SecretMaterial],
+    *,
+    trust_domains: Iterable[str] = (),
+    system_trust: Callable[[], TrustMaterial] = TrustMaterial,
 ) -> Json | None:
     """One secret of ``secrets_of``; None if it is not available yet.
 
@@ -127,12 +138,13 @@ def secret(
     Args:
         name: The name of the secret.
         identity: The identity of the workload, None before it has one.
-        secrets: Secrets from the control plane.
+        secrets: Secrets from the control plane and from files.
         trust_domains: The names of the mesh's own trust domain (``names_of_mesh``), besides that of ``identity``.
+        system_trust: Reads the roots of this machine.
 
     Raises:
         ConfigError: Envoy does not support the verification that the mesh requires.
-        IdentityError: A certificate cannot be read.
+        IdentityError: A certificate cannot be read, or roots or revocation lists are missing.
     """
     if name != MESH_ROOTS and "|" not in name:
         certificate = _certificate(name, identity, secrets)
@@ -140,17 +152,19 @@ def secret(
     roots, _, purpose = name.partition("|")
     if roots in {MESH_ROOTS, OWN_ROOTS} and identity is None:
         return None
+    trust = (trust_source(name) or TrustSource()).read(secrets)
     if identity is not None and roots == MESH_ROOTS:
-        validation: Json | None = _mesh_roots(identity, trust_domains, has_user_lists=purpose != "")
+        validation = _mesh_roots(identity, trust_domains, has_user_lists=purpose != "")
     elif identity is not None and roots == OWN_ROOTS:
         validation = _trusted_roots(identity.bundle_pem, "")
-    elif roots.startswith(FILE_ROOT):
-        validation = {"trusted_ca": _file(SYSTEM_ROOTS_FILE if roots == SYSTEM else roots.removeprefix(FILE_ROOT))}
+    elif trust.roots:
+        validation = _trusted_roots(trust.roots, "")
     else:
-        validation = _secret_roots(roots, secrets, servers=purpose == SERVERS)
-    if validation is not None and purpose not in {"", SERVERS, CLIENTS}:
-        validation = _with_crls(validation, purpose, secrets)
-    return None if validation is None else {"name": name, "validation_context": validation}
+        system = system_trust()
+        validation = _trusted_roots(system.roots, system.lists)
+    if trust.lists:
+        validation["crl"] = {"inline_string": trust.lists}
+    return {"name": name, "validation_context": validation}
 
 
 def accepted_identities(identity: Identity | None) -> AcceptedIdentities:
@@ -222,23 +236,6 @@ def _revokes_only_leaves(identity: Identity) -> bool:
             "to the root, or start this proxy without --envoy"
         )
     return True
-
-
-def _secret_roots(names: str, secrets: Mapping[str, SecretMaterial], *, servers: bool) -> Json | None:
-    found = [secrets[each] for each in single_secrets(names) if each in secrets]
-    roots = "\n".join(each.ca_pem for each in found if each.ca_pem)
-    if roots:
-        lists = "\n".join(each.crl_pem for each in found if each.crl_pem) if servers else ""
-        return _trusted_roots(roots, lists)
-    return {"trusted_ca": _file(SYSTEM_ROOTS_FILE)} if servers and any(each.certificate_pem for each in found) else None
-
-
-def _with_crls(validation: Json, names: str, secrets: Mapping[str, SecretMaterial]) -> Json | None:
-    """With the required revocation lists. Without them, no certificate can be verified."""
-    if names.startswith(FILE_LISTS):
-        return validation | {"crl": _file(names.removeprefix(FILE_LISTS))}
-    lists = "\n".join(secrets[each].crl_pem for each in single_secrets(names) if each in secrets)
-    return validation | {"crl": {"inline_string": lists}} if lists.strip() else None
 
 
 def _trusted_roots(roots: str, lists: str) -> Json:
@@ -338,7 +335,7 @@ def downstream_socket(
                 "Envoy cannot accept clients without a certificate if others must have certain names in theirs: "
                 "start this proxy without --envoy, or require client certificates"
             )
-        common |= _validation_context(roots_of_clients(tls), allowed_peers, sockets)
+        common |= _validation_context(peers.secret_name(roots_of_clients(tls)), allowed_peers, sockets)
         result["require_client_certificate"] = tls.require_client_certificate
         # Envoy does not verify the client again in a resumed session.
         result |= {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
@@ -395,7 +392,9 @@ def mesh_client_socket(
     return extension(SOCKET, kind, common_tls_context=common, sni=tls.sni, max_session_keys=0)
 
 
-def web_client_socket(tls: UpstreamTls, service: str, sockets: EnvoySockets) -> Json:
+def web_client_socket(
+    tls: UpstreamTls, service: str, sockets: EnvoySockets, peers: AcceptedIdentities = AcceptedIdentities()
+) -> Json:
     """A transport socket for TLS with certificates from outside the mesh.
 
     Envoy sets the ALPN itself: it offers the protocol that it will use, and nothing for opaque bytes.
@@ -404,9 +403,10 @@ def web_client_socket(tls: UpstreamTls, service: str, sockets: EnvoySockets) -> 
         tls: The cluster's settings.
         service: The server name if neither the settings nor a request have one; "" or a pattern means no name.
         sockets: The address from which Envoy loads secrets.
+        peers: The present names of the secrets.
     """
     common = _common_tls_context(tls.minimum_version, "TLSv1_3", tls.cipher_suites, (), tls.ecdh_curves)
-    certificate, roots = certificate_of_client(tls), roots_of_servers(tls)
+    certificate, roots = certificate_of_client(tls), peers.secret_name(roots_of_servers(tls))
     if certificate:
         common["tls_certificate_sds_secret_configs"] = [_sds_reference(certificate, sockets)]
     name = tls.sni or ("" if service.startswith("*") else service)

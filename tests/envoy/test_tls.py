@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
 import attrs
 import pytest
 
 from meshd.certs.spiffe.svid import SecretMaterial
+from meshd.certs.tls.trust import TrustMaterial
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.sans import AcceptedIdentities, revoked_certificate_filters
 from meshd.envoy.tls import (
-    SYSTEM_ROOTS_FILE,
     WORKLOAD,
     accepted_identities,
     certificate_of_client,
@@ -33,9 +34,13 @@ from tests.support.builders.pki import REVIEWS, make_ca, make_crl
 CA = make_ca()
 IDENTITY = CA.issue(REVIEWS)
 ROOT = CA.root_pem.strip()
+LIST = make_crl(CA)
+SYSTEM_ROOT = make_ca("system").root_pem.strip()
 HELD = {
+    "file-root:/ca": SecretMaterial("file-root:/ca", "", ca_pem=ROOT),
+    "file-crl:/l": SecretMaterial("file-crl:/l", "", crl_pem=LIST),
     "kubernetes://web": SecretMaterial("kubernetes://web", "1", IDENTITY.chain_pem, IDENTITY.key_pem),
-    "kubernetes://web-cacert": SecretMaterial("kubernetes://web-cacert", "1", ca_pem=ROOT, crl_pem="LIST"),
+    "kubernetes://web-cacert": SecretMaterial("kubernetes://web-cacert", "1", ca_pem=ROOT, crl_pem=LIST),
 }
 
 
@@ -50,31 +55,27 @@ def test_every_secret_that_is_named_is_known() -> None:
         ),
     )
     names = secrets_of(snapshot)
-    found = {name: secret(name, IDENTITY, HELD) for name in names}
+    found = {name: secret(name, IDENTITY, HELD, system_trust=lambda: TrustMaterial(SYSTEM_ROOT)) for name in names}
     shown = {name: each["tls_certificate"] for name, each in found.items() if each and "tls_certificate" in each}
     judged = {name: each["validation_context"] for name, each in found.items() if each and "validation_context" in each}
     assert set(shown) == {"default", "kubernetes://web", "file-cert:/c~/k"}
     assert [shown["file-cert:/c~/k"][each]["filename"] for each in ("certificate_chain", "private_key")] == ["/c", "/k"]
     assert judged == {
         "ROOTCA": {"trusted_ca": {"inline_string": ROOT}},
-        "file-root:system|file-crl:/l": {"trusted_ca": {"filename": SYSTEM_ROOTS_FILE}, "crl": {"filename": "/l"}},
-        "kubernetes://web-cacert|servers": {"trusted_ca": {"inline_string": f"{ROOT}\nLIST"}},
-        "kubernetes://web-cacert|kubernetes://web-cacert": {
-            "trusted_ca": {"inline_string": ROOT},
-            "crl": {"inline_string": "LIST"},
-        },
+        "file-root:system|file-crl:/l": {"trusted_ca": {"inline_string": SYSTEM_ROOT}, "crl": {"inline_string": LIST}},
+        "kubernetes://web-cacert|servers": {"trusted_ca": {"inline_string": ROOT}, "crl": {"inline_string": LIST}},
+        "kubernetes://web-cacert|clients": {"trusted_ca": {"inline_string": ROOT}, "crl": {"inline_string": LIST}},
     }
 
 
 def test_what_is_not_here_lets_nobody_in() -> None:
     assert secret("default", None, HELD) is None
     assert secret("ROOTCA", None, HELD) is None
-    assert secret("kubernetes://gone|file-crl:/l", IDENTITY, HELD) is None
-    assert secret("kubernetes://gone|clients", IDENTITY, HELD) is None
-    assert secret("kubernetes://web-cacert|kubernetes://gone", IDENTITY, HELD) is None, "the lists are missing"
-    assert secret("kubernetes://web|clients", IDENTITY, HELD) is None, "the system's authorities are not for clients"
-    assert secret("kubernetes://web|servers", IDENTITY, HELD) is not None
-    assert secret("kubernetes://gone|servers", IDENTITY, HELD) is None
+    with_system = partial(secret, identity=IDENTITY, secrets=HELD, system_trust=lambda: TrustMaterial(SYSTEM_ROOT))
+    assert with_system("kubernetes://web|servers") is not None
+    for name in ("gone|file-crl:/l", "gone|clients", "gone|servers", "web-cacert|kubernetes://gone", "web|clients"):
+        with pytest.raises(IdentityError):
+            with_system(f"kubernetes://{name}")
     with pytest.raises(IdentityError):
         secret("ROOTCA", attrs.evolve(IDENTITY, bundle_pem=""), {})
 
@@ -97,7 +98,7 @@ def test_other_trust_domains_vouch_for_their_own() -> None:
     with pytest.raises(ConfigError, match="revocation lists"):
         secret("ROOTCA", attrs.evolve(federated, crl_pem="LIST"), {})
     with pytest.raises(ConfigError, match="revocation lists"):
-        secret("ROOTCA|file-crl:/l", federated, {})
+        secret("ROOTCA|file-crl:/l", federated, HELD)
 
 
 def test_the_mesh_s_lists_reach_as_far_as_they_can() -> None:
@@ -211,7 +212,10 @@ def test_accepted_servers_in_the_mesh(mode, identities, accepted):
 def test_accepted_servers_outside_the_mesh(settings, service, accepted, verified_name):
     socket = web_client_socket(UpstreamTls(TlsMode.SIMPLE, ca_certificates="/ca", **settings), service, SOCKETS)
     roots, names = verification(socket)
-    assert (secret(roots, None, {})["validation_context"], names) == ({"trusted_ca": {"filename": "/ca"}}, accepted)
+    assert (secret(roots, None, HELD)["validation_context"], names) == (
+        {"trusted_ca": {"inline_string": ROOT}},
+        accepted,
+    )
     assert (socket["typed_config"].get("auto_sni_san_validation") and socket["typed_config"]["sni"]) == verified_name
 
 

@@ -12,13 +12,16 @@ from urllib.parse import quote
 import attrs
 import pytest
 
+from meshd.app.proxy.certs.files import FileSecrets
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
+from meshd.certs.tls.system import system_trust
 from meshd.envoy.clusters import cluster, uses_eds
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.endpoints import load_assignment, request_filters, workload_metadata_match
 from meshd.envoy.sans import revoked_certificate_filters
 from meshd.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret, secrets_of
 from meshd.envoy.values import Json, typed
+from meshd.errors import IdentityError
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -51,7 +54,10 @@ def clusters_of(
     """Every cluster of a snapshot, with its secrets written."""
     places, groups = Files(str(folder)), {each.cluster: each for each in snapshot.endpoints}
     for name in secrets_of(snapshot):
-        found = secret(name, identity, held or {})
+        try:
+            found = secret(name, identity, FileSecrets(held or {}), system_trust=system_trust)
+        except IdentityError:
+            found = None
         kind = "envoy.extensions.transport_sockets.tls.v3.Secret"
         write(places, "sds", name, [] if found is None else [typed(kind, **found)])
     made = []

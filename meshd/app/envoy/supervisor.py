@@ -179,9 +179,12 @@ class EnvoyDataPlane:
         snapshot, resources = self._snapshot, self._unpatched
         assert snapshot is not None
         assert resources is not None
-        snapshot = self._isolation.apply(snapshot)
-        secrets = self._secrets.translate(snapshot, self._identity, self._engine.deps.tls.secrets)
-        self._manager.want(self._patcher.apply(resources, snapshot), secrets)
+        running = self._isolation.apply(snapshot)
+        secrets = self._secrets.translate(running, self._identity, self._engine.deps.tls.secrets)
+        if self._translator.generations != self._secrets.generations:
+            self._translator.generations = self._secrets.generations
+            resources = self._unpatched = self._translate(snapshot, self._engine.addresses)
+        self._manager.want(self._patcher.apply(resources, running), secrets)
 
     def _retry_without_patches(self) -> None:
         kind = next((each for each in KINDS if each in self._rejections), "")

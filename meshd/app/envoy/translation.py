@@ -5,11 +5,14 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache
 
 import attrs
 
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
+from meshd.certs.tls.system import system_trust
+from meshd.certs.tls.trust import TrustMaterial
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.envoy.filters.chain import table_filters
 from meshd.envoy.grpc import extra_clusters
@@ -26,7 +29,7 @@ from meshd.envoy.resources import (
 from meshd.envoy.routes.tables import route_configuration
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.stats import connection_logger, request_logger
-from meshd.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of
+from meshd.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of, trust_source
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address, is_ip_literal, is_wildcard_host
@@ -96,6 +99,8 @@ class SnapshotTranslator:
     sockets: EnvoySockets
     limits: EnvoyLimits
     log: str
+    generations: Mapping[str, int] = attrs.field(factory=dict, init=False)
+    """Those of the ``SecretTranslator``."""
     # Unchanged parts are reused, and each unsupported setting is reported once.
     translator: Translator = attrs.field(factory=Translator, init=False)
     isolation: Isolation = attrs.field(factory=Isolation, init=False)
@@ -213,7 +218,7 @@ class SnapshotTranslator:
 
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
         """The same object as long as its content does not change, because other caches depend on it."""
-        accepted = accepted_identities(identity)
+        accepted = attrs.evolve(accepted_identities(identity), generations=self.generations)
         if accepted.serials:
             self.log_unsupported("bans of single certificates of servers: you can ban their identities instead")
         if accepted != self._peers:
@@ -233,9 +238,15 @@ class SecretTranslator:
 
     _certificates: dict[str, tuple[SecretMaterial, Resource | None]] = attrs.field(factory=dict, init=False)
     _files: dict[str, SecretMaterial | None] = attrs.field(factory=dict, init=False)
+    _trust: dict[str, TrustMaterial | None] = attrs.field(factory=dict, init=False)
+    _system_trust: Callable[[], TrustMaterial] = attrs.field(factory=lambda: cache(system_trust), init=False)
+    generations: Mapping[str, int] = attrs.field(factory=dict, init=False)
+    """See ``AcceptedIdentities.generations``. After a change, listeners and clusters need a new translation."""
 
     def has_new_files(self, materials: Mapping[str, SecretMaterial]) -> bool:
-        """Whether a certificate in files has changed since the last translation."""
+        """Whether a certificate, roots or lists in files have changed since the last translation."""
+        if any(_find_trust(name, materials) != trust for name, trust in self._trust.items()):
+            return True
         return any(materials.get(name) != material for name, material in self._files.items())
 
     def translate(
@@ -245,30 +256,63 @@ class SecretTranslator:
         resources: dict[Key, Resource] = {}
         domains, before, self._certificates = names_of_mesh(snapshot), self._certificates, {}
         self._files = {}
-        for name in secrets_of(snapshot):
+        names = secrets_of(snapshot)
+        self._follow_trust(names, materials)
+        peers = AcceptedIdentities(generations=self.generations)
+        for name in names:
             # Only a certificate has the name of its material, and it depends on nothing else.
             material, cached = materials.get(name), before.get(name)
             if name.startswith(FILE_CERTIFICATE):
                 self._files[name] = material
             is_unchanged = cached is not None and cached[0] == material
-            resource = cached[1] if cached and is_unchanged else _secret_resource(name, identity, materials, domains)
+            if cached and is_unchanged:
+                resource = cached[1]
+            else:
+                resource = self._translate_secret(name, peers.secret_name(name), identity, materials, domains)
             if material is not None:
                 self._certificates[name] = material, resource
             # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
             if resource is not None:
-                resources["secrets", name] = resource
+                resources["secrets", peers.secret_name(name)] = resource
         return resources
 
+    def _follow_trust(self, names: Iterable[str], materials: Mapping[str, SecretMaterial]) -> None:
+        """Begin a new generation of each secret that refuses a peer which it has accepted before."""
+        before = self._trust
+        self._trust = {name: _find_trust(name, materials) for name in names if trust_source(name) is not None}
+        for name, trust in self._trust.items():
+            earlier = before.get(name)
+            if earlier is None or earlier == trust:
+                continue
+            if trust is None or trust.refuses_more_than(earlier):
+                self.generations = {**self.generations, name: self.generations.get(name, 0) + 1}
 
-def _secret_resource(
-    name: str, identity: Identity | None, materials: Mapping[str, SecretMaterial], trust_domains: tuple[str, ...]
-) -> Resource | None:
+    def _translate_secret(
+        self,
+        name: str,
+        envoy_name: str,
+        identity: Identity | None,
+        materials: Mapping[str, SecretMaterial],
+        domains: tuple[str, ...],
+    ) -> Resource | None:
+        try:
+            envoy_secret = secret(name, identity, materials, trust_domains=domains, system_trust=self._system_trust)
+        except (ConfigError, IdentityError) as error:
+            logger.warning("a secret is not valid: %s", error, extra={"secret": name})
+            return None
+        if envoy_secret is None:
+            return None
+        return discovery_response("secrets", [encode_resource("secrets", envoy_secret | {"name": envoy_name})])
+
+
+def _find_trust(name: str, materials: Mapping[str, SecretMaterial]) -> TrustMaterial | None:
+    """The roots and lists of one of Envoy's secrets; None if they are missing or invalid."""
+    source = trust_source(name)
+    assert source is not None
     try:
-        envoy_secret = secret(name, identity, materials, trust_domains=trust_domains)
-    except (ConfigError, IdentityError) as error:
-        logger.warning("a secret is not valid: %s", error, extra={"secret": name})
+        return source.read(materials)
+    except IdentityError:
         return None
-    return None if envoy_secret is None else discovery_response("secrets", [encode_resource("secrets", envoy_secret)])
 
 
 def _has_ipv6() -> bool:

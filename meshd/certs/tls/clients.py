@@ -10,16 +10,13 @@ from typing import Protocol, cast
 
 from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.certs.tls.peers import verify_spiffe
-from meshd.errors import ConfigError
+from meshd.certs.tls.system import read_roots_file
 from meshd.net.abc import Network, Resolver
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Trust
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.http.client import ClientTls
 from meshd.net.timers import Timers
-
-MAX_ROOTS_SIZE = 4 * 1024 * 1024
-"""The maximum size of a file of root certificates in bytes. Mozilla's file has 0.2 MB."""
 
 
 class Dependencies(Protocol):
@@ -57,21 +54,10 @@ def client_tls(trust: Trust, alpn: tuple[str, ...], wall_clock: Callable[[], flo
     def settings() -> ClientTls:
         context = contexts.web_client(
             alpn=alpn,
-            roots_pem=_read_roots(trust.roots) if isinstance(trust.roots, Path) else trust.roots,
+            roots_pem=read_roots_file(trust.roots) if isinstance(trust.roots, Path) else trust.roots,
             credential=credential,
             verify_host=not trust.spiffe_id,
         )
         return ClientTls(context, verify_spiffe(ids=(trust.spiffe_id,)) if trust.spiffe_id else None)
 
     return settings
-
-
-def _read_roots(roots: Path) -> str:
-    try:
-        with roots.open("rb") as file:
-            data = file.read(MAX_ROOTS_SIZE + 1)
-    except OSError as error:
-        raise ConfigError(f"cannot read the trusted root certificates: {error.strerror}", origin=str(roots)) from error
-    if len(data) > MAX_ROOTS_SIZE:
-        raise ConfigError(f"the trusted root certificates have more than {MAX_ROOTS_SIZE} bytes", origin=str(roots))
-    return data.decode("ascii", "replace")

@@ -137,11 +137,14 @@ class TlsContexts:
         return fault_of_leaf(credential.chain_pem, self.wall_clock())
 
     def fault_of_roots(self, pem: str) -> str:
-        """Return why none of these roots can be used, "" if one can."""
+        """Return why none of these roots can be used, or why a revocation list among them cannot; otherwise ""."""
+        # Most sidecars verify only peers of the mesh.
+        from meshd.certs.tls.trust import read_trust
+
         try:
-            return fault_of_roots(pem, self.wall_clock(), pinned=True)
-        except (IdentityError, ValueError):
-            return "the trusted roots are not PEM certificates"
+            return fault_of_roots(read_trust(pem).roots, self.wall_clock(), pinned=True)
+        except IdentityError as error:
+            return str(error)
 
     def mesh_server(
         self,
@@ -189,11 +192,10 @@ class TlsContexts:
         ``roots_pem`` None trusts the system's roots. With ``verify_host`` the server's certificate must contain the
         ``server_hostname`` of the handshake; otherwise the caller checks names afterwards (``certs/tls/peers.py``).
         ``insecure_skip_verify`` accepts any server, if the operator has configured this. ``crl_pem`` are revocation
-        lists, "" for none.
+        lists, besides those among the roots.
 
         Raises:
-            ConfigError: the credential or roots cannot be used.
-            IdentityError: the revocation lists cannot be used.
+            ConfigError: the credential, the roots or the revocation lists cannot be used.
         """
         settings = TlsSettings(alpn, minimum_version, cipher_suites=cipher_suites, ecdh_curves=ecdh_curves)
         key = ("client", credential, roots_pem, verify_host, insecure_skip_verify, settings, crl_pem)
@@ -202,19 +204,37 @@ class TlsContexts:
             context = new_context(settings, server=False)
             context.check_hostname = verify_host and not insecure_skip_verify
             context.verify_mode = ssl.CERT_NONE if insecure_skip_verify else ssl.CERT_REQUIRED
-            if roots_pem is not None:
-                load_roots(context, roots_pem, None if insecure_skip_verify else self.wall_clock)
-            elif not insecure_skip_verify:
-                context.load_default_certs(ssl.Purpose.SERVER_AUTH)
-            if crl_pem and not insecure_skip_verify:
-                from meshd.certs.x509.crl import Revocations, read_lists
-
-                context.check_peer = verify_times(self.wall_clock, Revocations(read_lists(crl_pem)))
+            if not insecure_skip_verify:
+                self._load_server_trust(context, roots_pem, crl_pem)
             if credential is not None:
                 load_credential(context, credential)
             return context
 
         return self.cached(key, build)
+
+    def _load_server_trust(self, context: VerifyingSslContext, roots_pem: str | None, crl_pem: str) -> None:
+        # Most sidecars verify only peers of the mesh.
+        from meshd.certs.tls.system import environment_trust
+        from meshd.certs.tls.trust import read_trust
+        from meshd.certs.x509.crl import Revocations, read_lists
+
+        try:
+            trust = read_trust(roots_pem, crl_pem)
+        except IdentityError as error:
+            raise ConfigError(str(error)) from error
+        lists = trust.lists
+        if trust.roots:
+            load_roots(context, trust.roots, self.wall_clock)
+        else:
+            context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+            environment = environment_trust()
+            lists += environment.lists
+            if environment.roots:
+                load_roots(context, environment.roots, None)
+        if lists:
+            # The list of a private CA in the environment must not refuse the servers of all public ones.
+            revocations = Revocations(read_lists(lists), strict=bool(trust.lists))
+            context.check_peer = verify_times(self.wall_clock, revocations)
 
     def _cached_mesh_context(self, settings: TlsSettings, *, server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
         identity = self.identity()

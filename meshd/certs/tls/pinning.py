@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 
 import attrs
 
-from meshd.certs.tls.contexts import Credential
 from meshd.certs.x509.parser import PEM_CERTIFICATE, SEQUENCE, encode_item, expect, items, leaf_first, signed_items
 from meshd.errors import IdentityError
 
@@ -72,24 +71,6 @@ def _hosts(extensions: bytes) -> list[str]:
             names = items(items(parts[-1][1])[0][1])
             return [value.decode("ascii").lower() for tag, value in names if tag == _DNS_NAME]
     return []
-
-
-def select_certificates(credentials: Sequence[Credential], name: str) -> tuple[Credential, ...]:
-    """Choose the certificates for a client that requests a host.
-
-    For each type of key, this is the first one that is valid for the host. If none is valid for it, or the client
-    names no host, all are equally suitable.
-
-    Raises:
-        IdentityError: one of the certificates cannot be read.
-    """
-    known = [(leaf_of(each.chain_pem), each) for each in credentials]
-    name = name.lower().removesuffix(".")
-    fitting = [(leaf, each) for leaf, each in known if leaf.covers(name)] or known
-    chosen: dict[bytes, Credential] = {}
-    for leaf, each in fitting:
-        chosen.setdefault(leaf.key_kind, each)
-    return tuple(chosen.values())
 
 
 @lru_cache(maxsize=64)

@@ -6,6 +6,7 @@ Clients may resume a session if no client certificate was requested.
 from __future__ import annotations
 
 import ssl
+from collections.abc import Sequence
 
 from meshd.certs.tls.contexts import (
     Credential,
@@ -20,6 +21,27 @@ from meshd.certs.tls.contexts import (
 from meshd.certs.tls.peers import verify_times
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.tls.context import VerifyingSslContext
+
+
+def select_certificates(credentials: Sequence[Credential], name: str) -> tuple[Credential, ...]:
+    """Choose the certificates for a client that requests a host.
+
+    For each type of key, this is the first one that is valid for the host. If none is valid for it, or the client
+    names no host, all are equally suitable.
+
+    Raises:
+        IdentityError: one of the certificates cannot be read.
+    """
+    # Sidecars load this module too, and have one certificate.
+    from meshd.certs.tls.pinning import leaf_of
+
+    known = [(leaf_of(each.chain_pem), each) for each in credentials]
+    name = name.lower().removesuffix(".")
+    fitting = [(leaf, each) for leaf, each in known if leaf.covers(name)] or known
+    chosen: dict[bytes, Credential] = {}
+    for leaf, each in fitting:
+        chosen.setdefault(leaf.key_kind, each)
+    return tuple(chosen.values())
 
 
 def gateway_server(

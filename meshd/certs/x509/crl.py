@@ -30,10 +30,7 @@ from meshd.certs.x509.parser import (
     signed_items,
 )
 from meshd.errors import IdentityError, TlsFault
-from meshd.pem import REVOCATION_LIST, pem_problem
-
-MAX_PEM_SIZE = 4 * 1024 * 1024
-"""Characters of all lists together: about 80,000 certificates."""
+from meshd.pem import MAX_PEM_SIZE, REVOCATION_LIST, pem_problem
 
 _BEGIN = "-----BEGIN X509 CRL-----"
 _BLOCK = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+)-----END X509 CRL-----")
@@ -80,14 +77,17 @@ class Revocations:
             IdentityError: one of its certificates is revoked, or a required list is missing or outdated.
         """
         fields = [read_certificate(der) for der in chain]
-        # A list cannot revoke the trusted root itself. A single certificate is checked with its issuer's list.
-        for depth, each in enumerate(fields[:-1] or fields):
+        for depth, each in enumerate(fields):
+            # A list cannot revoke a root. But the chain ends at an intermediate if that is trusted, too.
+            is_trusted_itself = 0 < depth == len(fields) - 1
+            if is_trusted_itself and each.is_self_issued:
+                break
             signer = fields[depth + 1].subject if depth + 1 < len(fields) else each.issuer
             lists = [crl for crl in self.lists if crl.issuer in (each.issuer, signer)]
             if any(each.serial in crl.serials for crl in lists):
                 which = "certificate" if depth == 0 else "the certificate of a CA above it"
                 raise CertificateRefused(f"{which} has been revoked").with_tls_fault(TlsFault.REVOKED)
-            if self.strict:
+            if self.strict and not is_trusted_itself:
                 _require_current(lists, now)
 
 

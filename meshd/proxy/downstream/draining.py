@@ -67,7 +67,7 @@ class FilterChainConnections:
         if listener is None or listener.listener.name != self.listener:
             return False
         present = listener.chains.get(self.chain.kind)
-        return present is not None and present.chain.tls == self.chain.tls
+        return present is not None and _comparable(present.chain.tls) == _comparable(self.chain.tls)
 
     def outlives_listener(self, config: CompiledSnapshot) -> bool:
         """Whether this chain of a port has connections to unknown hosts, which a configuration still allows.
@@ -149,6 +149,13 @@ class ActiveFilterChains:
             else:
                 self._drain.forget(connections.drain)
                 connections.end_by(timers, deadline)
+
+
+def _comparable(tls: DownstreamTls | None) -> DownstreamTls | None:
+    """The first revocation list in a CA's Secret must end only the revoked clients (``certificates.py``)."""
+    if tls is not None and tls.revocations and tls.revocations == tls.validation:
+        return attrs.evolve(tls, revocations="")
+    return tls
 
 
 def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:

@@ -20,7 +20,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import trio
@@ -32,7 +32,7 @@ from meshd.net.address import Address
 from meshd.net.http.handler import IDLE_GRACE, Drain
 from meshd.net.network import SocketListener
 from meshd.net.owners import Contained, Owner, abort_owner, is_expected, report_bug, run_job, run_owned
-from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Binding
 from meshd.proxy.config import CompiledSnapshot
@@ -45,6 +45,10 @@ from meshd.proxy.downstream.serving import serve_http, serve_opaque
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import OVERLOAD_REASON
 from meshd.proxy.overload import NEW_WORK_SIZE
+from meshd.proxy.tls.provider import has_operator_trust
+
+if TYPE_CHECKING:
+    from meshd.proxy.downstream.certificates import CertificateReview
 
 _log = logging.getLogger(__name__)
 
@@ -70,6 +74,7 @@ class Acceptor:
         self.address: Address = listener.address
         self.drain_signal = Drain()
         self._chains = ActiveFilterChains(self.drain_signal)
+        self._certificate_review: CertificateReview | None = None
         self.name = name
         self.open = 0
         self.connections: trio.Nursery | None = None
@@ -296,6 +301,9 @@ class Acceptor:
         info, manager, config = chosen.info, chosen.chain.manager, chosen.config
         admitted = AdmittedConnection(chosen.connection, info, chosen.chain.chain.filters)
         context.admitted[accepted.connection] = admitted
+        tls = chosen.chain.chain.tls
+        if tls is not None and info.mtls and has_operator_trust(tls):
+            self._review_certificate(accepted.connection, tls)
         chain_connections = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
         if manager is None:
             admitted.tcp = chosen.tcp or TcpConnection(info, chosen.connection, config, chosen.chain)
@@ -329,6 +337,14 @@ class Acceptor:
             enter=self.enter,
         )
         return partial(serve_http, context, http, manager.http, accepted.listener, chain_connections)
+
+    def _review_certificate(self, connection: net.Connection, tls: DownstreamTls) -> None:
+        if self._certificate_review is None:
+            # Only few proxies verify clients from outside the mesh.
+            from meshd.proxy.downstream.certificates import CertificateReview
+
+            self._certificate_review = CertificateReview(self._context)
+        self._certificate_review.add(connection, tls)
 
 
 @attrs.frozen(eq=False)

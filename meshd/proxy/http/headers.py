@@ -306,6 +306,14 @@ def _host_before(value: bytes, hops: int) -> str:
     if len(addresses) <= hops:
         return ""
     host = addresses[-1 - hops].strip().decode("latin-1")
+    if is_ip_literal(host):
+        return host
+    # Azure's Application Gateway appends the client's port.
+    address, _, port = host.rpartition(":")
+    if port.isdecimal():
+        host = address
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
     return host if is_ip_literal(host) else ""
 
 

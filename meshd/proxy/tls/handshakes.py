@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -11,7 +12,7 @@ from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings
 from meshd.certs.tls.curves import curves_for_client
 from meshd.certs.tls.peers import verify_host_pattern, verify_names, verify_spiffe
-from meshd.certs.tls.servers import gateway_server, mesh_server
+from meshd.certs.tls.servers import gateway_server, mesh_server, select_certificates
 from meshd.errors import IdentityError, describe_os_error
 from meshd.net.abc import Connection
 from meshd.net.sniffing import inspect
@@ -19,15 +20,17 @@ from meshd.net.tls.connection import TlsConnection, Verify, wrap_client, wrap_se
 from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.names import ANY_HTTP_ALPN
 from meshd.protocol.snapshot.root import (
     ACME_CERTIFICATE,
     FILE_CERTIFICATE,
     certificate_files,
-    revocation_list_file,
-    root_file,
 )
+from meshd.proxy.tls.provider import has_operator_trust
+
+if TYPE_CHECKING:
+    from meshd.certs.tls.trust import TrustMaterial
 
 
 @attrs.frozen(eq=False)
@@ -90,37 +93,23 @@ class TlsKeys:
             raise IdentityError(f"the secret {name} has no certificate: {place}")
         return Credential(secret.certificate_pem, secret.key_pem)
 
-    def roots(self, name: str) -> str:
-        """The certificate authorities in one secret, or in several secrets separated by commas.
+    def trust(self, tls: DownstreamTls | UpstreamTls) -> TrustMaterial:
+        """The operator's roots and revocation lists for the peers of these settings.
 
         Raises:
-            IdentityError: the secret is missing or has no certificate authorities.
+            IdentityError: they are missing or invalid.
         """
-        found = "\n".join(secret.ca_pem for secret in self._find_secrets(name) if secret.ca_pem)
-        if not found:
-            exists = any(self._find_secrets(name))
-            problem = "has no CA certificates: ca.crt is empty or absent" if exists else "is missing"
-            raise IdentityError(f"the secret {name} {problem}")
-        return found
+        # Most sidecars verify only peers of the mesh.
+        from meshd.certs.tls.trust import TrustMaterial, TrustSource
 
-    def lists(self, name: str) -> str:
-        """The revocation lists in one secret, or in several secrets separated by commas; or ""."""
-        return "\n".join(secret.crl_pem for secret in self._find_secrets(name) if secret.crl_pem)
-
-    def revocations(self, name: str) -> str:
-        """The revocation lists, which are required.
-
-        Raises:
-            IdentityError: there are none.
-        """
-        found = self.lists(name)
-        if not found:
-            raise IdentityError(f"the secret {name} is missing or has no revocation lists")
-        return found
-
-    def _find_secrets(self, names: str) -> Iterator[SecretMaterial]:
-        found = (self.secrets.get(name) for name in single_secrets(names))
-        return (secret for secret in found if secret is not None)
+        if isinstance(tls, UpstreamTls):
+            return TrustMaterial() if tls.insecure_skip_verify else TrustSource.of_servers(tls).read(self.secrets)
+        try:
+            return TrustSource.of_clients(tls).read(self.secrets)
+        except IdentityError:
+            if tls.trust_anyone:
+                return TrustMaterial()
+            raise
 
     def file(self, path: str) -> str:
         """The content of a file that the configuration names.
@@ -136,9 +125,6 @@ class TlsKeys:
 
 # The client side of the proxy's TLS: handshakes with servers inside and outside the mesh.
 
-_SYSTEM_ROOTS = frozenset({"", "system"})
-"""The value of ``caCertificates`` for the certificate authorities of this machine (Istio)."""
-
 
 def check_client_settings(keys: TlsKeys, tls: UpstreamTls) -> str:
     """Why no handshake with a server can succeed with these settings, or ""."""
@@ -146,11 +132,7 @@ def check_client_settings(keys: TlsKeys, tls: UpstreamTls) -> str:
         return ""
     try:
         credential = _credential(keys, tls)
-        roots, lists = ("", "") if tls.insecure_skip_verify else (_server_roots(keys, tls), _revocations(keys, tls))
-        if lists:
-            from meshd.certs.x509.crl import read_lists
-
-            read_lists(lists)
+        roots = keys.trust(tls).roots
     except IdentityError as error:
         return str(error)
     problem = keys.contexts.fault_of(credential) if credential is not None else ""
@@ -202,9 +184,10 @@ async def connect(
         server_name, pattern = "", server_name
     elif own_name and own_name != server_name and not sans:
         sans = (server_name, own_name)
+    trust = keys.trust(tls)
     context = keys.contexts.web_client(
         alpn=tuple(name for name in alpn if not name.startswith("istio")),
-        roots_pem=_server_roots(keys, tls),
+        roots_pem=trust.roots or None,
         credential=_credential(keys, tls),
         # As in Istio: without a server name and without SANs, only the certificate chain is verified.
         verify_host=bool(server_name) and not sans,
@@ -212,39 +195,12 @@ async def connect(
         minimum_version=tls.minimum_version,
         cipher_suites=tls.cipher_suites,
         ecdh_curves=tls.ecdh_curves,
-        crl_pem="" if tls.insecure_skip_verify else _revocations(keys, tls),
+        crl_pem=trust.lists,
     )
     verify = None
     if not tls.insecure_skip_verify and (sans or pattern):
         verify = verify_names(sans) if sans else verify_host_pattern(pattern)
     return await wrap_client(connection, context, server_hostname=server_name or None, verify=verify)
-
-
-def _server_roots(keys: TlsKeys, tls: UpstreamTls) -> str | None:
-    """The certificate authorities that may have signed the server's certificate. None: those of the system."""
-    if tls.validation:
-        secret = keys.secrets.get(tls.validation)
-        # A Secret may contain only a certificate for the client. Then the system's authorities verify the server.
-        return (
-            None if secret is not None and secret.certificate_pem and not secret.ca_pem else keys.roots(tls.validation)
-        )
-    if tls.ca_certificates in _SYSTEM_ROOTS:
-        return None
-    kept = keys.secrets.get(root_file(tls.ca_certificates))
-    return kept.ca_pem if kept is not None and kept.ca_pem else keys.file(tls.ca_certificates)
-
-
-def _revocations(keys: TlsKeys, tls: UpstreamTls) -> str:
-    """The revocation lists for the server's certificate, or ""."""
-    if tls.validation:
-        return keys.lists(tls.validation)
-    if not tls.revocations:
-        return ""
-    secret = keys.secrets.get(revocation_list_file(tls.revocations))
-    found = secret.crl_pem if secret is not None else keys.file(tls.revocations)
-    if not found.strip():
-        raise IdentityError(f"{tls.revocations} has no revocation lists")
-    return found
 
 
 def _credential(keys: TlsKeys, tls: UpstreamTls) -> Credential | None:
@@ -271,12 +227,8 @@ def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
     try:
         if tls.certificate != WORKLOAD:
             problems = [keys.contexts.fault_of(keys.credential(each)) for each in (tls.certificate, *tls.certificates)]
-        if tls.validation not in {"", MESH_ROOTS} and not tls.trust_anyone:
-            problems.append(keys.contexts.fault_of_roots(keys.roots(tls.validation)))
-        if tls.revocations:
-            from meshd.certs.x509.crl import read_lists
-
-            read_lists(keys.revocations(tls.revocations))
+        if has_operator_trust(tls) and (roots := keys.trust(tls).roots):
+            problems.append(keys.contexts.fault_of_roots(roots))
     except IdentityError as error:
         return str(error)
     return next((problem for problem in problems if problem), "")
@@ -314,7 +266,7 @@ def _mesh_context(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:
             keys.contexts,
             TlsSettings(alpn, tls.minimum_version, tls.maximum_version, tls.cipher_suites),
             require_client_certificate=tls.require_client_certificate,
-            revocations_pem=_client_revocations(keys, tls),
+            revocations_pem=keys.trust(tls).lists,
             anyone=tls.trust_anyone,
         )
     return keys.contexts.mesh_server(
@@ -328,13 +280,15 @@ def _mesh_context(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:
 
 def _gateway_context(keys: TlsKeys, tls: DownstreamTls, server_name: str) -> ssl.SSLContext:
     """Context with certificates of the operator."""
+    credentials = _credentials(keys, tls, server_name)
+    trust = keys.trust(tls)
     return gateway_server(
         keys.contexts,
-        *_credentials(keys, tls, server_name),
+        *credentials,
         alpn=tls.alpn,
-        client_roots_pem=_client_roots(keys, tls),
+        client_roots_pem=_mesh_roots(keys) if tls.validation == MESH_ROOTS else trust.roots,
         require_client_certificate=tls.require_client_certificate,
-        revocations_pem=_client_revocations(keys, tls),
+        revocations_pem=trust.lists,
         anyone=tls.trust_anyone,
         minimum_version=tls.minimum_version,
         maximum_version=tls.maximum_version,
@@ -350,31 +304,15 @@ def _credentials(keys: TlsKeys, tls: DownstreamTls, server_name: str) -> tuple[C
         return (Credential(identity.chain_pem, identity.key_pem),)
     if not tls.certificates:
         return (keys.credential(tls.certificate),)
-    from meshd.certs.tls.pinning import select_certificates
-
     available = [each for each in (tls.certificate, *tls.certificates) if each in keys.secrets]
     return select_certificates([keys.credential(each) for each in available or [tls.certificate]], server_name)
 
 
-def _client_roots(keys: TlsKeys, tls: DownstreamTls) -> str:
-    """The certificate authorities that client certificates need. "" when no client certificate is requested."""
-    if not tls.validation:
-        return ""
-    if tls.validation == MESH_ROOTS:
-        current = keys.source.current
-        if current is None:
-            raise IdentityError("the proxy has not received its certificate or the mesh's trust bundle yet")
-        return current.bundle_pem
-    try:
-        return keys.roots(tls.validation)
-    except IdentityError:
-        if tls.trust_anyone:
-            return ""
-        raise
-
-
-def _client_revocations(keys: TlsKeys, tls: DownstreamTls) -> str:
-    return keys.revocations(tls.revocations) if tls.revocations and not tls.trust_anyone else ""
+def _mesh_roots(keys: TlsKeys) -> str:
+    current = keys.source.current
+    if current is None:
+        raise IdentityError("the proxy has not received its certificate or the mesh's trust bundle yet")
+    return current.bundle_pem
 
 
 def _verify(tls: DownstreamTls) -> Verify | None:

@@ -116,6 +116,13 @@ def has_no_common_alpn(tls: DownstreamTls, offered: tuple[str, ...]) -> bool:
     return "http/1.0" not in offered and set(offered).isdisjoint(tls.alpn)
 
 
+def has_operator_trust(tls: DownstreamTls) -> bool:
+    """Whether roots or revocation lists from outside the mesh decide which clients are accepted."""
+    if tls.trust_anyone:
+        return False
+    return tls.validation not in ("", MESH_ROOTS) or bool(tls.revocations)
+
+
 class MeshTls:
     """``TlsProvider`` with the keys of one process."""
 

@@ -14,7 +14,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from meshd.certs.spiffe.federation import verify_federation, write_banned, write_federated_roots
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.peers import verify_host_pattern, verify_names, verify_spiffe
-from meshd.certs.tls.pinning import read_leaf, select_certificates
+from meshd.certs.tls.pinning import read_leaf
+from meshd.certs.tls.servers import select_certificates
 from meshd.errors import IdentityError
 from tests.support.builders.pki import RATINGS, REVIEWS, _builder, key_usage, make_ca
 

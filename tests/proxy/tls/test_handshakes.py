@@ -132,7 +132,7 @@ OLD_LISTS = make_crl(CA, REVOKED, now=EPOCH, next_update=EPOCH - 60)
         ({"revocations": "lists"}, REVOKED, "has been revoked"),
         ({"revocations": "lists"}, OUTSIDER, "unable to get local issuer"),
         ({"revocations": "old"}, PARTNER, "the revocation list has been outdated"),
-        ({"revocations": "gone"}, PARTNER, "the secret gone is missing or has no revocation lists"),
+        ({"revocations": "gone"}, PARTNER, "the secret gone is missing"),
         ({"subject_alt_names": ("a",), "key_hashes": (spki(REVOKED),)}, REVOKED, "none of the names a"),
     ],
 )
@@ -315,6 +315,6 @@ def test_a_missing_certificate_has_a_reason() -> None:
 
 def test_secrets_without_roots_give_no_roots() -> None:
     keys = TlsListener(DownstreamTls(), {"web": WEB, "a": secret_of(MEMBER), "b": secret_of(MEMBER)}).keys
-    assert keys.roots("gone,web,a") == CA.root_pem
+    assert keys.trust(DownstreamTls(validation="gone,web,a")).roots == CA.root_pem
     with pytest.raises(MeshdError, match="no CA certificates"):
-        keys.roots("a,b")
+        keys.trust(DownstreamTls(validation="a,b"))

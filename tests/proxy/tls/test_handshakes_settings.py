@@ -15,7 +15,7 @@ from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.root import ACME_CERTIFICATE, root_file
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, revocation_list_file, root_file
 from meshd.proxy.tls import handshakes
 from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings, connect
 from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
@@ -36,7 +36,7 @@ from tests.support.fakes.connections import both
 from tests.support.mesh.engine import EPOCH
 
 SERVER = issue(RATINGS, dns=["a.shop.test"])
-FILES = {"ca": CA.pem, "chain": MEMBER.chain_pem, "key": MEMBER.key_pem, "garbage": "x"}
+FILES = {"chain": MEMBER.chain_pem, "key": MEMBER.key_pem}
 SECRETS = {
     "roots": FakeSecret("", "", CA.pem),
     "own": secret_of(MEMBER),
@@ -46,7 +46,9 @@ SECRETS = {
     "empty": FakeSecret("", ""),
     "wrong key": FakeSecret(MEMBER.chain_pem, SERVER.key_pem),
     f"{ACME_CERTIFICATE}broken": FakeSecret(MEMBER.chain_pem, SERVER.key_pem),
-    root_file("ca"): FakeSecret("", ""),
+    root_file("ca"): FakeSecret(ca_pem=CA.pem),
+    root_file("chain"): FakeSecret(ca_pem=MEMBER.chain_pem),
+    revocation_list_file("garbage"): FakeSecret(crl_pem="x"),
 }
 KEYS = attrs.evolve(TlsListener(DownstreamTls(), SECRETS).keys, read_file=FILES.__getitem__)
 CONTEXT = gateway_server(KEYS.contexts, Credential(SERVER.chain_pem, SERVER.key_pem), alpn=("istio", "h2"))

@@ -49,6 +49,7 @@ class TlsCaller:
     def __init__(self, nursery: trio.Nursery, network: Network, directory: Path) -> None:
         self.nursery, self.network, self.directory = nursery, network, directory
         self.secrets: dict[str, FakeSecret] = {}
+        self.with_files = FileSecrets
         self.called: list[str | None] = []
         (directory / "ca").write_text(CA.pem)
         (directory / "other").write_text(OTHER.pem)
@@ -79,7 +80,7 @@ class TlsCaller:
         }
         one = cluster("c", service=HOST, tls=UpstreamTls(mode, **files))
         snapshot = gateway(route(forward("c")), clusters=[one], endpoints={"c": [str(address)]}, port=0)
-        keys = TlsKeys(contexts, IdentityHolder(), self.secrets, lambda path: Path(path).read_text())
+        keys = TlsKeys(contexts, IdentityHolder(), self.with_files(self.secrets), lambda path: Path(path).read_text())
         self.proxy = await RunningProxy.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
 
     async def get(self, host: str = HOST):
@@ -177,7 +178,7 @@ async def test_a_secret_that_is_renewed_counts_for_new_connections(outside) -> N
 async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
     """Programs replace a certificate and its key one after the other. Until both fit, the old pair stays in use."""
     contexts = TlsContexts(IdentityHolder(), wall_clock=clock)
-    outside.secrets = FileSecrets({}, partial(certificate_problem, contexts))  # type: ignore[assignment]
+    outside.with_files = partial(FileSecrets, check=partial(certificate_problem, contexts))
     first, second = (web("client", ca=OTHER) for _ in range(2))
     certificate, key = (outside.directory / name for name in ("client.crt", "client.key"))
     certificate.write_text(first.chain_pem)
@@ -201,7 +202,9 @@ async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
 
 
 async def test_revocation_lists_stay_in_use_while_their_file_is_written(outside) -> None:
-    outside.secrets = FileSecrets({}, partial(certificate_problem, TlsContexts(IdentityHolder(), wall_clock=clock)))  # type: ignore[assignment]
+    outside.with_files = partial(
+        FileSecrets, check=partial(certificate_problem, TlsContexts(IdentityHolder(), wall_clock=clock))
+    )
     lists = outside.directory / "crl"
     valid = lists.read_text()
     await outside.start("revoked", ca_certificates="ca", revocations="crl")

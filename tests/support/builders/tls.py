@@ -11,6 +11,7 @@ import pytest
 import trio
 import trio.testing
 
+from meshd.app.proxy.certs.files import FileSecrets
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.errors import IdentityError, MeshdError
@@ -59,7 +60,9 @@ def virtual_time() -> float:
 
 def proxy_tls(source: IdentityHolder, secrets: dict[str, FakeSecret] | None = None, clock=virtual_time) -> MeshTls:
     contexts = TlsContexts(source, wall_clock=clock)
-    return MeshTls(lambda: TlsKeys(contexts, source, secrets or {}, read_file=lambda path: Path(path).read_text()))
+    return MeshTls(
+        lambda: TlsKeys(contexts, source, FileSecrets(secrets or {}), read_file=lambda path: Path(path).read_text())
+    )
 
 
 def web_secret(name: str) -> FakeSecret:

@@ -1,0 +1,138 @@
+"""Roots and revocation lists have the same effect from each source, in each form, and with both data planes."""
+
+from __future__ import annotations
+
+import textwrap
+import time
+
+import attrs
+import pytest
+
+from meshd.app.envoy.translation import SecretTranslator
+from meshd.app.proxy.certs.files import FileSecrets
+from meshd.certs.spiffe.svid import SecretMaterial
+from meshd.certs.tls.clients import client_tls
+from meshd.certs.tls.contexts import Credential, TlsContexts
+from meshd.certs.tls.servers import gateway_server
+from meshd.certs.tls.system import system_trust
+from meshd.certs.tls.trust import TrustMaterial, TrustSource, read_trust
+from meshd.envoy.tls import roots_of_clients, secret
+from meshd.errors import IdentityError
+from meshd.net.clients.service import Trust
+from meshd.net.tls.connection import TlsConnection
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot, revocation_list_file, root_file
+from tests.support.builders.pki import make_ca, make_crl
+from tests.support.builders.tls import (
+    CA,
+    OTHER_CA,
+    FakeSecret,
+    IdentityHolder,
+    TlsListener,
+    der,
+    handshake,
+    issue,
+    tls_client,
+    web_secret,
+)
+from tests.support.mesh.engine import EPOCH
+
+ANN, BOB = issue(None, dns=["ann"]), issue(None, dns=["bob"])
+EMPTY_LIST, LIST = make_crl(CA, now=EPOCH), make_crl(CA, BOB, now=EPOCH)
+WEB = web_secret("shop.example")
+FORMS = {
+    "plain": str.encode,
+    "Notepad": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
+    "PowerShell": lambda text: text.encode("utf-16"),
+    "comments": lambda text: text.replace("-----BEGIN", "# Zürich\n-----BEGIN").encode("latin-1"),
+    "indented": lambda text: textwrap.indent(text, "  ").encode(),
+    "joined lines": lambda text: text.replace("-----\n-----", "-" * 10).encode(),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_each_form_of_a_file_has_the_same_content(tmp_path, monkeypatch, form):
+    file = tmp_path / "ca.pem"
+    file.write_bytes(FORMS[form](CA.pem + LIST))
+    assert TrustSource(root_file(str(file))).read(FileSecrets({})) == TrustMaterial(CA.pem, LIST)
+    monkeypatch.setenv("SSL_CERT_FILE", str(file))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    assert system_trust() == TrustMaterial(CA.pem.strip(), LIST)
+
+
+def test_the_directory_of_the_environment(tmp_path, monkeypatch):
+    for name, text in {"0123abcd.0": CA.pem, "0123abcd.r0": LIST, "not-hashed.pem": OTHER_CA.pem}.items():
+        (tmp_path / name).write_text(text)
+    monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    assert system_trust() == TrustMaterial(CA.pem.strip(), LIST)
+
+
+@pytest.mark.parametrize(
+    ("roots", "lists", "further_lists"),
+    [(CA.pem + LIST, "", ""), (LIST + CA.pem, EMPTY_LIST, ""), (CA.pem, LIST, ""), (CA.pem, LIST, EMPTY_LIST)],
+    ids=["in ca.crt", "in ca.crt, beside ca.crl", "in ca.crl", "in ca.crl, beside caCrl"],
+)
+async def test_a_list_for_clients_applies_wherever_it_stands(roots, lists, further_lists):
+    file = revocation_list_file("list")
+    secrets = {"web": WEB, "ca": FakeSecret(ca_pem=roots, crl_pem=lists), file: FakeSecret(crl_pem=further_lists)}
+    listener = TlsListener(DownstreamTls("web", "ca", revocations=file if further_lists else ""), secrets)
+    assert isinstance((await listener.meet(tls_client(ANN)))[1], TlsConnection)
+    assert "revoked" in str((await listener.meet(tls_client(BOB)))[1])
+    for_envoy = secret(roots_of_clients(listener.tls), None, secrets)["validation_context"]
+    assert LIST in for_envoy["crl"]["inline_string"]
+
+
+@pytest.mark.parametrize("source", ["file", "environment"])
+async def test_a_list_applies_to_external_services(tmp_path, monkeypatch, source):
+    ca = make_ca()
+    good, revoked = ca.issue(dns=["etcd"]), ca.issue(dns=["etcd"])
+    file = tmp_path / "ca.pem"
+    file.write_text(ca.pem + make_crl(ca, revoked), encoding="utf-16")
+    if source == "environment":
+        monkeypatch.setenv("SSL_CERT_FILE", str(file))
+    client = client_tls(Trust(roots=file if source == "file" else None), (), time.time)().context
+
+    async def connect(identity):
+        contexts = TlsContexts(IdentityHolder(), wall_clock=time.time)
+        server = gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem))
+        return (await handshake(client, server, hostname="etcd"))[0]
+
+    assert isinstance(await connect(good), TlsConnection)
+    assert "revoked" in str(await connect(revoked))
+
+
+def test_a_truncated_list_among_the_roots_is_an_error():
+    with pytest.raises(IdentityError, match="truncated"):
+        read_trust(CA.pem + LIST[:100])
+
+
+def test_a_certificate_among_the_lists_is_not_trusted():
+    assert read_trust(CA.pem, LIST + OTHER_CA.pem) == TrustMaterial(CA.pem, LIST)
+
+
+def test_an_intermediate_among_the_roots_can_be_revoked():
+    middle = CA.intermediate()
+    chain = [der(issue(None, middle, dns=["ann"])), der(middle)]
+    own_list = make_crl(middle, now=EPOCH)
+    read_trust(middle.pem + CA.pem, own_list).check(chain, EPOCH)
+    revoked = attrs.evolve(ANN, serial=f"{middle.certificate.serial_number:x}")
+    with pytest.raises(IdentityError, match="a CA above it has been revoked"):
+        read_trust(middle.pem + CA.pem, own_list + make_crl(CA, revoked, now=EPOCH)).check(chain, EPOCH)
+
+
+def test_envoy_gets_a_new_secret_only_if_trust_is_withdrawn():
+    chain = FilterChain("a", tls=DownstreamTls("web", "ca"))
+    snapshot, translator = Snapshot(listeners=(Listener("a", 443, Direction.GATEWAY, (chain,)),)), SecretTranslator()
+    for text, expected in (
+        (CA.pem, ["ca|clients"]),
+        (CA.pem + OTHER_CA.pem + EMPTY_LIST, ["ca|clients"]),
+        (CA.pem + OTHER_CA.pem + LIST, ["ca|clients#1"]),
+        (CA.pem + OTHER_CA.pem + make_crl(CA, BOB, now=EPOCH + 1), ["ca|clients#1"]),
+        (CA.pem + LIST, ["ca|clients#2"]),
+        ("", []),
+        (CA.pem, ["ca|clients#3"]),
+    ):
+        resources = translator.translate(snapshot, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
+        assert [name for _, name in resources] == expected

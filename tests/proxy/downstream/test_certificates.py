@@ -1,0 +1,72 @@
+"""A change of roots or revocation lists ends exactly the connections of the clients that it refuses."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+
+from meshd.errors import MeshdError
+from meshd.net.tls.connection import wrap_client
+from tests.support.builders.pki import make_ca, make_crl
+from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, issue, tls_client, web_secret
+from tests.support.mesh.engine import EPOCH
+from tests.support.mesh.proxies import CLIENT, GATEWAY, start_proxy
+
+CONFIG = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: partners}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+  - {port: {number: 8443, name: a, protocol: HTTPS}, hosts: ["*"], tls: {mode: OPTIONAL_MUTUAL, credentialName: site}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: site-cacert, namespace: istio-system}, stringData: %s}
+"""
+CLIENTS = {"ann": issue(None, dns=["ann"]), "bob": issue(None, OTHER_CA, dns=["bob"]), "guest": None}
+ROOTS = CA.pem + OTHER_CA.pem
+LISTS = make_crl(CA, now=EPOCH) + make_crl(OTHER_CA, now=EPOCH)
+REVOKING = make_crl(CA, now=EPOCH) + make_crl(OTHER_CA, CLIENTS["bob"], now=EPOCH)
+RENEWED = make_ca(key=CA.key).pem + OTHER_CA.pem
+CHANGES = {
+    "the first list": ([(ROOTS, ""), (ROOTS, REVOKING)], {"bob"}),
+    "a list among the roots": ([(ROOTS + LISTS, ""), (ROOTS + REVOKING, "")], {"bob"}),
+    "a revocation does not wait": ([(ROOTS, LISTS), (ROOTS, REVOKING), (ROOTS, LISTS)], {"bob"}),
+    "a removed list": ([(ROOTS, LISTS), (ROOTS, "")], set()),
+    "a removed CA": ([(ROOTS, ""), (CA.pem, "")], {"bob"}),
+    "a renewed CA": ([(ROOTS, ""), (RENEWED, "")], set()),
+    "no CA": ([(ROOTS, ""), ("", "")], {"ann", "bob"}),
+    "no CA for a moment": ([(ROOTS, ""), ("", ""), (ROOTS, "")], set()),
+}
+
+
+async def is_served(connection):
+    try:
+        await connection.send(b"HEAD / HTTP/1.1\r\nhost: a.test\r\n\r\n")
+        return (await connection.receive()).startswith(b"HTTP/1.1 ")
+    except MeshdError:
+        return False
+
+
+@pytest.mark.parametrize("change", CHANGES)
+async def test_only_refused_clients_lose_their_connection(autojump_clock, nursery, change):
+    (first, *later), expected = CHANGES[change]
+    secrets = {"kubernetes://site": web_secret("a.test")}
+
+    def publish(roots, lists):
+        secrets["kubernetes://site-cacert"] = FakeSecret(ca_pem=roots, crl_pem=lists)
+        return CONFIG % json.dumps({"ca.crt": roots, "ca.crl": lists})
+
+    proxy = await start_proxy(nursery, publish(*first), GATEWAY, secrets)
+    connections = {}
+    for name, identity in CLIENTS.items():
+        transport = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(8443))
+        connections[name] = await wrap_client(transport, tls_client(identity), server_hostname="a.test")
+        assert await is_served(connections[name])
+    for step in later:
+        await trio.sleep(1.1)
+        proxy.load(publish(*step))
+    await trio.sleep(proxy.running.engine.drain_timeout(stopping=False) + 2)
+    assert {name for name, each in connections.items() if not await is_served(each)} == expected
