@@ -178,7 +178,9 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
             if container.pid:
                 refused[container.id] = str(error)
     serving = [(container, each) for container, each in accepted if not container.is_one_off]
-    services = {ContainerService(each.namespace, each.service, each.sites, bool(it.pid)) for it, each in serving}
+    services = {
+        ContainerService(each.namespace, each.service, each.sites, bool(it.pid), each.password) for it, each in serving
+    }
     # A container that was removed since the list must not count as one that has lost its label.
     inside = {*members, *(each["Id"] for each in state.candidates if state.details.get(each["Id"]) is None)}
     outsiders = [each for each in state.summaries if each["Id"] not in inside]

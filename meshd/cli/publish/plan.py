@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, paths_overlap
+from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, share_paths
 from meshd.config.documents.publish import (
     HTTP_PORT,
     Destination,
@@ -246,10 +246,9 @@ class Planner:
 
     def _check_other_passwords(self, password: SitePassword, site: Site) -> None:
         for row, owner in self._passwords(site.host):
-            pairs = product(_protected_paths(row), password.paths_at(site))
             if (owner.path, row.namespace) == (site.path, self.root_namespace):
                 self._check_unedited(row, _is_generated(row, owner))
-            elif not self.force and any(paths_overlap(*each) for each in pairs):
+            elif not self.force and share_paths(_protected_paths(row), password.paths_at(site)):
                 raise MeshdError(
                     f"the password for {location(owner)} covers some of the same paths, and a client cannot send two: "
                     f"limit one with --password-path; {_delete_hint(row)}"

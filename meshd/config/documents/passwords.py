@@ -1,9 +1,14 @@
-"""Translates the password of a published host, as in the label ``meshd.dev/password``, to a resource. Pure."""
+"""Translates the password of a published host, as in the label ``meshd.dev/password``, to a resource. Pure.
+
+Labels and ``meshd publish`` share one rule: a password covers its paths and all below them, whichever service serves them.
+"""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable
+from itertools import product
+from typing import Final
 
 import attrs
 
@@ -11,6 +16,9 @@ from meshd.config.documents.publish import INGRESS_SELECTOR, Resource, Site, par
 from meshd.config.model.hosts import covers, is_wildcard
 from meshd.errors import ConfigError
 from meshd.htpasswd import entry_problem, read_hashes
+
+_BRACES: Final = str.maketrans({"{": "%7B", "}": "%7D"})
+"""A scope would read them as a pattern. An instance without the password can publish such a path."""
 
 
 @attrs.frozen
@@ -21,8 +29,8 @@ class SitePassword:
     paths: tuple[str, ...] = ("",)
 
     def paths_at(self, site: Site) -> list[str]:
-        """The protected paths that belong to a site."""
-        return [max(each, site.path, key=len) for each in self.paths if paths_overlap(each, site.path)]
+        """The protected paths at the host of a site. Without a path, this is the site itself."""
+        return [each or site.path for each in self.paths if paths_overlap(each, site.path)]
 
 
 def includes_path(path: str, other: str) -> bool:
@@ -33,6 +41,11 @@ def includes_path(path: str, other: str) -> bool:
 def paths_overlap(first: str, second: str) -> bool:
     """Whether one path is the other, or below it."""
     return includes_path(first, second) or includes_path(second, first)
+
+
+def share_paths(first: Iterable[str], second: Iterable[str]) -> bool:
+    """Whether a request can need both of the passwords with these paths. Scopes ignore case."""
+    return any(paths_overlap(one.lower(), other.lower()) for one, other in product(first, second))
 
 
 def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
@@ -61,16 +74,14 @@ def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
 def password_resource(
     password: SitePassword, site: Site, others: Collection[Site], *, name: str, namespace: str
 ) -> Resource | None:
-    """The Password for one site, without the ``others`` that lead to other services. None if no path is protected."""
+    """The Password for one site, or None if it has no protected path. A wildcard leaves out the hosts of ``others``."""
     paths = password.paths_at(site)
     if not paths:
         return None
-    longer = sorted(each.path for each in others if each.host == site.host and each.path.startswith(f"{site.path}/"))
     fields = {
         "hosts": [] if site.host == "*" else [_authority(site)],
-        "notHosts": sorted({_authority(each) for each in others if _takes_host(each, site)}),
-        "paths": [] if "" in paths else [f"{each}/*" for each in paths],
-        "notPaths": [text for each in longer if set(each).isdisjoint("{}") for text in (each, f"{each}/*")],
+        "notHosts": sorted({_authority(each) for each in others if takes_host(each, site)}),
+        "paths": [] if "" in paths else [f"{each.translate(_BRACES)}/*" for each in paths],
     }
     operation = {key: values for key, values in fields.items() if values}
     spec: Resource = {"selector": {"matchLabels": dict(INGRESS_SELECTOR)}, "users": list(password.users)}
@@ -85,7 +96,7 @@ def _authority(site: Site) -> str:
     return f"[{site.host}]" if ":" in site.host else site.host
 
 
-def _takes_host(other: Site, wildcard: Site) -> bool:
+def takes_host(other: Site, wildcard: Site) -> bool:
     """Whether no request for the other host reaches the wildcard's service. With HTTPS, the server name decides."""
     has_all_paths = "." in other.host or not other.path
     is_covered = is_wildcard(wildcard.host) and not is_wildcard(other.host) and covers(wildcard.host, other.host)

@@ -11,6 +11,7 @@ import attrs
 
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, MAX_SITES, write
 from meshd.protocol.messages.validators import at_most
+from meshd.units import KIB
 
 MAX_REPORTED_PROBLEMS = 32
 MAX_REPORTED_OUTSIDERS = 128
@@ -48,6 +49,8 @@ class ContainerService:
     name: str = attrs.field(validator=at_most(63))
     sites: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_SITES))
     is_running: bool = True
+    password: str = attrs.field(default="", repr=False, validator=at_most(4 * KIB))
+    """The label ``meshd.dev/password``, as in ``Registration``."""
 
 
 @attrs.frozen

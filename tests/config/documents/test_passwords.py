@@ -7,9 +7,11 @@ import pytest
 
 from meshd.analysis.explain.routing import first_filter_reply
 from meshd.capture.docker.containers import HOST, PASSWORD, Container, workload_of
+from meshd.control.sources.sidecars.claims import updated_claims
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
+from meshd.protocol.messages.docker import ContainerService
 from meshd.request.exchange import Exchange
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.scopes import HASH
@@ -18,30 +20,87 @@ from tests.support.builders.workloads import container
 ENTRY = f"ann:{HASH}"
 
 
-def protected(site, password=ENTRY):
-    workload = container("shop", site)
+def protected(site, password=ENTRY, service="shop"):
+    workload = container(service, site)
     return attrs.evolve(workload, registration=attrs.evolve(workload.registration, password=password))
 
 
-@pytest.mark.parametrize(
-    ("site", "paths", "closed", "open_"),
-    [
-        ("a.test", "", "a.test/ A.test:80/x a.test/API a.test/apis", "a.test/api a.test/api/x b.test/"),
-        ("a.test", "/x,/y/*", "a.test/x a.test//y/z", "a.test/ a.test/xy b.test/x"),
-        ("b.test/x", "", "b.test/x b.test/x/y", "b.test/"),
-        ("*", "", "c.test/ localhost/", "b.test/ b.test:80/"),
-    ],
-)
-def test_the_label_protects_only_its_own_service(site, paths, closed, open_):
-    others = container("other", "a.test/api", "b.test", "localhost/api"), container("shop", site)
-    entries = PublishedSites(lambda *_: True).entries([*others, protected(site, f"{paths} {ENTRY}")])
+def closed_urls(entries, urls):
     filters = compiled(tuple(each.document for each in entries), GATEWAY).listeners[0].chains[0].http.filters
 
     def is_closed(url):
         host, _, path = url.encode().partition(b"/")
         return first_filter_reply(filters, Exchange(None, RequestHead(b"GET", b"/" + path, host), 0.0), [].append)
 
-    assert list(filter(is_closed, f"{closed} {open_}".split())) == closed.split()
+    return " ".join(filter(is_closed, urls.split()))
+
+
+@pytest.mark.parametrize(
+    ("site", "paths", "closed", "open_"),
+    [
+        ("a.test", "", "a.test/ A.test:80/x a.test/API a.test/api/x", "b.test/"),
+        ("a.test", "/api/x", "a.test/api/x", "a.test/ a.test/api"),
+        ("b.test/x/y", "/x", "b.test/x b.test/x/y", "b.test/"),
+        ("a.test", "/x,/y/*", "a.test/x a.test//y/z", "a.test/ a.test/xy b.test/x"),
+        ("b.test/x", "", "b.test/x b.test/x/y", "b.test/"),
+        ("*", "", "c.test/ localhost/", "b.test/ b.test:80/"),
+    ],
+)
+def test_the_label_protects_its_paths_whoever_serves_them(site, paths, closed, open_):
+    others = container("other", "a.test/api", "b.test", "localhost/api"), container("shop", site)
+    entries = PublishedSites(lambda *_: True).entries([*others, protected(site, f"{paths} {ENTRY}")])
+    assert closed_urls(entries, f"{closed} {open_}") == closed
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_the_labels_of_all_instances_apply_to_all_their_sites(order):
+    instances = [protected("a.test", f"/admin {ENTRY}"), protected("a.test", f"/admin /reports {ENTRY}")]
+    instances += [protected("b.test", f"/new {ENTRY}"), container("shop", "a.test")]
+    sites = PublishedSites(lambda *_: True)
+    closed = "a.test/admin a.test/reports a.test/new b.test/admin"
+    assert closed_urls(sites.entries(instances[::order]), f"{closed} a.test/") == closed
+    assert list(sites.check()) == []
+
+
+@pytest.mark.parametrize(("service", "site"), [("shop", "a.test"), ("api", "a.test/api"), ("web", "a.test")])
+def test_conflicting_labels_both_apply(service, site):
+    sites = PublishedSites(lambda *_: True)
+    other = protected(site, f"/api bob:{HASH}", service)
+    entries = sites.entries([protected("a.test"), other])
+    users = {each.document.name: each.document.resource.users for each in entries if each.document.kind == "Password"}
+    assert sorted(users.values()) == [(ENTRY,), (f"bob:{HASH}",)]
+    assert "two passwords" in str(list(sites.check()))
+    sites.entries([protected("a.test", f"/admin {ENTRY}"), other])
+    assert "two passwords" not in str(list(sites.check()))
+
+
+def test_another_project_gets_a_path_only_with_its_password():
+    sites = PublishedSites(lambda *_: True)
+    other = attrs.evolve(container("web", "a.test/admin/x"), namespace="other")
+    assert closed_urls(sites.entries([protected("a.test", f"/admin {ENTRY}"), other]), "a.test/admin/x")
+    (line,) = sites.check()
+    assert line.details[0].startswith("a.test/admin/x: web.other.")
+
+
+@pytest.mark.parametrize("is_old_agent", [False, True])
+def test_a_stopped_service_keeps_its_password(is_old_agent):
+    """With a current agent, this also holds for a control plane that has started since."""
+    shop = ContainerService("default", "shop", ("a.test",), password="" if is_old_agent else ENTRY)
+    api = container("api", "a.test/api")
+    sites = PublishedSites(lambda *_: True, claims=updated_claims((), [shop], (), 1.0))
+    if is_old_agent:
+        sites.entries([protected("a.test"), api])
+    stopped = attrs.evolve(shop, is_running=False, password="")
+    sites.claims = updated_claims(sites.claims, [stopped], (), 2.0)
+    assert closed_urls(sites.entries([api]), "a.test/api")
+    sites.claims = updated_claims(sites.claims, [stopped, ContainerService("default", "web", ("a.test",))], (), 3.0)
+    for successor in ("web", "shop"):
+        assert not closed_urls(sites.entries([api, container(successor, "a.test")]), "a.test/api")
+
+
+def test_a_pattern_in_the_site_of_another_instance_closes_no_other_host():
+    entries = PublishedSites(lambda *_: True).entries([protected("a.test"), container("shop", "b.test/{a}")])
+    assert closed_urls(entries, "a.test/ b.test/{a} b.test/") == "a.test/ b.test/{a}"
 
 
 @pytest.mark.parametrize("label", ["", "/x", "ann:b10", f"{ENTRY} {ENTRY}", f"/y {ENTRY}", f"/x/{{a}} {ENTRY}"])

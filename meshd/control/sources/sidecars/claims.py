@@ -40,6 +40,8 @@ class Claim:
     removed_at: float = 0.0
     in_use_since: float = 0.0
     """If another project ran with the host at ``project_since``: when that use began. Its claim may be gone by now."""
+    passwords: tuple[str, ...] = attrs.field(default=(), repr=False)
+    """The labels with which the service last ran. They also protect paths that other services continue to serve."""
 
     @property
     def first_used_at(self) -> float:
@@ -110,8 +112,21 @@ def updated_claims(
         for each in old.values()
         if (each.service, "") not in new
     )
-    present = _mark_hosts_in_use(new.values(), valid.difference(before), now)
+    present = _mark_hosts_in_use(list(_with_passwords(new.values(), reported)), valid.difference(before), now)
     return (*present, *sorted(removed, key=lambda each: -each.removed_at)[:MAX_REMOVED_SERVICES])
+
+
+def _with_passwords(claims: Iterable[Claim], reported: Iterable[ContainerService]) -> Iterator[Claim]:
+    running: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+    for service in reported:
+        if service.is_running:
+            running[service.namespace, service.name].add(service.password)
+    for claim in claims:
+        labels = running.get((claim.namespace, claim.name))
+        if claim.site and labels is not None:
+            yield attrs.evolve(claim, passwords=tuple(sorted(labels - {""})))
+        else:
+            yield claim
 
 
 def _mark_hosts_in_use(claims: Collection[Claim], others: Iterable[Claim], now: float) -> Iterator[Claim]:

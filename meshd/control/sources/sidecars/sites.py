@@ -1,6 +1,7 @@
 """Converts the hosts that containers publish to a Gateway and VirtualServices. Pure.
 
-All projects share the Gateway. So each label is checked alone, and a newer one never changes the host of an older one.
+All projects share the Gateway. So each label is checked alone, and a newer one never takes the host of an older one.
+Passwords have no such order: those of all labels apply (``passwords.py``).
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.documents.passwords import SitePassword, parse_password, password_resource
+from meshd.config.documents.passwords import includes_path
 from meshd.config.documents.publish import (
     Destination,
     Resource,
@@ -29,8 +30,14 @@ from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
+from meshd.control.sources.sidecars.passwords import (
+    Protection,
+    find_conflicts,
+    merge_labels,
+    protection_resources,
+    read_label,
+)
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.errors import ConfigError
 from meshd.net.owners import report_resource_bug
 from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line, report
 
@@ -47,7 +54,7 @@ class _Label:
     service: str
     port: int = 0
     """0 while the service does not run."""
-    password: SitePassword | None = None
+    password: str = attrs.field(default="", repr=False)
 
     @property
     def location(self) -> str:
@@ -68,6 +75,9 @@ class PublishedSites:
     _owners: dict[str, _Label] = attrs.field(factory=dict, init=False)
     _routes: dict[Site, Destination | HTTPStatus] = attrs.field(factory=dict, init=False)
     _passwords: list[Resource] = attrs.field(factory=list, init=False)
+    _password_labels: dict[str, set[str]] = attrs.field(factory=dict, init=False, repr=False)
+    """By service, those of all instances."""
+    _protections: list[Protection] = attrs.field(factory=list, init=False)
     _problems: dict[Site, str] = attrs.field(factory=dict, init=False)
     _conflicts: set[str] = attrs.field(factory=set, init=False)
     _refusals: set[str] = attrs.field(factory=set, init=False)
@@ -81,17 +91,44 @@ class PublishedSites:
         known, sites = self._problems, {each.site for each in labels}
         self._problems = {each: known[each] if each in known else self._find_problem(each) for each in sites}
         routes = self._make_routes(labels, {_service_of(each) for each in containers})
-        passwords = list(filter(None, self._password_resources(routes)))
+        self._password_labels = self._find_password_labels(labels)
+        services = {site: owner.service for site in routes if (owner := self._owners.get(site.host + site.path))}
+        self._protections = merge_labels(self._protected_sites(labels, services))
+        passwords = list(protection_resources(self._protections, services, NAME))
         if (routes, passwords) != (self._routes, self._passwords):
             self._routes, self._passwords, self._entries = routes, passwords, self._read(routes, passwords)
         return self._entries
 
-    def _password_resources(self, sites: Collection[Site]) -> Iterator[Resource | None]:
-        owners = {site: owner for site in sites if (owner := self._owners.get(site.host + site.path))}
-        for site, owner in owners.items():
-            if owner.password is not None:
-                others = [each for each, other in owners.items() if other.service != owner.service]
-                yield password_resource(owner.password, site, others, name=NAME, namespace=GATEWAY_NAMESPACE)
+    def _find_password_labels(self, labels: Iterable[_Label]) -> dict[str, set[str]]:
+        """A stopped service keeps its passwords, because other services may still serve their paths."""
+        running: dict[str, set[str]] = {}
+        for label in labels:
+            if label.port:
+                running.setdefault(label.service, set()).add(label.password)
+        known: dict[str, set[str]] = {}
+        for claim in self.claims:
+            known.setdefault(claim.service, set()).update(self._password_labels.get(claim.service) or claim.passwords)
+        return known | running
+
+    def _protected_sites(self, labels: Iterable[_Label], published: Iterable[Site]) -> Iterator[tuple[Site, str, str]]:
+        """Each instance gets the requests for all sites of its service, so its password applies to all of them."""
+        https_hosts = {each.host for each in published if each.https}
+        for label in labels:
+            is_replaced = not label.port and self._owners.get(label.location, label).service != label.service
+            if not is_replaced:
+                site = attrs.evolve(label.site, https=label.site.host in https_hosts)
+                for text in sorted(self._password_labels.get(label.service, ())):
+                    yield site, label.service, text
+
+    def _taken_paths(self) -> Iterator[str]:
+        """The paths whose requests another project would get without their label."""
+        by_host: dict[str, list[_Label]] = {}
+        for label in sorted(self._owners.values(), key=lambda each: len(each.site.path)):
+            shorter = by_host.setdefault(label.site.host, [])
+            parents = [each for each in shorter if includes_path(each.site.path, label.site.path)]
+            if parents and parents[-1].namespace != label.namespace:
+                yield f"{label.location}: {label.service} gets the requests, and not {parents[-1].service}"
+            shorter.append(label)
 
     def check(self) -> Iterator[Line]:
         """The lines of ``meshd check``, which are also logged."""
@@ -99,6 +136,12 @@ class PublishedSites:
         yield from report(PROXIES, ERROR, "some hosts are not published", sorted(self._refusals), hint)
         hint = "give each service its own host or path in the label meshd.dev/host"
         yield from report(PROXIES, WARNING, "several services publish the same host", sorted(self._conflicts), hint)
+        hint = "give each project its own host in the label meshd.dev/host, or move the services into one project"
+        yield from report(
+            PROXIES, WARNING, "a project takes a path from another's host", sorted(self._taken_paths()), hint
+        )
+        hint = "only users of both get in: write the same users, or separate paths, in the labels meshd.dev/password"
+        yield from report(PROXIES, WARNING, "some paths have two passwords", find_conflicts(self._protections), hint)
         hint = (
             "add MESHD_ACME=you@example.com to .env and run `docker compose up --detach`, which accepts the terms of "
             "Let's Encrypt (with systemd: MESHD_CONTROL_ACME in /etc/meshd/control.env)"
@@ -122,9 +165,7 @@ class PublishedSites:
             owner = self._owners.get(label.location, label)
             project = project_since, label.site.path, owner.namespace != label.namespace, f"{label.namespace}."
             service = not label.port, since, owner.service != label.service, label.service
-            # While the instances of a service have different labels, one with a password counts.
-            password = label.password is None, attrs.astuple(label.password) if label.password else ()
-            return *project, *service, *password, not self._wants_https(label.site), label.port
+            return *project, *service, not self._wants_https(label.site), label.port
 
         return sorted(labels, key=order)
 
@@ -205,11 +246,8 @@ def _service_of(workload: Workload) -> str:
 
 def _labels_of(workload: Workload, allows: Callable[[str, str, str], bool]) -> Iterator[_Label]:
     registration = workload.registration
-    try:
-        password = (
-            parse_password(registration.password, parse_sites(registration.sites)) if registration.password else None
-        )
-    except ConfigError:
+    password = registration.password
+    if password and read_label(password, parse_sites(registration.sites)) is None:
         # The node agent reports such a label. Its hosts must not be published without the password.
         return
     texts = (each for each in registration.sites if allows(workload.namespace, workload.service_account, each))
