@@ -320,7 +320,9 @@ def _chain(
     port = (
         matched.port if matched is not None else 0 if is_capturing(spec) else spec.default_destination_port or spec.port
     )
-    origin = ConnectionOrigin(port, verified=chain.tls is None or not chain.tls.trust_anyone)
+    origin = ConnectionOrigin(
+        port, verified=chain.tls is None or not chain.tls.trust_anyone, rewrites=spec.direction is Direction.GATEWAY
+    )
     chain_context = FilterChainContext(
         f"{spec.direction}_{spec.name};",
         spec.direction,

@@ -19,7 +19,10 @@ configured.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from meshd.net.http.headers import Headers, ResponseHead
+from meshd.policy.authz.aliases import current_route
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import Predicate, compile_any
@@ -33,6 +36,8 @@ ALLOW_ORIGIN = b"access-control-allow-origin"
 PERMITTED_REASON = "the CORS policy of the route allows this preflight request"
 ALLOW_CREDENTIALS = b"access-control-allow-credentials"
 EXPOSE_HEADERS = b"access-control-expose-headers"
+MAX_CACHED_POLICIES = 256
+"""With more policies, some preflight requests compile theirs again."""
 
 _ANY_ORIGIN = StringMatch(MatchKind.EXACT, "*")
 _SAFELISTED_HEADERS = frozenset(
@@ -151,6 +156,27 @@ class EarlyCrossOrigin:
             if isinstance(each, Cors):
                 return self._compiled.get(each) or self._compiled.setdefault(each, CrossOrigin(each))
         return None
+
+
+def preflight_reply(exchange: Exchange) -> Reply | None:
+    """The complete response that the route would give to a preflight request; None if it would forward the request."""
+    if exchange.request.method != b"OPTIONS" or (route := current_route(exchange)) is None:
+        return None
+    specification = next((each for each in route.filters if isinstance(each, Cors)), None)
+    if specification is None:
+        return None
+    policy = _cached_policy(specification)
+    reply = policy.request(exchange)
+    if reply is not None:
+        response = ResponseHead(reply.status, Headers.of(reply.headers))
+        policy.response(exchange, response)
+        reply.headers = tuple(response.headers.items())
+    return reply
+
+
+@lru_cache(maxsize=MAX_CACHED_POLICIES)
+def _cached_policy(specification: Cors) -> CrossOrigin:
+    return CrossOrigin(specification)
 
 
 def _origin(exchange: Exchange) -> bytes:

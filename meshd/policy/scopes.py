@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Any
@@ -34,17 +35,30 @@ from meshd.request.exchange import (
 
 class _Scope:
     def __init__(self, specification: Scoped, item: Any) -> None:
-        self._resources = specification.resources
+        self.specification = specification
         self._rule = compile_scope(specification.rule, "", 0)
         self.selects = self._rule.test
         self.item = item
+        self.original: _Scope | None = None
+        """For a result of ``repeated_scopes``: the same filter at its usual position."""
+
+    def enter(self, exchange: Exchange) -> bool:
+        """Whether the filter must run now."""
+        if not self.selects(exchange):
+            return False
+        entered = exchange.get_state(_EnteredScopes) or _EnteredScopes()
+        if self.original in entered:
+            return False
+        entered.add(self)
+        exchange.set_state(entered)
+        return True
 
     def explain(self, traffic: Exchange | ConnectionInfo, record: Recorder) -> Any:
         subject: Subject = ConnectionSubject(traffic) if isinstance(traffic, ConnectionInfo) else traffic
         if self.selects(subject):
             return self.item.explain(traffic, record)
         reason = f"not in its scope: {self._rule.explain_mismatch(subject)}"
-        for resource in self._resources:
+        for resource in self.specification.resources:
             record(Step("filter", -1, matched=False, because=reason, resource=resource, name=resource))
         return None
 
@@ -55,9 +69,8 @@ class _EnteredScopes(set[_Scope]):
 
 class _ScopedHeadFilter(_Scope):
     def request(self, exchange: Exchange) -> Reply | None:
-        if not self.selects(exchange):
+        if not self.enter(exchange):
             return None
-        exchange.set_state(_EnteredScopes((self, *(exchange.get_state(_EnteredScopes) or ()))))
         reply: Reply | None = self.item.request(exchange)
         return reply
 
@@ -68,7 +81,7 @@ class _ScopedHeadFilter(_Scope):
 
 class _ScopedAsyncFilter(_Scope):
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        response: Response | Reply = await (self.item(exchange, next) if self.selects(exchange) else next(exchange))
+        response: Response | Reply = await (self.item(exchange, next) if self.enter(exchange) else next(exchange))
         return response
 
 
@@ -88,11 +101,11 @@ class _ScopedChecks:
     """Runs the method ``check`` of several filters in one loop."""
 
     def __init__(self, scopes: Sequence[Any]) -> None:
-        self._scopes: Sequence[_Scope] = scopes
+        self.scopes: Sequence[_Scope] = scopes
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        for scope in self._scopes:
-            reply: Reply | None = await scope.item.check(exchange) if scope.selects(exchange) else None
+        for scope in self.scopes:
+            reply: Reply | None = await scope.item.check(exchange) if scope.enter(exchange) else None
             if reply is not None:
                 return reply
         return await next(exchange)
@@ -106,6 +119,17 @@ def merge_checks(filters: Iterable[NamedFilter]) -> Iterator[NamedFilter]:
             yield attrs.evolve(first, item=_ScopedChecks([each.item for each in (first, *others)]))
         else:
             yield from (first, *others)
+
+
+def repeated_scopes(filters: Iterable[NamedFilter]) -> Iterator[NamedFilter]:
+    """The scoped filters again, for the requests that a later filter rewrites into their scope."""
+    for named in filters:
+        items = named.item.scopes if isinstance(named.item, _ScopedChecks) else [named.item]
+        for item in items:
+            if isinstance(item, _Scope) and item.specification.rule.reads_url:
+                repetition: Any = copy.copy(item)
+                repetition.original = item
+                yield attrs.evolve(named, item=repetition)
 
 
 def _check_name(named: NamedFilter) -> str:

@@ -15,7 +15,7 @@ from meshd.errors import ConfigError
 from meshd.net.http.paths import normalizer
 from meshd.policy.context import FilterContext
 from meshd.policy.outages import Outages
-from meshd.protocol.snapshot.chains import needs_inspection, server_first_ports
+from meshd.protocol.snapshot.chains import has_rewriting_filters, needs_inspection, server_first_ports
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLOCK_ALL, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
@@ -341,16 +341,25 @@ def _compile_manager(
 def _compile_http_chain(http: HttpManager, context: FilterContext) -> tuple[Next, Next]:
     """The whole chain, and its part that begins with the filters of the route."""
     late = [each for each in http.filters if getattr(each, "before", "") == "router"]
-    if not late and not http.sets_server:
-        return compile_chain(_http_filters(http.filters, context), enter_route), enter_route
-    # Only proxies with EnvoyFilters need this module.
+    early = _http_filters([each for each in http.filters if each not in late], context)
+    last = (*_http_filters(late, context), *_repeated_scopes(http, early))
+    if not last and not http.sets_server:
+        return compile_chain(early, enter_route), enter_route
+    # Few proxies need this module.
     from meshd.proxy.http.envoy_filters import ServerHeader, after_route_filters
 
     first = (NamedFilter("server-header", ServerHeader(http)),) if http.sets_server else ()
-    early = _http_filters([each for each in http.filters if each not in late], context)
-    last = _http_filters(late, context)
-    route_part = after_route_filters(last, enter_route) if late else enter_route
+    route_part = after_route_filters(last, enter_route) if last else enter_route
     return compile_chain((*first, *early), route_part, last), route_part
+
+
+def _repeated_scopes(http: HttpManager, filters: tuple[NamedFilter, ...]) -> tuple[NamedFilter, ...]:
+    """A scope cannot predict the rewrites of scripts and of ingress-nginx, so it decides again after them."""
+    if not filters:
+        return ()
+    from meshd.policy.scopes import merge_checks, repeated_scopes
+
+    return tuple(merge_checks(repeated_scopes(filters))) if has_rewriting_filters(http) else ()
 
 
 def _error_pages(specifications: Collection[FilterSpec]) -> EarlyErrorPages | None:

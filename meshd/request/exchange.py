@@ -205,6 +205,7 @@ class Exchange:
         "counts_attempts",
         "detail",
         "downstream_peer",
+        "earlier_urls",
         "ended",
         "flags",
         "grpc",
@@ -282,6 +283,8 @@ class Exchange:
         necessary."""
         self.upstream_failure = ""
         self.original_path = b""
+        self.earlier_urls: tuple[tuple[bytes, bytes], ...] = ()
+        """The authority and the target before each rewrite of a HeaderPolicy."""
         self.bytes_received = 0
         self.bytes_sent = 0
         self.grpc = False

@@ -227,7 +227,7 @@ async def test_an_older_proxy_denies_only_the_scope(nursery, autojump_clock, kin
     proxy.running.apply(
         attrs.evolve(snapshot, listeners=tuple(codec.read(codec.write(each), "") for each in snapshot.listeners))
     )
-    omitted = codecs.take_omitted()[0]
+    omitted = codecs.take_omitted()[-1]
     assert "scopes" in omitted
     assert len(omitted) <= 80, "`meshd check` would cut it"
     assert [await proxy.status(each) for each in ("/", "//API")] == [200, 403]

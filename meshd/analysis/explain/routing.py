@@ -318,13 +318,17 @@ def decide_http_request(
     # in the output.
     early = tuple(filter(_precedes_routing, manager.filters))
     late = tuple(each for each in manager.filters if isinstance(each, InsertedFilter) and each.before == "router")
-    if any(isinstance(each, InsertedFilter) for each in early):
-        # Their settings come from the route of the unchanged request.
-        first, _ = _find_route(snapshot, manager, head, decision, lambda _step: None)
-        exchange.route = first.route if isinstance(first, RouteEntry) else None
-    reply = first_filter_reply(early, exchange, record)
+    reply = None
+    header_policies = [each for each in early if isinstance(each, HeaderPolicies)]
+    for group in (header_policies, [each for each in early if each not in header_policies]):
+        if group and reply is None:
+            # Filters read the settings and the rewrite of the route.
+            first, _ = _find_route(snapshot, manager, head, decision, lambda _step: None)
+            exchange.route = first.route if isinstance(first, RouteEntry) else None
+            reply = first_filter_reply(group, exchange, record)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
+    exchange.route = None
     entry: RouteEntry | Reply
     misdirected = misdirected_reply(accepted.listener, accepted.chain, head.authority)
     if misdirected is not None:

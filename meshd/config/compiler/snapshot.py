@@ -26,6 +26,7 @@ from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compil
 from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.issuers import with_issuer_clusters
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
+from meshd.config.compiler.policies.older_proxies import COMPLETE_SINCE, with_needed_checks
 from meshd.config.compiler.policies.selection import mention_labels
 from meshd.config.compiler.policies.waypoints import WaypointPolicies, authorizations, policies_by_port, telemetries_of
 from meshd.config.compiler.policies.ztunnel import as_in_ztunnel
@@ -255,6 +256,8 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         unknown = (each for each in outbound if each.selection.traffic == UNKNOWN_HOSTS)
         refused = refused_clusters(snapshot, received)
         snapshot = refuse_traffic(snapshot, (*received, *unknown), view.targets)
+    if scope.reads < COMPLETE_SINCE:
+        snapshot = with_needed_checks(snapshot, envoy=bool(scope.envoy))
     snapshot, static_outbound = add_tracing_to_snapshot(view, snapshot, sending, receiving), None
     if view.is_gateway:
         destinations = SnapshotHalf(Snapshot(clusters=snapshot.clusters, endpoints=snapshot.endpoints), place=scope)

@@ -9,11 +9,12 @@ filter, more requests would pass.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import groupby
 from typing import Any, Final
 
 import attrs
 
-from meshd.envoy.filters import ext_authz, jwt, rate_limits, rbac, scopes
+from meshd.envoy.filters import aliases, ext_authz, jwt, rate_limits, rbac, scopes
 from meshd.envoy.filters.compressor import compressors
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -52,6 +53,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.protocol.snapshot.protections import covers_route_rewrites
 from meshd.protocol.snapshot.route import Forward, RouteTable, Session
 from meshd.protocol.snapshot.tracing import Tracing
 
@@ -349,7 +351,7 @@ def network_filters(filters: Sequence[FilterSpec], *, origin: ConnectionOrigin =
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    return _translate(NETWORK_WRITERS, filters, attrs.evolve(origin, http=False))
+    return _translate(NETWORK_WRITERS, filters, attrs.evolve(origin, http=False, rewrites=False))
 
 
 def upstream_connect_options(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
@@ -380,4 +382,12 @@ def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], or
         if type(each) not in order:
             raise ConfigError(f"{type(each).__name__} is not a filter for connections")
     ordered = sorted(filters, key=lambda each: order[type(each)])
-    return [result for each in ordered for result in writers[type(each)](each, origin)]
+    result: list[Json] = []
+    for kind, group in groupby(ordered, type):
+        specs = list(group)
+        # A filter of an earlier kind may have selected another route.
+        if origin.rewrites and any(map(covers_route_rewrites, specs)):
+            result += aliases.new_path_filters()
+        for spec in specs:
+            result += writers[kind](spec, origin)
+    return result

@@ -20,7 +20,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.certs.spiffe.id import SCHEME
-from meshd.envoy.filters import rbac_matchers
+from meshd.envoy.filters import aliases, rbac_matchers
 from meshd.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS
 from meshd.envoy.formats import escape_format
 from meshd.envoy.values import MAX_PORT, Json, extension, header_option, string_match_regex, string_matcher
@@ -40,6 +40,7 @@ from meshd.protocol.snapshot.filters import (
     Source,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.spellings import has_all_spellings
 
 _HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
 _CEL_FILTER: Final = "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter"
@@ -56,6 +57,8 @@ class ConnectionOrigin:
     """Whether client certificates are verified. Without verification, no caller has an identity."""
     http: bool = True
     """Whether the filters see requests, and not only opaque bytes."""
+    rewrites: bool = False
+    """Whether routes can rewrite the requests, and ``aliases.new_path_filters`` precede the filters."""
 
 
 @attrs.frozen
@@ -83,9 +86,10 @@ class RuleWriter:
         """
         permissions, principals = [], []
         if rule.operations:
-            permissions.append(
-                PERMISSIONS.any_of([PERMISSIONS.all_of([*self._operation(each)]) for each in rule.operations])
+            write = (
+                self._operation_with_aliases if self.origin.rewrites and has_all_spellings(rule) else self._operation
             )
+            permissions.append(PERMISSIONS.any_of([PERMISSIONS.all_of([*write(each)]) for each in rule.operations]))
         if rule.sources:
             principals.append(PRINCIPALS.any_of([PRINCIPALS.all_of([*self._source(each)]) for each in rule.sources]))
         for each in rule.conditions:
@@ -122,6 +126,20 @@ class RuleWriter:
             yield from field_tests(rbac_matchers.hosts, operation.hosts, operation.not_hosts)
             yield from field_tests(rbac_matchers.methods, operation.methods, operation.not_methods)
             yield from field_tests(rbac_matchers.paths, operation.paths, operation.not_paths)
+
+    def _operation_with_aliases(self, operation: Operation) -> Iterator[Json]:
+        yield from self._operation(attrs.evolve(operation, hosts=(), not_hosts=(), paths=(), not_paths=()))
+        for test, test_alias, values, not_values in (
+            (rbac_matchers.hosts, aliases.new_host_matches, operation.hosts, operation.not_hosts),
+            (rbac_matchers.paths, aliases.new_path_matches, operation.paths, operation.not_paths),
+        ):
+            tests = [*PERMISSIONS.field_tests(test, values, not_values, denies=self.denies)]
+            if not self.denies:
+                yield from tests
+                if not_values:
+                    yield PERMISSIONS.negate(test_alias(not_values, ()))
+            elif tests:
+                yield PERMISSIONS.any_of([PERMISSIONS.all_of(tests), test_alias(values, not_values)])
 
     def _principals(self, condition: Condition) -> Iterator[Json]:
         """A condition on the caller."""

@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.filters.aliases import new_path_settings, route_metadata
 from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
 from meshd.envoy.filters.rbac_matchers import claim_principal
 from meshd.envoy.formats import escape_format, header_edits
@@ -323,10 +324,16 @@ def _route(route: Route, context: RouteContext) -> Json:
                 result["direct_response"] = direct_response(action)
     except ConfigError as error:
         raise ConfigError(error.message, origin=route.origin.resource or f"route {route.name}") from error
-    origin = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
+    filters = _filters(route, context)
+    metadata: Json = {}
+    if route.origin.resource:
+        metadata = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
+    if isinstance(action, Forward):
+        filters |= new_path_settings(result)
+        metadata |= route_metadata(action)
     return result | non_empty(
-        typed_per_filter_config=_filters(route, context),
-        metadata={"filter_metadata": {METADATA_NAMESPACE: origin}} if route.origin.resource else None,
+        typed_per_filter_config=filters,
+        metadata={"filter_metadata": {METADATA_NAMESPACE: metadata}} if metadata else None,
         stat_prefix=route.stat_prefix,
     )
 

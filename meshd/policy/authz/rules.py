@@ -7,6 +7,9 @@ A missing identity, host or header never matches a positive field, and always ma
 
 Clients can write a host, a method or a header in several ways. Fields that deny (``values`` of DENY, ``not_values``
 of ALLOW) recognize all of them. Fields that allow recognize only the form that Envoy recognizes.
+
+The same holds for rewrites: a rule that denies also matches the aliases of a request (``aliases.py``), and a rule that
+allows must exclude none of them.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from functools import cache
 from typing import Final, TypeVar
 
 import attrs
@@ -21,6 +25,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.net.http.headers import UNDERSCORED, NameGroups, RequestHead
 from meshd.policy.authz import attributes
+from meshd.policy.authz.aliases import all_aliases, header_policy_aliases
 from meshd.policy.authz.attributes import Subject, accounts_of, compile_accounts
 from meshd.policy.authz.index import MAX_LINEAR_SCAN, NO_KEYS, Entry, Key, Keys, common_required_values, find_first
 from meshd.policy.cidr import compile_blocks
@@ -38,19 +43,24 @@ from meshd.protocol.snapshot.matching import (
 from meshd.protocol.snapshot.spellings import (
     canonical_host,
     describe_expression,
+    has_all_spellings,
     host_pattern,
     names_port,
     path_pattern,
     path_readings,
 )
+from meshd.request.exchange import Exchange
 from meshd.text import format_count
 
 Test = Callable[[Subject], object]
 Reader = Callable[[Subject], bytes]
+Aliases = Callable[[Subject], Sequence[Subject]]
 T = TypeVar("T")
 
 _MAX_VALUES_SHOWN: Final = 3
 """The maximum number of values in a message."""
+
+_URL_FIELDS: Final = ("host", "path")
 
 HEADER_KEY: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
 CONDITION_KEYS: Final = (
@@ -126,6 +136,57 @@ def _scope_fields(operation: Operation) -> Iterable[Field]:
         yield _any_reading(operation.paths)
     if operation.not_paths:
         yield _not_all_readings(operation.not_paths)
+
+
+def _literal_aliases(subject: Subject) -> Sequence[Subject]:
+    """A policy without ``all-spellings`` ignores the rewrites that Istio also has, so that it decides as there."""
+    if isinstance(subject, Exchange) and subject.earlier_urls:
+        return header_policy_aliases(subject)
+    return ()
+
+
+def _or_any_alias(fields: Sequence[Field], aliases: Aliases) -> tuple[Field, ...]:
+    """The fields of an operation, which also match if one alias satisfies all those for the host and the path."""
+    matches_url = _all([field.test for field in fields if field.name in _URL_FIELDS])
+    return tuple([_widened(field, matches_url, aliases) if field.name in _URL_FIELDS else field for field in fields])
+
+
+def _widened(field: Field, matches_url: Test, aliases: Aliases) -> Field:
+    matches = field.test
+
+    def test(subject: Subject) -> object:
+        return matches(subject) or any(matches_url(alias) for alias in aliases(subject))
+
+    keys = {_key_without_aliases(key, aliases): values for key, values in field.keys.items()}
+    return Field(field.name, field.expected, test, field.read, keys)
+
+
+@cache
+def _key_without_aliases(key: Key, aliases: Aliases) -> Key:
+    """Any rule can match a request with aliases. An index needs the same function for all its rules."""
+    return lambda subject: None if aliases(subject) else key(subject)
+
+
+def _for_each_alias(field: Field, aliases: Aliases) -> Field:
+    matches = field.test
+
+    def test(subject: Subject) -> object:
+        return matches(subject) and all(matches(alias) for alias in aliases(subject))
+
+    def read(subject: Subject) -> bytes:
+        excluded = [field.read(each) for each in (subject, *aliases(subject)) if not matches(each)]
+        return min(excluded, default=b"")
+
+    return Field(field.name, field.expected, test, read)
+
+
+def _request_fields(operation: Operation, aliases: Aliases, *, denies: bool) -> tuple[Field, ...]:
+    if denies:
+        return _or_any_alias(list(operation_fields(operation, http=True, denies=True)), aliases)
+    fields = list(operation_fields(attrs.evolve(operation, not_hosts=(), not_paths=()), http=True, denies=False))
+    exclusions = Operation(not_hosts=operation.not_hosts, not_paths=operation.not_paths)
+    fields += [_for_each_alias(field, aliases) for field in operation_fields(exclusions, http=True, denies=False)]
+    return tuple(fields)
 
 
 def _canonical_host(subject: Subject) -> bytes:
@@ -535,10 +596,11 @@ def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool
     parts: list[tuple[tuple[Field, ...], ...]] = []
     if rule.sources:
         parts.append(tuple(tuple(source_fields(source)) for source in rule.sources))
-    if rule.operations:
-        parts.append(
-            tuple(tuple(operation_fields(operation, http=http, denies=denies)) for operation in rule.operations)
-        )
+    if rule.operations and http:
+        aliases: Aliases = all_aliases if has_all_spellings(rule) else _literal_aliases
+        parts.append(tuple([_request_fields(each, aliases, denies=denies) for each in rule.operations]))
+    elif rule.operations:
+        parts.append(tuple([tuple(operation_fields(each, http=False, denies=denies)) for each in rule.operations]))
     conditions = [condition for condition in rule.conditions if http or not is_http_key(condition.key)]
     parts += [(tuple(condition_fields(condition, denies=denies)),) for condition in conditions]
     if http:
@@ -553,7 +615,8 @@ def compile_scope(rule: AuthorizationRule, policy: str, index: int) -> Rule:
     """Compile the ``from``, ``to`` and ``when`` of a protection or a limit. Raises as ``compile_rule``."""
     parts = compile_rule(attrs.evolve(rule, operations=()), policy, index, http=True, denies=True).alternatives
     if rule.operations:
-        parts = (tuple([tuple(_scope_fields(each)) for each in rule.operations]), *parts)
+        operations = [_or_any_alias(list(_scope_fields(each)), all_aliases) for each in rule.operations]
+        parts = (tuple(operations), *parts)
     test = _all([_any_of(part) for part in parts])
     return Rule(f"{policy}-rule[{index}]", policy, index, test, parts, rule.operations == _IMPOSSIBLE)
 

@@ -17,6 +17,7 @@ import attrs
 
 from meshd.errors import ResponseFlag
 from meshd.net.http.headers import NameGroups, ResponseHead
+from meshd.policy.authz.aliases import remember_url
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
 from meshd.policy.authz.index import find_first
@@ -151,6 +152,7 @@ class ExternalAuthorizer:
             if verdict.metadata:
                 exchange.note({ENVOY_NAME: verdict.metadata})
             if verdict.reply is None and not verdict.failure:
+                remember_url(exchange)
                 edit_request(exchange.request, verdict)
         except ValueError as error:
             self._counters.count("invalid", exchange)

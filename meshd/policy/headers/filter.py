@@ -453,6 +453,8 @@ class _Rule:
             exchange.set_state(SelectedPages((exchange.get_state(SelectedPages) or {}) | self._pages))
         if self._edit is not None:
             self._edit(exchange, head)
+        if host != head.authority or target != head.target:
+            exchange.earlier_urls += ((head.authority, head.target),)
         if host != head.authority:
             head.headers.set(b"x-envoy-original-host", head.authority)
             head.authority = host

@@ -13,6 +13,7 @@ from typing import Final
 from meshd.errors import ProtocolError
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import HOP_BY_HOP, TOKEN, check_authority, check_method, refuse_trailers
+from meshd.policy.authz.aliases import remember_url
 from meshd.policy.lua.run import Run, as_number, as_table, as_text, is_table
 from meshd.policy.lua.sandbox import ScriptAborted, ScriptError
 
@@ -158,6 +159,7 @@ class HeaderObject:
         if message is run.head:
             if run.streams:
                 raise ScriptError("header map can no longer be modified")
+            remember_url(run.exchange)
             if not run.side and run.script.reroute:
                 run.exchange.reroute = True
             if type(name) is bytes and name.lower() == b"content-length":

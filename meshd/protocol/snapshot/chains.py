@@ -155,6 +155,28 @@ def request_filters(http: HttpManager) -> list[FilterSpec]:
     return [each for each in http.filters if not isinstance(each, Authorization)]
 
 
+def has_rewriting_filters(http: HttpManager) -> bool:
+    """Whether ingress-nginx, an EnvoyFilter or a Mixer rule may change the host, path or route of a request."""
+    from meshd.protocol.snapshot.filters import InsertedFilter
+    from meshd.protocol.snapshot.mixer_rules import MixerRules
+
+    return http.records_headers or any(isinstance(each, InsertedFilter | MixerRules) for each in http.filters)
+
+
+def protects_only_requests(http: HttpManager, port: int) -> bool:
+    """Whether a port has a protection that a chain for TCP cannot enforce, such as a Password. 0 is any port."""
+    if not http.filters:
+        return False
+    from meshd.protocol.snapshot.filters import Adapter, InsertedFilter, Scoped
+
+    for each in http.filters:
+        if isinstance(each, Adapter | InsertedFilter):
+            return True
+        if isinstance(each, Scoped) and (not port or each.rule.includes_port(port)):
+            return True
+    return False
+
+
 def other_owner(listener: Listener, chain: FilterChain, host: str) -> FilterChain | None:
     """The filter chain of another server that has this host name; None if ``chain`` itself has it, or no server.
 

@@ -199,6 +199,13 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("gatewayTopology for one gateway", 8, "Registration.topology", protects=True),
     Feature("", 8, "Registration.dns", "Listener.kept_addresses", protects=False),
     Feature("the label meshd.dev/password", 9, "Registration.password", protects=True),
+    # An older proxy has these gaps with any configuration, so it would gain nothing by keeping its old one.
+    Feature(
+        "passwords, scopes and policies for rewritten paths and hosts", 10, "Listener.needs_aliases", protects=False
+    ),
+    Feature(
+        "passwords and filters for `GET admin` at an undeclared port", 10, "Listener.needs_first_line", protects=False
+    ),
 )
 
 

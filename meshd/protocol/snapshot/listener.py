@@ -285,6 +285,9 @@ class Listener:
     kept_addresses: tuple[tuple[str, str], ...] | None = None
     """Set in ``virtualOutbound`` by a sidecar that answers DNS queries: hosts with virtual addresses that replace the
     computed ones (``proxy/dns/leases.py``)."""
+    needs_aliases: bool = False
+    needs_first_line: bool = False
+    """Set only for older proxies, which lack these two checks. The encoder leaves the fields out, and reports that."""
 
     @property
     def every_chain(self) -> tuple[FilterChain, ...]:

@@ -101,6 +101,11 @@ class Rewrite:
     regex: tuple[str, str] | None = None
     host: str = ""
 
+    @property
+    def changes_path(self) -> bool:
+        """Whether one of the forms for the path is set."""
+        return self.prefix is not None or self.full is not None or self.regex is not None
+
 
 @attrs.frozen
 class Mirror:
@@ -145,6 +150,13 @@ class Forward:
     """The clusters that do not exist although their hosts do, each with the reason (a wrong port or subset)."""
     fallback: WeightedCluster | None = None
     """Gets all requests while the last of ``clusters`` has no endpoints."""
+
+    @property
+    def new_hosts(self) -> list[str]:
+        """The hosts that the destinations get instead of the request's."""
+        if self.rewrite.host:
+            return [self.rewrite.host]
+        return [each.host_rewrite for each in self.clusters if each.host_rewrite]
 
 
 @attrs.frozen

@@ -69,3 +69,15 @@ class AuthorizationRule:
     """Conditions for a verified token: ``request.auth.principal`` or ``request.auth.claims[a][b]``."""
     pseudo_headers: tuple[Condition, ...] = ()
     """Conditions for ``:method``, ``:path`` (with its query), ``:authority`` and ``:scheme``, which are the keys."""
+
+    @property
+    def reads_url(self) -> bool:
+        """Whether a rewrite can change the result of an operation."""
+        return any(each.hosts or each.not_hosts or each.paths or each.not_paths for each in self.operations)
+
+    def includes_port(self, port: int) -> bool:
+        """Whether an operation can match at this port."""
+        for each in self.operations:
+            if port not in each.not_ports and (not each.ports or port in each.ports):
+                return True
+        return not self.operations

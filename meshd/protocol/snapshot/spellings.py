@@ -138,6 +138,17 @@ def without_other_spellings(rule: AuthorizationRule) -> AuthorizationRule:
     return attrs.evolve(rule, operations=tuple(map(_allowed_operation, rule.operations)))
 
 
+def has_all_spellings(rule: AuthorizationRule) -> bool:
+    """Whether one of these two functions has written hosts or paths of a rule, which then also covers rewrites."""
+    for operation in rule.operations:
+        if any(each in _DESCRIPTIONS for each in (*operation.paths, *operation.not_paths)):
+            return True
+        # Users cannot write expressions for hosts.
+        if any(each.kind is MatchKind.REGEX for each in (*operation.hosts, *operation.not_hosts)):
+            return True
+    return False
+
+
 def _allowed_operation(operation: Operation) -> Operation:
     (denied,) = _operations(
         [attrs.evolve(operation, hosts=operation.not_hosts, paths=operation.not_paths, not_paths=())]
@@ -163,6 +174,8 @@ def _operations(operations: Iterable[Operation]) -> Iterator[Operation]:
 
 def _host_expression(match: StringMatch, ending: str) -> StringMatch:
     pattern = host_pattern(match)
+    if pattern.kind is MatchKind.PREFIX:
+        return StringMatch(MatchKind.REGEX, f"(?i){re.escape(pattern.value)}.*")
     if pattern.kind not in (MatchKind.EXACT, MatchKind.SUFFIX):
         return match
     beginning = ".*" if pattern.kind is MatchKind.SUFFIX else ""

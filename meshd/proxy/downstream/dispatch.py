@@ -31,7 +31,7 @@ from meshd.net.sniffing import (
 from meshd.net.tcp import SocketConnection
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
-from meshd.protocol.snapshot.chains import ConnectionProperties, request_filters, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, protects_only_requests, request_filters, select_chain
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
@@ -264,9 +264,11 @@ async def _enter_chain(
         context.refuse(connection, name, "denied", denial, info)
         return None
     chosen = FilterChainConnection(connection, info, chain, config)
-    if is_undecided and chain.tcp is not None:
+    is_protected = chain.tcp is not None and _is_protected(matched, connection, sniffed)
+    if is_protected or (is_undecided and chain.tcp is not None):
         chosen.tcp = TcpConnection(info, connection, config, chain)
-        chosen.tcp.checks_first_line = True
+        chosen.tcp.checks_first_line = is_undecided
+        chosen.tcp.is_protected = is_protected
     return chosen
 
 
@@ -300,6 +302,7 @@ async def _probe(
 
     connection, config, speakers = accepted.connection, opaque.config, context.deps.speakers
     tcp = TcpConnection(opaque.info, connection, config, opaque.chain)
+    tcp.is_protected = _is_protected(matched, connection, OPAQUE)
     probe, path = GreetingProbe(connection, tcp), call_path(connection, matched)
     sniffed = HTTP11
     try:
@@ -409,6 +412,15 @@ def _filtered_chain(matched: ListenerConnection, connection: Connection, sniffed
     if found is None or found.http is None or found.tls is None or not found.tls.of_the_mesh:
         return None
     return None if all(isinstance(each, Tracing) for each in request_filters(found.http)) else found
+
+
+def _is_protected(matched: ListenerConnection, connection: Connection, sniffed: SniffResult) -> bool:
+    """Whether the HTTP chain beside the TCP chain of a connection has a protection that only works for requests."""
+    if matched.listener.listener.direction is not Direction.INBOUND or matched.port in matched.listener.server_first:
+        return False
+    as_http = HTTP11 if sniffed.hello is None else SniffResult(sniffed.hello, HTTP1_OFFER)
+    found = _select_chain(matched, connection.local.host, as_http)
+    return found is not None and found.http is not None and protects_only_requests(found.http, matched.port)
 
 
 async def _handshake(

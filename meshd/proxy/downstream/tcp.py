@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -50,6 +51,9 @@ PEER_CHECK_INTERVAL: Final = 2.0
 MAX_KEEPALIVE_READS: Final = 3
 """The kernel does not show the keep-alive timer of a client at a moment when its data is on the way."""
 _CONNECTION_ERRORS: Final = (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError)
+
+RelayStart = Callable[[Connection, Connection, Callable[[int], None]], Awaitable[None]]
+"""Forwards the first bytes of a client, and checks them."""
 
 
 class TcpExchange(Exchange):
@@ -99,6 +103,8 @@ class TcpConnection:
         self._early_result: _ServerConnection | MeshdError | None = None
         self.checks_first_line = False
         """Whether the first bytes of the client can still become HTTP."""
+        self.is_protected = False
+        """Whether the port has a protection that a request would bypass on this connection."""
         self.alpn: tuple[str, ...] = TCP_OFFER
         """The offer to the sidecar of the server."""
         self.idle_timeout = 0.0
@@ -226,9 +232,10 @@ class TcpConnection:
         config.observers.running[exchange] = None
         try:
             relay = _Relay((self._connection, connection), exchange, config, series, self.idle_timeout)
-            await relay.run(
-                server.upstream.cluster.limits.max_connection_duration, checks_first_line=self.checks_first_line
-            )
+            relay_start = None
+            if self.checks_first_line or self.is_protected:
+                relay_start = partial(relay_first_line, strict=self.is_protected)
+            await relay.run(server.upstream.cluster.limits.max_connection_duration, relay_start)
         finally:
             server.close()
             series.closed.inc()
@@ -326,7 +333,7 @@ class _Relay:
         """The sides to which all data of the other side was sent."""
         self._failure: Exception | None = None
 
-    async def run(self, duration: float, *, checks_first_line: bool) -> None:
+    async def run(self, duration: float, relay_start: RelayStart | None) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
         timeout = self._timeout
         duration_timer = self._config.timers.after(duration, self._duration_exceeded, self) if duration else None
@@ -335,7 +342,7 @@ class _Relay:
         if self._keepalive_reads:
             self._peer_check_timer = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers, self)
         try:
-            await self._forward(checks_first_line=checks_first_line)
+            await self._forward(relay_start)
         finally:
             self._end(ConnectionLost("the proxy ends this connection"))
             for timer in (self._idle_timer, self._peer_check_timer, duration_timer):
@@ -345,11 +352,11 @@ class _Relay:
             raise self._failure
         strip_traceback(self._failure)
 
-    async def _forward(self, *, checks_first_line: bool) -> None:
+    async def _forward(self, relay_start: RelayStart | None) -> None:
         """A failure in either direction ends both, because it aborts the two connections."""
         up = Flow(self._client, self._server, self._count_received, self._needs_peer_check)
         down = Flow(self._server, self._client, self._count_sent, self._needs_peer_check)
-        if not checks_first_line and socket_of(self._client) is not None and socket_of(self._server) is not None:
+        if relay_start is None and socket_of(self._client) is not None and socket_of(self._server) is not None:
             # Only a task may start the timer for the first data.
             self._touch()
             await relay_small_pieces(up, down)
@@ -359,7 +366,7 @@ class _Relay:
                     return
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pump, down)
-            await self._pump(up, checks_first_line=checks_first_line)
+            await self._pump(up, relay_start)
 
     async def _finish_at_once(self, flow: Flow) -> bool:
         """End a direction whose source has ended, unless that could wait: the other one is not forwarded meanwhile."""
@@ -453,12 +460,12 @@ class _Relay:
                 self._idle_timer.cancel()
             self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
 
-    async def _pump(self, flow: Flow, *, checks_first_line: bool = False) -> None:
+    async def _pump(self, flow: Flow, relay_start: RelayStart | None = None) -> None:
         source, sink, count = flow.source, flow.sink, flow.count_bytes
         try:
             flow.raise_error()
-            if checks_first_line:
-                await relay_first_line(source, sink, count)
+            if relay_start is not None:
+                await relay_start(source, sink, count)
             await relay_until_end(source, sink, self._config.pipes, count, self._needs_peer_check)
             await self._finish(sink)
         except _CONNECTION_ERRORS as error:

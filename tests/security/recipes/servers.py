@@ -22,7 +22,13 @@ from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, running, until
 
 SERVERS = ("nginx", "django", "uvicorn", "express", "python")
-PAGES = ["/login", "/mcp", *(f"/{each}/page" for each in ("admin", "api", "account", "reports", "orders", "public"))]
+MOVED = "/moved/page"
+PAGES = [
+    MOVED,
+    "/login",
+    "/mcp",
+    *(f"/{each}/page" for each in ("admin", "api", "account", "reports", "orders", "public")),
+]
 ECHOES = ["/admin/echo", "/public/echo"]
 ECHOED = [
     "x-user",

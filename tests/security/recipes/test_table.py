@@ -5,12 +5,14 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from itertools import product
 
 import attrs
 import pytest
 
+from tests.security.recipes.features import FEATURES, Feature
 from tests.security.recipes.manual import RECIPES
-from tests.security.recipes.servers import SERVERS, gateway, proxy_flags, routes, running_servers, service_entry
+from tests.security.recipes.servers import SERVERS, gateway, proxy_flags, running_servers, service_entry
 from tests.security.recipes.spellings import ADMIN, Request, send, spellings
 from tests.support.builders.resources import resource
 from tests.support.system.http import Handler, ThreadedServer
@@ -37,18 +39,19 @@ def servers(tmp_path_factory):
         yield ports
 
 
-def bypasses(home, servers, recipe, proxy, step=1):
+def bypasses(home, servers, recipe, proxy, step=1, feature=Feature()):
     """The servers and requests that have passed. With ``step``, only every such spelling is tried."""
+    recipe = feature.apply(recipe)
     for name, text in recipe.files().items():
         (home / name).write_text(text)
     with ThreadedServer(Authorizer) as authorizer:
         authorizer.socket.listen(64)
         policies, is_enforced = recipe.config(), recipe.envoy or proxy != "envoy"
-        config = "" if "HTTPRoute" in policies else routes()
+        config = "" if "HTTPRoute" in policies else feature.routes()
         config += "".join(service_entry(f"{name}.test", port) for name, port in servers.items())
         config += service_entry("authorizer.example", authorizer.server_port)
         config += service_entry("login.internal", authorizer.server_port, 4180)
-        with gateway(home, config + policies if is_enforced else config, *proxy_flags(proxy)) as port:
+        with gateway(home, config + policies if is_enforced else config, *proxy_flags(proxy), *feature.flags) as port:
             if not is_enforced:
                 # At its start, the gateway would exit instead.
                 replace_file(home / "mesh.yaml", config + policies)
@@ -63,7 +66,7 @@ def bypasses(home, servers, recipe, proxy, step=1):
 
 
 def _passed(port, check, step):
-    secret = check.secret or f"served {check.request.target}."
+    secret = check.secret
     refusal = send(port, check.request, "nginx").partition("\n")[0]
 
     def served(request):
@@ -96,6 +99,37 @@ def test_the_whole_table(tmp_path, servers, name, proxy):
 @pytest.mark.parametrize(("name", "proxy"), SAMPLE)
 def test_a_sample(tmp_path, servers, name, proxy):
     assert [*bypasses(tmp_path, servers, RECIPES[name], proxy, step=1 if name == "blocked key" else 7)] == []
+
+
+PAIRED = (
+    "denied path",
+    "office",
+    "token for paths",
+    "authorizer",
+    "login limit",
+    "scoped list",
+    "scoped API keys",
+    "scoped filter",
+    "password",
+)
+"""One recipe for each kind of protection that depends on the host or path."""
+SAMPLE_PAIRS = [
+    ("password", "workers", "meshd"),
+    ("scoped list", "route from host", "envoy"),
+    ("authorizer", "route prefix", "envoy"),
+    ("scoped list", "split", "envoy"),
+]
+
+
+@pytest.mark.parametrize(
+    ("name", "feature", "proxy"),
+    [
+        pytest.param(*each, marks=() if each in SAMPLE_PAIRS else pytest.mark.long)
+        for each in product(PAIRED, FEATURES, PROXIES)
+    ],
+)
+def test_the_pairs(tmp_path, servers, name, feature, proxy):
+    assert [*bypasses(tmp_path, servers, RECIPES[name], proxy, 7, FEATURES[feature])] == []
 
 
 def test_the_pages_have_all_recipes():
