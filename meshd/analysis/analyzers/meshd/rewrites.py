@@ -1,0 +1,312 @@
+"""Finds rewrites that lead around a protection, or that end its exemption. Pure.
+
+A proxy tests all paths that a request has inside this proxy. It does not know the rewrites of another proxy, or that
+another request ends at the same page. So this module follows sample requests from a gateway to the application.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
+from meshd.config.compiler.policies.authz import path_match, string_match
+from meshd.config.compiler.routes.matches import route_match
+from meshd.config.extensions.access_list import AccessList
+from meshd.config.extensions.adapter import Adapter
+from meshd.config.extensions.header_policy import HeaderPolicy, HeaderRule
+from meshd.config.extensions.password import Password
+from meshd.config.extensions.rate_limit import RateLimit
+from meshd.config.kinds.fields import TRUE
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Operation
+from meshd.config.model.codes import Code
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import resolve
+from meshd.config.model.resource import selector_labels, target_refs
+from meshd.config.yaml.document import Document, Key
+from meshd.errors import ConfigError
+from meshd.net.http.headers import RequestHead
+from meshd.policy.rewrites import compile_rewrite
+from meshd.protocol.snapshot.matching import compile_any, mismatch_reason
+from meshd.protocol.snapshot.route import Rewrite, RouteMatch
+from meshd.protocol.snapshot.spellings import host_pattern
+
+REWRITE_BYPASSES: Final = Code(
+    "MD0215",
+    "RewriteBypassesProtection",
+    Level.WARNING,
+    "Because of a rewrite, a protected page also has a path that the protection does not cover.",
+    "Add that path to the protection.",
+)
+REWRITE_ENDS_EXEMPTION: Final = Code(
+    "MD0216",
+    "RewriteEndsExemption",
+    Level.WARNING,
+    "A path in `notPaths` is rewritten to a protected path. A request is exempt only if both paths are.",
+    "Add the new path to `notPaths`, or list the protected paths in `paths` instead.",
+)
+
+MAX_SAMPLES: Final = 200
+"""The paths that are tried for one protection at one host, so that a large configuration does not delay the analysis."""
+
+
+@attrs.frozen
+class _Proxy:
+    namespace: str
+    """Empty for a gateway, which can run in any namespace."""
+    labels: Mapping[str, str]
+
+
+_NO_GATEWAY: Final = _Proxy("", {})
+
+
+@attrs.frozen
+class _Rule:
+    """One rule of a HeaderPolicy or a VirtualService."""
+
+    document: Document
+    matches: Sequence[RouteMatch]
+    rewrite: Rewrite
+    service: str = ""
+
+    def apply(self, host: str, path: str) -> str | None:
+        """The path after this rule; None if the rule does not match."""
+        head = RequestHead(b"GET", path.encode(), host.encode())
+        for match in self.matches:
+            if not mismatch_reason(match, head):
+                rewrite = compile_rewrite(match, self.rewrite)
+                return path if rewrite is None else rewrite(head.target).decode(errors="replace")
+        return None
+
+    def related_paths(self, host: str, path: str) -> Iterator[str]:
+        """The path that the rule makes of this one, and those that it may rewrite to it."""
+        yield self.apply(host, path) or path
+        prefixes = [match.path.value if match.path else "/" for match in self.matches]
+        if self.rewrite.regex is not None:
+            prefixes += re.findall(r"\A\^?(/[\w/-]+)", self.rewrite.regex[0])
+        rest = path.removeprefix(self.rewrite.prefix or "/")
+        for prefix in prefixes:
+            yield from (each for each in (prefix + rest, f"{prefix}/{rest}") if self.apply(host, each) == path)
+
+
+@attrs.frozen
+class _Request:
+    """The paths that a request has in each proxy, and the service that gets it."""
+
+    hops: Sequence[tuple[_Proxy, Sequence[str]]]
+    service: str
+    rewritten_by: Sequence[Document]
+
+    @property
+    def paths(self) -> list[str]:
+        return [path for _, paths in self.hops for path in paths]
+
+
+@attrs.frozen
+class _Site:
+    """One host of a VirtualService at a gateway, or a service that is called directly."""
+
+    context: AnalyzerContext
+    host: str
+    gateway: _Proxy
+    routes: Sequence[_Rule]
+    policy_rules: Sequence[_Rule]
+    sidecars: Mapping[str, _Proxy]
+
+    def selects(self, policy: Document, proxy: _Proxy) -> bool:
+        is_visible = not proxy.namespace or policy.namespace in (proxy.namespace, self.context.mesh.root_namespace)
+        labels = selector_labels(policy.resource)
+        if proxy is _NO_GATEWAY or not is_visible or target_refs(policy.resource):
+            return False
+        if not labels:
+            return policy.namespace in (proxy.namespace, self.context.mesh.root_namespace)
+        # The selector of a service does not name the versions of its workloads.
+        shared = labels.keys() & proxy.labels.keys()
+        return bool(shared) and all(labels[name] == proxy.labels[name] for name in shared)
+
+    def follow(self, path: str) -> _Request | None:
+        """None if no service gets the request."""
+        rewritten_by: list[Document] = []
+        at_gateway = self._apply_policies(self.gateway, path, rewritten_by)
+        for route in self.routes:
+            forwarded = route.apply(self.host, at_gateway[-1])
+            if forwarded is None:
+                continue
+            if forwarded != at_gateway[-1]:
+                rewritten_by.append(route.document)
+            hops = [(self.gateway, [*at_gateway, forwarded])]
+            if sidecar := self.sidecars.get(route.service):
+                hops.append((sidecar, self._apply_policies(sidecar, forwarded, rewritten_by)))
+            return _Request(hops, route.service, rewritten_by) if route.service else None
+        return None
+
+    def _apply_policies(self, proxy: _Proxy, path: str, rewritten_by: list[Document]) -> list[str]:
+        paths = [path]
+        for rule in self.policy_rules:
+            if self.selects(rule.document, proxy) and (new := rule.apply(self.host, paths[-1])):
+                paths.append(new)
+                rewritten_by.append(rule.document)
+        return paths
+
+    def checked_paths(self, protection: Document, request: _Request) -> list[str]:
+        is_literal = protection.kind == "AuthorizationPolicy" and protection.annotations.get(ALL_SPELLINGS) not in TRUE
+        checked: list[str] = []
+        for proxy, paths in request.hops:
+            if self.selects(protection, proxy):
+                # Such a policy does not see the rewrite of the route.
+                checked += paths[:-1] if is_literal and proxy is self.gateway else paths
+        return checked
+
+
+@analyzer("meshd.Rewrites", "no rewrite leads around a protection", REWRITE_BYPASSES, REWRITE_ENDS_EXEMPTION)
+def rewritten_protections(context: AnalyzerContext) -> Iterable[Finding]:
+    """Checks the paths of scopes, and of DENY and CUSTOM policies."""
+    protections = list(_protections(context))
+    if not any(each.paths or each.notPaths for _, operations in protections for each in operations):
+        return
+    findings: dict[Key, Finding] = {}
+    for site in _rewriting_sites(context):
+        at_host = [(document, _at_host(operations, site.host)) for document, operations in protections]
+        at_host = [(document, operations) for document, operations in at_host if operations]
+        for document, operations in at_host:
+            same_kind = [each for each in at_host if each[0].kind == document.kind]
+            # Validation reports invalid expressions and paths.
+            with suppress(ConfigError):
+                if problem := next(_problems(site, document, operations, same_kind), None):
+                    findings.setdefault(document.key, finding_of(document, problem))
+    yield from findings.values()
+
+
+def _problems(
+    site: _Site,
+    document: Document,
+    operations: Sequence[Operation],
+    same_kind: Sequence[tuple[Document, list[Operation]]],
+) -> Iterator[Problem]:
+    followed = map(site.follow, _samples(site, operations))
+    requests = [each for each in followed if each is not None and site.checked_paths(document, each)]
+    # With a rule that strips /v1, the value /v1/admin means the page /admin, and not that of /v1/v1/admin.
+    named = [each for each in requests if _covers(operations, each.paths)]
+    sources = {each.paths[0] for each in named if len(each.paths[-1]) < len(each.paths[0])}
+    protected = {(each.service, each.paths[-1]): each for each in named if each.paths[-1] not in sources}
+    for request in requests:
+        first, last = request.paths[0], request.paths[-1]
+        other = protected.get((request.service, last))
+        if other and not any(_covers(scope, site.checked_paths(each, request)) for each, scope in same_kind):
+            rewritten = request if request.rewritten_by else other
+            missing = site.checked_paths(document, request)[0]
+            message = (
+                f"{_describe(rewritten)}, so {site.host}{first} reaches the protected page: also protect {missing}"
+            )
+            yield REWRITE_BYPASSES.problem(("spec",), message)
+    for request in requests:
+        paths = site.checked_paths(document, request)
+        is_exempt = any(_matches(each.notPaths, paths[0]) for each in operations) and not _covers(operations, paths[:1])
+        if is_exempt and _covers(operations, paths):
+            message = f"{_describe(request)}, which is not in notPaths, so the request is not exempt"
+            yield REWRITE_ENDS_EXEMPTION.problem(("spec",), message)
+
+
+def _describe(request: _Request) -> str:
+    resource = request.rewritten_by[-1]
+    return f"{resource.kind} {resource.namespace}/{resource.name} rewrites {request.paths[0]} to {request.paths[-1]}"
+
+
+def _samples(site: _Site, operations: Iterable[Operation]) -> list[str]:
+    patterns = [path for each in operations for path in (*each.paths, *each.notPaths) if path.startswith("/")]
+    paths = [re.sub(r"\{\*+\}", "x", each).removesuffix("*") for each in patterns]
+    # A request passes the rewrites of two proxies.
+    for _ in range(2):
+        for rule in (*site.policy_rules, *site.routes):
+            if rule.rewrite.changes_path and len(paths) < MAX_SAMPLES:
+                related = [each for path in paths for each in rule.related_paths(site.host, path)]
+                paths = list(dict.fromkeys((*paths, *related)))
+    return paths[:MAX_SAMPLES]
+
+
+def _covers(operations: Iterable[Operation], paths: Sequence[str]) -> bool:
+    for operation in operations:
+        patterns = [each.lower() for each in operation.paths] or ["*"]
+        for path in paths:
+            plain = re.sub("/+", "/", path.lower()).removesuffix("/")
+            is_named = _matches(patterns, plain) or _matches(patterns, f"{plain}/")
+            if is_named and not _matches(operation.notPaths, path):
+                return True
+    return False
+
+
+def _matches(patterns: Sequence[str], path: str) -> bool:
+    return bool(patterns and compile_any([path_match(each, lax=True) for each in patterns])(path.encode()))
+
+
+def _at_host(operations: Iterable[Operation], host: str) -> list[Operation]:
+    def includes(hosts: Sequence[str]) -> bool:
+        return bool(hosts and compile_any([host_pattern(string_match(each)) for each in hosts])(host.encode()))
+
+    return [
+        each
+        for each in operations
+        if (not each.hosts or host == "*" or includes(each.hosts)) and not includes(each.notHosts)
+    ]
+
+
+def _protections(context: AnalyzerContext) -> Iterator[tuple[Document, list[Operation]]]:
+    for document in _valid(context, Password, AccessList, Adapter):
+        yield document, [each.operation or Operation() for each in document.resource.to] or [Operation()]
+    for document in _valid(context, AuthorizationPolicy):
+        policy = document.resource
+        if policy.action in (Action.DENY, Action.CUSTOM):
+            yield document, [each.operation or Operation() for rule in policy.rules for each in rule.to]
+    for document in _valid(context, RateLimit):
+        for limit in document.resource.limits:
+            yield document, [each.operation or Operation() for each in limit.to]
+
+
+def _valid(context: AnalyzerContext, *kinds: type) -> list[Document]:
+    return [each for kind in kinds for each in context.all(kind) if each.key not in context.invalid]
+
+
+def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
+    root = context.mesh.root_namespace
+    policies = sorted(_valid(context, HeaderPolicy), key=lambda each: (each.namespace != root, each.name))
+    policy_rules = [_rule(each, rule) for each in policies for rule in each.resource.rules if rule.rewrite]
+    routes = [each for each in _valid(context, VirtualService) if each.resource.gateways]
+    if not policy_rules:
+        routes = [each for each in routes if any(rule.rewrite for rule in each.resource.http)]
+    if not routes and not policy_rules:
+        return
+    sidecars = {
+        each.host: _Proxy(each.namespace, dict(each.selector)) for each in context.mesh.services if each.selector
+    }
+    for document in routes:
+        rules = [_rule(document, each) for each in document.resource.http]
+        for reference in document.resource.gateways:
+            namespace, _, name = reference.rpartition("/")
+            if gateway := context.gateway(namespace or document.namespace, name):
+                for host in document.resource.hosts:
+                    yield _Site(context, host, _Proxy("", gateway.resource.selector), rules, policy_rules, sidecars)
+    for host in sidecars if policy_rules else ():
+        direct = _Rule(policies[0], [RouteMatch()], Rewrite(), host)
+        site = _Site(context, host, _NO_GATEWAY, [direct], policy_rules, sidecars)
+        if any(site.selects(each.document, sidecars[host]) for each in policy_rules):
+            yield site
+
+
+def _rule(document: Document, rule: HTTPRoute | HeaderRule) -> _Rule:
+    written = [HTTPMatchRequest(**attrs.asdict(each, recurse=False)) for each in rule.match] or [HTTPMatchRequest()]
+    matches = [each for each in map(route_match, written) if each is not None]
+    rewrite = Rewrite()
+    if rule.rewrite is not None and (pattern := rule.rewrite.uriRegexRewrite):
+        rewrite = Rewrite(regex=(pattern.match, pattern.rewrite))
+    elif rule.rewrite is not None and rule.rewrite.uri:
+        rewrite = Rewrite(prefix=rule.rewrite.uri)
+    service = ""
+    if isinstance(rule, HTTPRoute) and rule.route:
+        service = resolve(rule.route[0].destination.host, document.namespace)
+    return _Rule(document, matches, rewrite, service)

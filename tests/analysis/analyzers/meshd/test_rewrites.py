@@ -1,0 +1,74 @@
+"""The rewrites that one proxy cannot see, and those that end an exemption."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.registry import analyze
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_policy, app_service, http_gateway, ingress_policy, resource
+from tests.support.builders.scopes import USERS, to
+
+STRIP = "match: [{uri: {prefix: /v1/}}], rewrite: {uri: /}"
+WEB, API = (f"route: [{{destination: {{host: {each}}}}}]" for each in ("web", "api"))
+SERVICES = "".join(app_service(each, "{port: 80, name: http}") for each in ("web", "api")) + http_gateway("a")
+
+
+def routes(*rules):
+    http = ", ".join(f"{{{each}}}" for each in (*rules, WEB))
+    return resource("VirtualService", "a", f"{{hosts: [a.test], gateways: [a], http: [{http}]}}")
+
+
+def policy(kind, place, *fields):
+    return ingress_policy(kind, "a", *fields) if place == "gateway" else app_policy(kind, place, *fields)
+
+
+REWRITES = {
+    **{each: routes() + policy("HeaderPolicy", each, f"rules: [{{{STRIP}}}]") for each in ("gateway", "web", "api")},
+    "regex": routes()
+    + policy("HeaderPolicy", "web", "rules: [{rewrite: {uriRegexRewrite: {match: ^/v1/, rewrite: /}}}]"),
+    "route": routes(f"{STRIP}, {WEB}"),
+    "route to api": routes(f"{STRIP}, {API}"),
+}
+
+
+@pytest.mark.parametrize(
+    ("place", "scope", "rewrite", "ending"),
+    [
+        ("gateway", "paths: [/admin]", "gateway", ""),
+        ("gateway", "paths: [/admin]", "route", ""),
+        ("gateway", "paths: [/admin]", "api", ""),
+        ("gateway", "paths: [/admin]", "web", "also protect /v1/admin"),
+        ("gateway", "paths: [/admin]", "regex", "also protect /v1/admin"),
+        ("gateway", "paths: [/admin], hosts: [b.test]", "web", ""),
+        ("gateway", "paths: [/admin/*, /v1/admin/*]", "web", ""),
+        ("gateway", "paths: [/admin/*, /v1/admin/*]", "gateway", ""),
+        ("gateway", "paths: [/v1/admin]", "gateway", "also protect /admin"),
+        ("gateway", "paths: [/v1/admin]", "route", "also protect /admin"),
+        ("gateway", "paths: [/v1/admin]", "route to api", ""),
+        ("gateway", "notPaths: [/v1/*]", "web", "also protect /v1/"),
+        ("gateway", "notPaths: [/v1/*]", "route to api", "is not exempt"),
+        ("gateway", "notPaths: [/health, /v1/health]", "route", ""),
+        ("web", "paths: [/v1/admin]", "route", "also protect /admin"),
+        ("api", "paths: [/v1/admin]", "api", "also protect /admin"),
+        ("web", "paths: [/admin]", "route", ""),
+        ("web", "paths: [/v1/admin]", "route to api", ""),
+    ],
+)
+def test_findings(place, scope, rewrite, ending):
+    text = SERVICES + REWRITES[rewrite] + policy("Password", place, USERS, to(scope))
+    messages = [each.message for each in analyze(documents(text)) if each.code in ("MD0215", "MD0216")]
+    assert [each[-len(ending) :] for each in messages] == ([ending] if ending else [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "code"),
+    [
+        ("AuthorizationPolicy", f"action: DENY, rules: [{{{to('paths: [/admin]')}}}]", "MD0215"),
+        ("RateLimit", f"limits: [{{requests: 1, per: hour, {to('notPaths: [/v1/*]')}}}]", "MD0216"),
+    ],
+)
+def test_other_kinds(kind, spec, code):
+    assert code in [
+        each.code for each in analyze(documents(SERVICES + REWRITES["route"] + policy(kind, "gateway", spec)))
+    ]
