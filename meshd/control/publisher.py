@@ -30,6 +30,7 @@ from meshd.net.owners import Owner, report_bug
 from meshd.protocol.snapshot.encoder import Joined, OwnPlace, SnapshotHalf
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.packer import Packed, PackedHalf
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.servers import ServerCertificates, server_certificates
 
 MAX_SCOPES = 20_000
@@ -68,6 +69,8 @@ class PublishedConfig:
     """The certificates that its proxy serves to clients outside the mesh."""
     packed: Packed | None = None
     """The packs that it lists."""
+    halves: tuple[Snapshot, ...] = attrs.field(default=(), eq=False, repr=False)
+    """Its content before the encoding, for ``meshd check``."""
 
     @property
     def version(self) -> str:
@@ -90,9 +93,10 @@ class PublishedConfig:
         halves = (proxy_half,) if shared is None else (proxy_half, shared)
         # Most sidecars use no secrets, and may have thousands of listeners.
         may_serve = isinstance(proxy_half.place, OwnPlace) or any(half.secrets for half in halves)
-        servers = server_certificates(*(half.snapshot for half in halves)) if may_serve else ()
+        snapshots = tuple(half.snapshot for half in halves)
+        servers = server_certificates(*snapshots) if may_serve else ()
         if shared is None:
-            return cls(joined, proxy_half.secrets, proxy_half.allowances, servers)
+            return cls(joined, proxy_half.secrets, proxy_half.allowances, servers, halves=snapshots)
         packed = shared.packed if isinstance(shared, PackedHalf) else None
         return cls(
             joined,
@@ -100,6 +104,8 @@ class PublishedConfig:
             _merge(proxy_half.allowances, shared.allowances),
             servers,
             packed,
+            # Old versions must not keep the services of a large mesh in memory.
+            snapshots if may_serve else (proxy_half.snapshot,),
         )
 
 

@@ -23,6 +23,7 @@ from meshd.net.timers import next_tick
 from meshd.protocol.messages.problems import NOT_PROBED
 from meshd.protocol.snapshot.root import Probe
 from meshd.proxy.admin.server import Page, Query, json_page
+from meshd.proxy.upstream.inbound import capture_source
 from meshd.units import SECONDS
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ STARTUP_INTERVAL = 0.5 * SECONDS
 CONNECT_INTERVAL = 10 * SECONDS
 """Seconds between two checks that the application notices. Source: Kubernetes' period of a probe."""
 LOOPBACK = ("127.0.0.1", "::1")
+WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - never bound
 
 OnChange = Callable[[bool, str], None]
 """Called with whether callers may use the application, and the problem ("" for none)."""
@@ -54,17 +56,19 @@ class Application:
         """Create it before the first check.
 
         Args:
-            upstream: The address of the application.
+            upstream: The address of the application. With port 0, all of its ports are captured, and only a probe runs.
             commands: Whether the mesh's configuration may run commands on this machine.
         """
         self.upstream = upstream
         self.is_starting = False
         """The application is about to start. It is normal that it does not respond yet."""
+        self.on_open: Callable[[bool], None] = lambda _is_open: None
+        """Called regularly with whether the application also listens for other machines."""
         self._allows_commands = commands
         self._on_change: OnChange = lambda _healthy, _problem: None
         # The result of a check is "" if it is healthy.
         self._port_problem = ""
-        self._port_checked = False
+        self._port_checked = not upstream.port
         self._probe_problem = ""
         self._probe: Probe | None = None
         self._probe_known = False
@@ -120,19 +124,26 @@ class Application:
         """Run both checks until cancelled. ``get_snapshot`` returns the current configuration."""
         # Neither task ends, and no behaviour of the application makes them fail.
         async with trio.open_nursery() as application_nursery:
-            application_nursery.start_soon(run_job, self._check_port, deps)
+            if self.upstream.port:
+                application_nursery.start_soon(run_job, self._check_port, deps)
             application_nursery.start_soon(run_job, self._follow, deps, get_snapshot)
 
     async def _check_port(self, deps: ProcessDependencies) -> None:
         is_local = is_loopback(self.upstream.host)
         # The kernel has only addresses, and the address of `localhost` does not change.
         addresses = await _resolve_upstream(self.upstream, deps) if is_local else ()
+        next_open_check = 0.0
         while True:
             listens = any(map(deps.listens, addresses))
             reason = "" if listens else await _connect_problem(self.upstream, deps)
             if reason and is_local and not self._port_problem:
                 reason += _other_loopback_hint(addresses, deps)
             self._note_port_result(reason)
+            if reason:
+                next_open_check = 0.0
+            elif trio.current_time() >= next_open_check:
+                next_open_check = trio.current_time() + CONNECT_INTERVAL
+                self.on_open(_is_open(self.upstream, deps))
             self._port_checked = True
             if self._port_problem:
                 await trio.sleep(STARTUP_INTERVAL if is_local else CHECK_INTERVAL)
@@ -209,7 +220,11 @@ class Application:
         from meshd.proxy.health.probes import Prober
         from meshd.proxy.health.thresholds import HealthState
 
-        prober = Prober(self.upstream, deps.network, deps.resolver, deps.timers)
+        source = ""
+        if not self.upstream.port and probe.host in {"", self.upstream.host}:
+            # With another source, the kernel would redirect the probe to this sidecar.
+            source = capture_source(self.upstream.host)
+        prober = Prober(self.upstream, deps.network, deps.resolver, deps.timers, source)
         health_state = HealthState(probe, healthy=self.healthy)
         await trio.sleep(probe.initial_delay)
         while True:
@@ -229,6 +244,12 @@ class Application:
         else:
             logger.info("the application is healthy")
         self._update(reason, self._port_problem)
+
+
+def _is_open(upstream: Address, deps: ProcessDependencies) -> bool:
+    """Whether a program on this machine certainly accepts connections from other machines at the application's port."""
+    hosts = WILDCARDS if is_loopback(upstream.host) else (upstream.host,)
+    return any(deps.listens(Address(host, upstream.port)) for host in hosts)
 
 
 async def _resolve_upstream(upstream: Address, deps: ProcessDependencies) -> tuple[Address, ...]:

@@ -22,6 +22,7 @@ from meshd.app.proxy.calls import OnDemandCallCounter
 from meshd.app.proxy.engine import make_engine
 from meshd.app.proxy.idle_ports import IdlePorts
 from meshd.app.proxy.sources.abc import Feed
+from meshd.app.proxy.unused import unused_settings
 from meshd.app.settings import DRAIN_TIMEOUT, ListenAddress, ProxySettings
 from meshd.errors import ConfigError, DirectoryError, StartError
 from meshd.net import open_files
@@ -29,6 +30,7 @@ from meshd.net.abc import Listener, Network
 from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.linux import require_linux
 from meshd.net.owners import process_problems, run_job
+from meshd.protocol.messages.problems import UNUSED_SETTING
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
@@ -189,6 +191,9 @@ class Proxy:
     async def run(self, deps: ProcessDependencies) -> None:
         """Start, and serve until cancelled or until a request of the admin interface stops it."""
         self._on_ready = deps.on_ready
+        for name, problem in unused_settings(self.settings, os.environ).items():
+            logger.warning("%s", problem)
+            process_problems().set(UNUSED_SETTING, name, problem)
         self._max_workers = self.settings.workers or processors()
         if self._max_workers > 1 or self.settings.envoy:
             from meshd.app.proxy.data_plane import network_of

@@ -104,7 +104,7 @@ class SidecarRole:
     _has_ipv6_outbound: bool = attrs.field(default=False, init=False)
     _names: AddressLeases | None = attrs.field(init=False)
     application: Application | None = attrs.field(init=False)
-    """None if this sidecar only sends requests."""
+    """None if this sidecar only sends requests, or is captured without a group."""
 
     @_names.default
     def _make_names(self) -> AddressLeases | None:
@@ -116,7 +116,9 @@ class SidecarRole:
 
     @application.default
     def _make_application(self) -> Application | None:
-        upstream = self.settings.upstream
+        upstream, advertised = self.settings.upstream, self.settings.advertise
+        if self.settings.captured and self.settings.workload.group:
+            upstream = Address(advertised.host if advertised else LOOPBACK, 0)
         if upstream is None:
             return None
         from meshd.app.proxy.health import Application
@@ -258,6 +260,9 @@ class SidecarRole:
         application = self.application
         if application is not None and workload.group and deps.resources.opening is None:
             application.expect_probe()
+        if application is not None and self.settings.captured:
+            # Captured calls go to this address, so the application may not listen on loopback.
+            application.upstream = Address(reached.host, 0)
         registration = Registration(
             service=workload.service,
             labels=workload.labels,
@@ -276,7 +281,7 @@ class SidecarRole:
         feed = control.create_control_feed(access, identity, self.settings, deps, proxy, inbound=inbound)
         if application is not None:
             application.subscribe(feed.agent.set_health)
-
+            application.on_open = lambda is_open: feed.report_open_application(is_open=is_open)
         return feed
 
     def node(self, deps: ProcessDependencies) -> str:

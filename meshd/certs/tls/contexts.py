@@ -229,7 +229,8 @@ class TlsContexts:
             context.load_default_certs(ssl.Purpose.SERVER_AUTH)
             environment = environment_trust()
             lists += environment.lists
-            if environment.roots:
+            # OpenSSL has read the same file, unless it has another encoding or indented lines.
+            if context.cert_store_stats()["x509"] < environment.roots.count("-----BEGIN"):
                 load_roots(context, environment.roots, None)
         if lists:
             # The list of a private CA in the environment must not refuse the servers of all public ones.

@@ -15,7 +15,7 @@ from typing import Final
 from meshd.certs.tls.trust import TrustMaterial, read_trust
 from meshd.certs.x509.parser import PEM_CERTIFICATE
 from meshd.errors import ConfigError, IdentityError
-from meshd.pem import MAX_PEM_SIZE, decode_pem
+from meshd.pem import MAX_PEM_SIZE, REVOCATION_LIST, decode_pem
 
 BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
 """The files of Debian, Red Hat and Alpine, for a Python whose OpenSSL was built for another system."""
@@ -38,18 +38,22 @@ def read_roots_file(path: Path) -> str:
 def environment_trust() -> TrustMaterial:
     """The roots and lists of ``SSL_CERT_FILE``, and the lists in ``SSL_CERT_DIR``. OpenSSL would ignore the lists.
 
-    A missing or empty file has no roots, as in OpenSSL.
+    As in OpenSSL, a file without usable roots adds none. A proxy reports this when it starts.
 
     Raises:
-        ConfigError: a file is unreadable or invalid.
+        ConfigError: a revocation list is unreadable or invalid.
     """
-    file = Path(os.environ.get("SSL_CERT_FILE", ""))
-    roots = read_roots_file(file) if os.path.isfile(file) else ""  # noqa: PTH113 - ``Path`` can raise PermissionError
-    lists = "\n".join(map(read_roots_file, _hashed_files(os.environ.get("SSL_CERT_DIR", ""), ".r[0-9]")))
+    text = roots = ""
+    with suppress(ConfigError, IdentityError):
+        text = read_roots_file(Path(os.environ.get("SSL_CERT_FILE") or os.devnull))
+        roots = read_trust(text).roots
+    lists = [read_roots_file(each) for each in _hashed_files(os.environ.get("SSL_CERT_DIR", ""), ".r[0-9]")]
+    if f"BEGIN {REVOCATION_LIST}" in text:
+        lists.append(text)
     try:
-        return read_trust(roots or None, lists)
+        return TrustMaterial(roots, read_trust(None, "\n".join(lists)).lists)
     except IdentityError as error:
-        raise ConfigError(str(error), origin="SSL_CERT_FILE or SSL_CERT_DIR" if lists else "SSL_CERT_FILE") from error
+        raise ConfigError(str(error), origin="SSL_CERT_FILE or SSL_CERT_DIR") from error
 
 
 def system_trust() -> TrustMaterial:

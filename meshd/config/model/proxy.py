@@ -182,7 +182,9 @@ def probe_of(scope: ProxyAttributes, groups: Groups, default: ReadinessProbe | N
     """How a sidecar probes its application: the settings of its group, else those of the mesh (``defaultConfig``)."""
     group = groups.get((scope.namespace, scope.group))
     probe = (group.probe if group is not None else None) or default
-    return None if probe is None or not scope.app_ports else compile_probe(probe)
+    # A captured sidecar knows no port. In a pod it has no group, and the kubelet probes.
+    is_captured_machine = group is not None and scope.app_host == "0.0.0.0"  # noqa: S104 - never bound
+    return None if probe is None or not (scope.app_ports or is_captured_machine) else compile_probe(probe)
 
 
 def compile_probe(probe: ReadinessProbe) -> Probe:

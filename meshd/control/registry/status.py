@@ -105,6 +105,8 @@ class Node:
     """The certificates that it serves from files of its machine, and those that it cannot serve, from its last report."""
     link_problem: str = ""
     """Its last error with a control plane, from its last report."""
+    has_open_application: bool = attrs.field(default=False, kw_only=True)
+    """Whether its application also listens for other machines, from its last report."""
     counts_calls: bool = False
     """Whether it reports the kinds of its calls (``protocol/messages/calls.py``)."""
     reported_at: float = 0.0

@@ -156,3 +156,25 @@ async def test_a_command_is_run_only_if_the_user_has_said_so(
         await trio.sleep(1)
     assert probed.told == [(0, True, "")]
     assert len([record for record in caplog.records if "--exec-probes" in record.message]) == 1
+
+
+@pytest.mark.parametrize(("bound", "expected"), [("127.0.0.1", False), ("0.0.0.0", True), ("::", True)])
+async def test_an_application_that_listens_for_other_machines(probed, autojump_clock, bound, expected):
+    reports = []
+    probed.deps = attrs.evolve(probed.deps, listens=lambda address: address.host in {bound, APP.host})
+    probed.subject.on_open = reports.append
+    probed.begin()
+    await trio.sleep(2)
+    assert reports == [expected]
+
+
+async def test_a_captured_application_has_only_its_probe(probed, autojump_clock):
+    probed.subject = Application(Address(APP.host, 0))
+    await probed.start_app()
+    probed.begin()
+    probed.apply(PROBE)
+    await trio.sleep(20)
+    assert probed.subject.unready_reason == ""
+    probed.app.stop()
+    await trio.sleep(20)
+    assert not probed.subject.healthy

@@ -21,6 +21,7 @@ from meshd.capture.docker.plan import Failure, Plan, make_plan
 from meshd.capture.docker.problems import MachineState
 from meshd.capture.docker.rules import NftFeatures
 from tests.support.builders.containers import LABELLED, container, state_of
+from tests.support.builders.scopes import HASH
 
 MACHINE = MachineState(features=NftFeatures(has_owners=True))
 WAITING = {**LABELLED, COMPOSE_DEPENDENCIES: "db:service_started:false,mesh-ready:service_started:false"}
@@ -165,3 +166,22 @@ def test_the_hint_for_an_open_network_fits_its_creator(labels, expected):
     network = {"Name": "back", "Id": "b0", "Driver": "bridge", "Labels": labels}
     state = attrs.evolve(state_of(container("db", network="back")), networks=[network])
     assert says(problems.find_gaps(state, make_plan(state), MACHINE), expected)
+
+
+@pytest.mark.parametrize(
+    ("site", "published", "policies", "expected"),
+    [
+        ("a.test", 80, Policies(), "web: its published port 80 bypasses the gateway"),
+        ("a.test", 22, Policies(), ""),
+        ("a.test", 80, Policies(is_strict=True), ""),
+        ("a.test/public", 80, Policies(), ""),
+        ("b.test", 80, Policies(), ""),
+    ],
+)
+def test_a_published_port_bypasses_a_password(site, published, policies, expected):
+    labels = {INJECT: "true", "meshd.dev/ports": "80/http"}
+    protected = container("old", labels | {"meshd.dev/host": "a.test", "meshd.dev/password": f"/admin ann:{HASH}"})
+    web = container("web", labels | {"meshd.dev/host": site}, published=(published,))
+    state = state_of(protected, web, project=None)
+    notes = problems.find_notes(state, make_plan(state), MACHINE, {"web": policies})
+    assert says((each.text for each in notes if each.is_warning), expected)

@@ -27,7 +27,7 @@ from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.graph import CALLS_HEADER
-from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OWN_LISTENER, REFUSED_CALLER
+from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OPEN_APPLICATION_HEADER, OWN_LISTENER, REFUSED_CALLER
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, METRICS_HEADER, Registration, read, write
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
@@ -57,6 +57,7 @@ class ControlFeed:
     _ejections: EjectedEndpoints | None = attrs.field(default=None, init=False)
     _problems: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
     """Errors in parts of resources."""
+    _has_open_application: bool = attrs.field(default=False, init=False)
     _hosts: UnknownHosts | None = attrs.field(default=None, init=False)
     _call_sender: CallKindSender | None = attrs.field(default=None, init=False)
     """Sends the kinds of calls, if the control plane wants them."""
@@ -111,6 +112,12 @@ class ControlFeed:
         if problem != before:
             self.agent.set_report_headers(self._headers)
 
+    def report_open_application(self, *, is_open: bool) -> None:
+        """Report whether other machines can connect to the application."""
+        if is_open != self._has_open_application:
+            self._has_open_application = is_open
+            self.agent.set_report_headers(self._headers)
+
     def _headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
@@ -119,6 +126,8 @@ class ControlFeed:
         link = ((LINK_PROBLEM_HEADER, _header_text(link_problem)),) if link_problem else ()
         metrics = ((METRICS_HEADER, _header_text(address)),) if (address := self._proxy.metrics_address) else ()
         headers = (*ejected, *capabilities, *link, *metrics, *(() if reporter is None else reporter.headers))
+        if self._has_open_application:
+            headers += ((OPEN_APPLICATION_HEADER, b"1"),)
         problems = [
             *self._own_problems(),
             *((resource, problem) for (resource, _), problem in self._problems.items() if resource != REFUSED_CALLER),

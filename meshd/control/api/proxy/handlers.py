@@ -32,7 +32,7 @@ from meshd.net.http.headers import Headers
 from meshd.net.shares import is_share_used
 from meshd.protocol.messages.certs import CERTIFICATES_HEADER, CertificateReport
 from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
-from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER
+from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OPEN_APPLICATION_HEADER
 from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     FORMAT_HEADER,
@@ -416,6 +416,7 @@ class ProxyApi:
         node.refused_callers = read_report(headers, REFUSED_CALLERS_HEADER, ProblemReport())
         node.problems = read_report(headers, PROBLEMS_HEADER, ProblemReport())
         node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
+        node.has_open_application = headers.get(OPEN_APPLICATION_HEADER) == b"1"
         node.link_problem = one_line((headers.get(LINK_PROBLEM_HEADER) or b"").decode("ascii", "replace"))
 
     def _current(self, scope: ProxyAttributes) -> PublishedConfig:

@@ -23,6 +23,7 @@ from meshd.control.sources.instances import host_of, is_instance
 from meshd.control.sources.sidecars.bypass import BypassSearch, machine_of
 from meshd.control.sources.sidecars.history import Pod, SidecarHistory, SidecarPorts
 from meshd.control.sources.sidecars.workloads import (
+    FAILED_PROBE,
     ORIGIN,
     hosts_of,
     unhealthy_status,
@@ -79,6 +80,11 @@ def _attach_sidecar(instance: Document, sidecar: Document) -> Document:
 def _mark_unhealthy(instance: Document) -> Document:
     annotations = Map({**instance.annotations, HEALTH_CHECKED: "true"})
     return attrs.evolve(instance, annotations=annotations, status=unhealthy_status(NO_SIDECAR))
+
+
+def _identity_and_address(entry: Document) -> tuple[str, str, str]:
+    """A sidecar declares its own address, so it may affect only the entries with its identity."""
+    return entry.namespace, entry.resource.serviceAccount or "default", entry.resource.address
 
 
 def _is_plain_pod(document: Document) -> bool:
@@ -146,6 +152,8 @@ class _Steps:
         """The sidecars by the annotation of a port, their machine, and that port."""
         self._by_address: Index[tuple[str, str, str], SidecarPorts] = Index(flow)
         """The sidecars by namespace, address and service account."""
+        self._written_entries: Index[tuple[str, str, str], Document] = Index(flow)
+        self._failed_probes: Index[tuple[str, str, str], Document] = Index(flow, Step(flow, self._apply_probe))
         self._without_sidecar: Index[str, tuple[str, ...]] = Index(flow, Step(flow, self._report))
         """The addresses without their sidecar, by host."""
         self._replaced: Index[_Position, Document | None] = Index(flow, Step(flow, self._changed.add))
@@ -180,6 +188,8 @@ class _Steps:
             self._groups.put((document.namespace, document.name), document)
         elif is_instance(document):
             self._instances.put(host_of(document), document)
+        elif document.kind == "WorkloadEntry":
+            self._written_entries.put(_identity_and_address(document), document)
         elif document.kind == "Pod":
             self._pods_of_cluster.put(document.cluster, document.key)
             if _is_plain_pod(document) and (address := document.status.get("podIP")):
@@ -193,6 +203,10 @@ class _Steps:
         if any(self._hosts.get((document.namespace, host)) for host in hosts_of(document)):
             self._replaced.put(position, None)
             return
+        if FAILED_PROBE in document.annotations:
+            self._failed_probes.put(_identity_and_address(document), document)
+            self._replaced.put(position, None)
+            return
         if _is_sidecar(document):
             if (group := self._groups.one((document.namespace, document.annotations.get(GROUP, "")))) is not None:
                 document = entry_in_group(document, group.resource)
@@ -204,6 +218,13 @@ class _Steps:
                 (document.namespace, document.resource.address, document.resource.serviceAccount), ports
             )
         self._bypass.add(document)
+
+    def _apply_probe(self, key: tuple[str, str, str]) -> None:
+        failed = min(self._failed_probes.get(key), key=lambda each: each.name, default=None)
+        if failed is None:
+            return
+        for entry in self._written_entries.get(key):
+            self._replaced.put(SORT_KEY(entry.key), attrs.evolve(_mark_unhealthy(entry), status=failed.status))
 
     def _sidecar_of(self, instance: Document) -> Document | None:
         address = _host_and_port(instance, self._local_addresses, APP_PORT)

@@ -57,6 +57,8 @@ from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
 ORIGIN = Origin("registration")
 HTTP_PORT = 80
 HTTP_PORT_NAME = "http"
+FAILED_PROBE = "meshd.dev/failed-probe"
+"""Annotation of a generated entry that is no endpoint. It marks the written entries of a captured machine as unhealthy."""
 UNREADY = "meshd.dev/unready"
 """Annotation of a generated Service: none of its containers is ready."""
 
@@ -119,6 +121,12 @@ class Workload(RegisteredWorkload):
         return registration.kind == "sidecar" and bool(called and registration.address and has_port)
 
     @property
+    def affects_endpoints(self) -> bool:
+        """Whether it ``serves``, or is a captured machine whose probe takes its written entries out of service."""
+        registration = self.registration
+        return self.serves or bool(registration.group and registration.address and not registration.healthy)
+
+    @property
     def place(self) -> tuple[str, int]:
         """The address and the port of its sidecar."""
         ports = self.registration.ports
@@ -156,7 +164,8 @@ class RegisteredEntries:
         """Return the entries for all registered and silent proxies, which are given with the longest silent first."""
         before, self._workloads = self._workloads, _reachable_workloads(tuple(workloads))
         removed, added = (
-            [(_service_key(each), each) for each in side if each.serves] for side in difference(before, self._workloads)
+            [(_service_key(each), each) for each in side if each.affects_endpoints]
+            for side in difference(before, self._workloads)
         )
         self._services = update_groups(self._services, removed, added)
         return self._entries.of(self._services)
@@ -165,6 +174,8 @@ class RegisteredEntries:
 def _service_key(workload: Workload) -> tuple[str, str, str]:
     # A workload with only a group belongs to the services that select the group.
     registration = workload.registration
+    if not workload.serves:
+        return workload.namespace, "", ""
     return workload.namespace, registration.service, "" if registration.service else registration.group
 
 
@@ -179,6 +190,8 @@ def _reachable_workloads(workloads: Sequence[Workload]) -> Sequence[Workload]:
 
 
 def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
+    if not workloads[0].serves:
+        return tuple(map(_failed_probe_entry, workloads))
     parts = (part for each in workloads for part in each.by_port())
     members = sorted(parts, key=lambda each: (each.node, each.service_account, each.silent))
     service = members[0].registration.service
@@ -356,6 +369,17 @@ def _port_number(member: Workload) -> int:
 def unhealthy_status(reason: str) -> Map[str, Any]:
     """Return the status of a WorkloadEntry that gets no requests. The entry also needs ``HEALTH_CHECKED``."""
     return Map({"conditions": (Map({"type": HEALTHY, "status": "False", "message": reason}),)})
+
+
+def _failed_probe_entry(workload: Workload) -> Document:
+    return Document.of(
+        WorkloadEntry(address=workload.address, serviceAccount=workload.service_account),
+        f"{workload.node}.{workload.service_account}",
+        namespace=workload.namespace,
+        annotations=Map({FAILED_PROBE: "true", HEALTH_CHECKED: "true"}),
+        status=unhealthy_status(workload.registration.problem),
+        origin=ORIGIN,
+    )
 
 
 def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: bool, last_choice: bool) -> Document:

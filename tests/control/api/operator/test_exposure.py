@@ -1,0 +1,110 @@
+"""``meshd check`` names the ways around a gateway's protection."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.control.api.operator.exposure import check_exposure
+from meshd.control.api.operator.protection import admits_anybody, protected_endpoints
+from meshd.control.registry.status import scope_of
+from meshd.control.sources.sidecars import workloads
+from meshd.protocol.messages.proxy import Registration
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
+from tests.support.builders.scopes import HASH
+from tests.support.mesh.proxies import GATEWAY
+
+SERVER = "{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}"
+SITE = resource("Gateway", "public", f"{{selector: {{istio: ingressgateway}}, servers: [{SERVER}]}}") + resource(
+    "VirtualService",
+    "site",
+    "{hosts: [a.test], gateways: [public], http: ["
+    "{match: [{uri: {prefix: /api}}], route: [{destination: {host: api, port: {number: 80}}}]},"
+    "{route: [{destination: {host: shop, port: {number: 80}}}]}]}",
+)
+MESHD = "meshd.dev/v1"
+USERS = f"users: ['ann:{HASH}']"
+STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}")
+SHOP, API = (
+    workloads.Workload("default", name, name, Registration(service=name, address=host, inbound_port=15006, app_port=81))
+    for name, host in (("shop", "10.0.0.1"), ("api", "10.0.0.2"))
+)
+
+
+def at_gateway(kind, fields, **more):
+    return resource(
+        kind,
+        "a",
+        f"{{selector: {{matchLabels: {{istio: ingressgateway}}}}, {fields}}}",
+        namespace="istio-system",
+        **more,
+    )
+
+
+def password(operation):
+    return at_gateway("Password", f"{USERS}, to: [{{operation: {{{operation}}}}}]", api=MESHD)
+
+
+def halves(text, scope):
+    return [compile_snapshot(Mesh.of((*documents(SITE + text), *workloads.documents([SHOP, API]))), scope)]
+
+
+PROTECTIONS = {
+    "none": ("", []),
+    "all": (at_gateway("Password", USERS, api=MESHD), [SHOP, API]),
+    "path": (password("hosts: [a.test], paths: [/admin/*]"), [SHOP]),
+    "longer path": (password("hosts: ['*.test'], paths: [/api/admin/*]"), [API]),
+    "exempt path": (password("notPaths: [/api/*]"), [SHOP]),
+    "other host": (password("hosts: [b.test]"), []),
+    "exempt host": (password("notHosts: [a.test]"), []),
+    "token": (
+        at_gateway("RequestAuthentication", "jwtRules: [{issuer: a, jwksUri: 'https://a.test/keys'}]")
+        + at_gateway("AuthorizationPolicy", "rules: [{from: [{source: {requestPrincipals: ['*']}}]}]"),
+        [SHOP, API],
+    ),
+    "blocked address": (
+        at_gateway("AuthorizationPolicy", "action: DENY, rules: [{from: [{source: {ipBlocks: [192.0.2.1]}}]}]"),
+        [],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", PROTECTIONS)
+def test_the_endpoints_behind_a_protection(name):
+    text, expected = PROTECTIONS[name]
+    assert set(protected_endpoints(halves(text, GATEWAY))) == {each.place for each in expected}
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", True),
+        (resource("AuthorizationPolicy", "a", "{rules: [{}]}"), True),
+        (resource("AuthorizationPolicy", "a", "{rules: [{from: [{source: {namespaces: [istio-system]}}]}]}"), False),
+        (resource("Password", "a", f"{{{USERS}}}", api=MESHD), False),
+        (STRICT, False),
+    ],
+    ids=["nothing", "allow all", "only the gateway", "own password", "strict"],
+)
+def test_whether_a_sidecar_admits_anybody(text, expected):
+    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81) == expected
+
+
+@pytest.mark.slow
+async def test_the_warning_ends_with_strict(mesh):
+    async def details():
+        await mesh.sleep(15)
+        context = mesh.control.components.api_context
+        return [
+            each.partition(": ")[2] for line in check_exposure(context, list(context.nodes)) for each in line.details
+        ]
+
+    await mesh.service("shop")
+    await mesh.service("api")
+    mesh.gateway()
+    await mesh.apply(SITE + password("paths: [/admin/*]"))
+    assert await details() == ["port 15006 bypasses Password istio-system/a"]
+    await mesh.apply(STRICT)
+    assert await details() == []
