@@ -21,12 +21,12 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "pem", "htpasswd", "units", "durations", "caches", "children", "optional", "incremental", "internals",
+    "errors", "text", "pem", "htpasswd", "units", "durations", "readings", "caches", "children", "optional", "incremental", "internals",
     "net", "protocol", "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control",
     "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "errors text pem htpasswd units durations caches children optional incremental internals"
+EVERYWHERE = "errors text pem htpasswd units durations readings caches children optional incremental internals"
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
@@ -71,7 +71,7 @@ PARTS = {
     "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy certs net net.http net.grpc net.protobuf net.clients",
     "control.kubernetes.injection": "protocol.messages",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
-    "analysis.analyzers": f"{MODEL} config.compiler control.kubernetes.injection certs",
+    "analysis.analyzers": f"{MODEL} {EXCHANGE} config.compiler control.kubernetes.injection policy certs",
     "analysis.repository": f"{MODEL} analysis.analyzers control policy",
     "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy certs",
     "analysis.describe": f"{MODEL} config.compiler analysis.explain",

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
+from collections.abc import Callable
 from itertools import filterfalse
 
 import attrs
+import trio
 
 from meshd.app.settings import MeshFiles
+from meshd.config.documents.input import read_file
 from meshd.config.documents.settings import apply_settings
-from meshd.config.documents.source import Entry, SourceSet
+from meshd.config.documents.source import Entry, Pending, SourceSet
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import Store
 from meshd.errors import UNUSABLE, StartError
 from meshd.incremental.persistent import ChunkCache, concatenate
+from meshd.readings import EDIT, FileGate, has_grown
+
+_FIELD = re.compile(rb"^[ \t]*+(-|[\w\"']++(?=:))", re.MULTILINE)
 
 
 @attrs.define(eq=False)
@@ -23,7 +31,13 @@ class MeshConfigOverrideStore:
 
     store: Store
     files: MeshFiles
+    clock: Callable[[], float]
     loader: Loader = attrs.field(factory=Loader)
+    _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    """The last valid content of each file."""
+    _admitted: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    """The last content that its writer had finished, even if it is invalid."""
+    _gates: dict[str, FileGate] = attrs.field(factory=dict, init=False)
     _last_valid: Entry | None = attrs.field(default=None, init=False)
     _config_maps: ChunkCache[Entry, Entry] = attrs.field(
         factory=lambda: ChunkCache[Entry, Entry](lambda chunk: list(filter(_is_config_map, chunk))), init=False
@@ -42,21 +56,49 @@ class MeshConfigOverrideStore:
         entries = list(config_maps := self._config_maps(sources.entries))
         findings: list[Finding] = []
         for name, file in self.files.named:
-            apply_settings(self.loader, entries, findings, name, str(file))
-        if self._last_valid is not None and any(finding.level is Level.ERROR for finding in findings):
+            apply_settings(self.loader, entries, findings, name, str(file), read=self._read_settled)
+        is_invalid = any(finding.level is Level.ERROR for finding in findings)
+        if not is_invalid:
+            self._texts = dict(self._admitted)
+        if self._last_valid is not None and is_invalid:
             entries = [entry for entry in config_maps if entry.key != self._last_valid.key] + [self._last_valid]
         elif entries and entries[-1].file in {str(file) for _, file in self.files.named}:
             # The same object as long as its content does not change: see ``FileSource``.
             self._last_valid = entries[-1] = self._last_valid if self._last_valid == entries[-1] else entries[-1]
         all_entries = concatenate(self._others(sources.entries), entries)
-        return attrs.evolve(sources, entries=all_entries, findings=(*sources.findings, *findings))
+        pending = sources.pending
+        for gate in self._gates.values():
+            if gate.delay and pending is None:
+                pending = Pending(gate.delay, is_held=gate.delay > EDIT.total)
+            elif gate.delay and pending is not None:
+                pending = attrs.evolve(pending, delay=min(pending.delay, gate.delay))
+        return attrs.evolve(sources, entries=all_entries, findings=(*sources.findings, *findings), pending=pending)
+
+    def _read_settled(self, file: str) -> bytes:
+        """The first half of a file is often valid, and the defaults of the other half allow more."""
+        gate = self._gates.pop(file, None) or FileGate()
+        text = read_file(file)
+        if text != self._admitted.setdefault(file, text):
+            if gate.admits(text, _missing_fields(self._texts.get(file, b""), text), self.clock()):
+                self._admitted[file] = text
+            else:
+                self._gates[file] = gate
+        return self._admitted[file]
+
+
+def _missing_fields(before: bytes, after: bytes) -> list[bytes]:
+    """The fields and list items that a text has lost, and its end if that is cut off."""
+    missing = list(Counter(_FIELD.findall(before)) - Counter(_FIELD.findall(after)))
+    if has_grown(after, before.rstrip()):
+        missing.append(b"")
+    return missing
 
 
 def _is_config_map(entry: Entry) -> bool:
     return entry.key is not None and entry.key.kind == "ConfigMap"
 
 
-def with_settings_of(store: Store, files: MeshFiles) -> Store:
+def with_settings_of(store: Store, files: MeshFiles, clock: Callable[[], float] = trio.current_time) -> Store:
     """The store itself when there are no such files.
 
     Raises:
@@ -70,4 +112,4 @@ def with_settings_of(store: Store, files: MeshFiles) -> Store:
     invalid = next((finding for finding in findings if finding.level is Level.ERROR), None)
     if invalid is not None:
         raise StartError(str(invalid), exit_code=UNUSABLE)
-    return MeshConfigOverrideStore(store, files)
+    return MeshConfigOverrideStore(store, files, clock)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from pathlib import Path
 
@@ -16,11 +17,14 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import Store
 from meshd.errors import StartError
 from tests.support.builders.resources import mesh_config
+from tests.support.fakes.process import ManualClock
 from tests.support.system.programs import finished, run_until
 
 
 def root(store: Store) -> tuple[str, list[str]]:
-    merged = combine_sources([apply_source_set({}, store.read())])
+    while (sources := store.read()).pending:
+        pass
+    merged = combine_sources([apply_source_set({}, sources)])
     return Mesh.of(merged.documents).root_namespace, [finding.code for finding in merged.findings]
 
 
@@ -31,7 +35,7 @@ def test_a_file_takes_the_place_of_the_store_s_settings(tmp_path: Path) -> None:
     own.write_text("rootNamespace: mine")
     plain = DirectoryStore([tmp_path / "store"], Loader(), wall_clock=lambda: math.inf)
     assert with_settings_of(plain, MeshFiles()) is plain
-    store = with_settings_of(plain, MeshFiles(own))
+    store = with_settings_of(plain, MeshFiles(own), itertools.count().__next__)
     assert root(plain)[0] == "of-the-store"
     assert root(store) == ("mine", [])
     before, after = store.read(), store.read()
@@ -45,6 +49,18 @@ def test_a_file_takes_the_place_of_the_store_s_settings(tmp_path: Path) -> None:
     assert root(store) == ("mine", ["MD0007"])
     own.write_text("rootNamespace: other")
     assert root(store) == ("other", [])
+
+
+@pytest.mark.parametrize("half", ["", "trustDomain: b\n", "trustDomain: a\nrootNamespace: mi"])
+def test_a_half_written_file_waits(tmp_path, half):
+    file, clock = tmp_path / "mesh", ManualClock()
+    file.write_text("trustDomain: a\nrootNamespace: mine\n")
+    store = with_settings_of(DirectoryStore([], Loader(), wall_clock=clock), MeshFiles(file), clock)
+    before = list(store.read().entries)
+    file.write_text(half)
+    for seconds, is_unchanged in ((0, True), (2.5, True), (1, False)):
+        clock.now += seconds
+        assert (list(store.read().entries) == before) is is_unchanged
 
 
 def test_a_file_that_cannot_be_used_from_the_start(tmp_path: Path) -> None:

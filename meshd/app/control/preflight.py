@@ -17,7 +17,7 @@ import attrs
 from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.stores import check_store, is_etcd
+from meshd.app.control.stores import check_store, is_etcd, is_lost_store
 from meshd.certs import files
 from meshd.control import discovery
 from meshd.errors import ConfigError, StartError, describe_os_error
@@ -48,6 +48,8 @@ def usable_directories(settings: ControlSettings, state: Path, *, reads_store: b
     """
     is_url = is_kubernetes(settings.store) or is_etcd(settings.store)
     store = settings.store if reads_store and not is_url else None
+    if store is not None and is_lost_store(store, state):
+        store = None
     if store is not None:
         check_store(store)
     try:

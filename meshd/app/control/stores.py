@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import attrs
+import trio
 
 from meshd.app.control.changes import Changes, log_version
 from meshd.app.control.kubernetes.store import create_store_source, is_kubernetes
@@ -25,6 +26,8 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.last_valid import LastValidResourceStore
+from meshd.control.sources.reader import FileReader
+from meshd.control.sources.volumes import is_below
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, VersionHistory
@@ -197,20 +200,25 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
         return OpenStore(shared, Changes(versions, shared, lambda: shared.content), shared)
     folder = WritableDirectory(settings.store, state, deps.work)
     history = History(state / "history", "--mesh-config")
-    memory = RecordingMemory(LastValidResourceStore(state / "last-good"), folder.name_of, history.keep_texts)
+    last_valid = LastValidResourceStore(state / "last-good")
+    memory = RecordingMemory(last_valid, folder.name_of, history.keep_texts)
     loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug)
-    store = DirectoryStore([settings.store], loader, wall_clock=deps.wall_clock, name=FILES, last_good=memory)
+    store = DirectoryStore([settings.store], loader, wall_clock=deps.wall_clock, name=FILES)
+    # Unlike ``trio.current_time``, this also works in a thread.
+    clock = trio.lowlevel.current_clock().current_time
+    reader = FileReader(store, clock, memory=last_valid, last_good=memory)
     files = FileSource(
-        with_settings_of(folder.reading(store), settings.mesh),
+        with_settings_of(folder.reading(reader), settings.mesh, clock),
         lambda: make_watcher([str(settings.store)]),
         run_sync=deps.work,
         after=memory.save,
         # Other control planes may write to a network file system, and no notification reports that.
         expect=store.expect if is_local_directory(settings.store) else lambda _paths: None,
+        accept_loss=reader.accept_loss,
     )
     versions = VersionHistory(history, deps.work, deps.wall_clock, log_version)
     changes = Changes(versions, folder, lambda: memory.content, folder.name_of)
-    return OpenStore(files, changes, files, lambda: files.refresh(folder.written))
+    return OpenStore(files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending)
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
@@ -225,6 +233,14 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
         content=lambda: cluster.content,
     )
     return OpenStore(cluster.source, changes, cluster.source)
+
+
+def is_lost_store(store: Path, state: Path) -> bool:
+    """Whether a store is gone, and the state directory has its last content."""
+    if os.path.exists(store):  # noqa: PTH110 - never raises
+        return False
+    places, record = LastValidResourceStore(state / "last-good").recall()
+    return record.roots == (str(store.absolute()),) and any(is_below(file, [str(store)]) for _, file in places)
 
 
 def check_store(store: Path) -> None:

@@ -1,7 +1,8 @@
 """Reads configuration from a directory of YAML files.
 
-A ``read`` checks all files, or those that ``expect`` has named, and reads only those that changed (by time and size,
+A ``scan`` checks all files, or those that ``expect`` has named, and reads only those that changed (by time and size,
 then by content). The functions here block: call them in a thread if the storage may be slow.
+``control/sources/reader.py`` decides whether a running process may use the result.
 
 - The files are ``*.yaml``, ``*.yml`` and ``*.json`` in any letter case, in all subdirectories that are not hidden.
   A file that was given by name is always read.
@@ -13,6 +14,7 @@ then by content). The functions here block: call them in a thread if the storage
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 import stat
@@ -27,22 +29,27 @@ import attrs
 from meshd.config.documents.edits import ParsedText, parse_edited
 from meshd.config.documents.files import (
     LARGE_FILE_SIZE,
+    SUFFIXES,
     begins_with_an_object,
     has_suffix,
     is_config_name,
     read_problem,
     skipped_reason,
 )
-from meshd.config.documents.source import Entry, SourceSet, downgrade_foreign_file_findings, uncertain_files
+from meshd.config.documents.source import Entry, SourceSet, Texts, downgrade_foreign_file_findings, uncertain_files
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large_error
-from meshd.incremental.persistent import CHUNK_SIZE, ChunkCache, SortedMap
+from meshd.incremental.persistent import CHUNK_SIZE, ChunkCache, SortedMap, changed_keys
 
 MTIME_RESOLUTION = 2.0
 """Seconds. A file that changed more recently may change again within the same timestamp, so its content is compared."""
+LASTING_ERRORS = frozenset(
+    {errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG}
+)
+"""The errors that are caused by the content of a store, and not by its file system."""
 
 
 @attrs.frozen
@@ -62,24 +69,18 @@ DEFAULT_DIRECTORY_LIMITS = DirectoryLimits()
 class _File:
     """The known state of one file."""
 
-    stamp: tuple[int, int, int]
+    stamp: tuple[int, ...]
     digest: bytes
     content: ParsedText = ParsedText()
     findings: tuple[Finding, ...] = ()
     uncertain: bool = False
-    emptied_at: float | None = None
-    """When a reading first found the file empty, while the content is still the previous one."""
-
-    @property
-    def is_emptied(self) -> bool:
-        return self.emptied_at is not None
 
 
 @attrs.frozen
 class _OtherFile:
     """A file whose name is not that of configuration."""
 
-    stamp: tuple[int, int, int]
+    stamp: tuple[int, ...]
     warning: str
 
 
@@ -96,9 +97,62 @@ class _Scan:
     """The device and inode of each directory."""
     has_links: bool = False
     """Whether a file may change through another path."""
+    links: dict[str, tuple[int, int] | None] = attrs.Factory(dict)
+    """The device and inode of the target of each link that may lead to a directory."""
+    dangling: list[str] = attrs.Factory(list)
 
 
-Texts = Mapping[str, tuple[str, bytes]]
+@attrs.frozen(eq=False)
+class Tree:
+    """The result of a scan."""
+
+    files: SortedMap[str, _File] = attrs.Factory(SortedMap)
+    texts: SortedMap[str, tuple[str, bytes]] = attrs.Factory(SortedMap)
+    unreadable: frozenset[str] = frozenset()
+    """The files without a text."""
+    other_files: Mapping[str, _OtherFile] = attrs.Factory(dict)
+    findings: tuple[Finding, ...] = ()
+    """The findings about paths that are not in ``files``."""
+    uncertain: tuple[str, ...] = ()
+    directories: Mapping[str, tuple[int, int]] = attrs.Factory(dict)
+    links: Collection[str] = ()
+    dangling: Collection[str] = ()
+    """The links without a target whose names are not those of configuration files."""
+    failure: str = ""
+    """An error of the file system, because of which a change may have been missed."""
+    is_whole: bool = False
+    """Whether all paths were checked, and not only the expected ones."""
+    is_torn: bool = False
+    """Whether a directory or a link to one was replaced during the scan."""
+
+    def with_files(self, files: Mapping[str, _File | None]) -> Tree:
+        """The same with these files. None removes a file."""
+        before = dict(self.files.items()) if len(files) > CHUNK_SIZE else self.files
+        changed = {path: file for path, file in files.items() if file is not before.get(path)}
+        texts = {}
+        unreadable = set(self.unreadable.difference(changed))
+        for path, file in changed.items():
+            text = None
+            if file is not None and file.uncertain:
+                unreadable.add(path)
+            elif file is not None:
+                text = (file.digest.hex(), file.content.text)
+            if text != self.texts.get(path):
+                texts[path] = text
+        return attrs.evolve(
+            self, files=self.files.updated(changed), texts=self.texts.updated(texts), unreadable=frozenset(unreadable)
+        )
+
+    def changes_since(self, before: Tree) -> set[str]:
+        """The paths that a writer has touched, even if their content is the same."""
+        changed = set(changed_keys(before.other_files, self.other_files))
+        for path in changed_keys(before.files, self.files):
+            old, new = before.files.get(path), self.files.get(path)
+            if old is None or new is None or (old.stamp, old.digest) != (new.stamp, new.digest):
+                changed.add(path)
+        if before.directories is not self.directories:
+            changed.update(path for path, _ in before.directories.items() ^ self.directories.items())
+        return changed | set(before.uncertain).symmetric_difference(self.uncertain)
 
 
 class LastGoodStore(Protocol):
@@ -130,7 +184,6 @@ class DirectoryStore:
         wall_clock: Seconds since 1970, to recognize files that changed recently.
         limits: The limits of the store.
         name: The name of the source.
-        last_good: Stores the configuration in force on ``save``; None for no storage.
     """
 
     def __init__(
@@ -141,18 +194,15 @@ class DirectoryStore:
         wall_clock: Callable[[], float],
         limits: DirectoryLimits = DEFAULT_DIRECTORY_LIMITS,
         name: str = "files",
-        last_good: LastGoodStore | None = None,
     ) -> None:
         self.name = name
         self.paths = tuple(str(Path(path)) for path in paths)
         self._named = frozenset(self.paths)
-        self._loader = loader
-        self._wall_clock = wall_clock
+        self.loader = loader
+        self.wall_clock = wall_clock
         self._limits = limits
-        self._last_good = last_good
-        self._files: SortedMap[str, _File] = SortedMap()
-        self._texts: SortedMap[str, tuple[str, bytes]] = SortedMap()
-        self._other_files: Mapping[str, _OtherFile] = {}
+        self._tree = Tree()
+        self._failure = ""
         self._scan: _Scan | None = None
         self._expected: Collection[str] | None = None
         """The paths for the next reading; None if all files must be read."""
@@ -160,55 +210,60 @@ class DirectoryStore:
             lambda some: chain.from_iterable(each.content.entries for each in some)
         )
         self._uncertain = ChunkCache[Entry, str](uncertain_files)
-        self._rechecked: set[str] = set()
-        """The files that every reading checks, because their state may change without a notification."""
 
     def expect(self, paths: Collection[str]) -> None:
         """Let the next reading assume that only these absolute paths have changed."""
         self._expected = paths
 
     def read(self) -> SourceSet:
-        """All current documents."""
+        """All current documents, whether or not a writer has finished."""
+        return self.sources_of(self.scan())
+
+    def scan(self, *, whole: bool = False) -> Tree:
+        """Read the files that have changed. With ``whole``, check all paths despite ``expect``."""
         expected, self._expected = self._expected, None
         scan, self._scan = self._scan, None
-        changed = None if scan is None or expected is None else self._read_changed(scan, expected)
+        self._failure = ""
+        changed = None if scan is None or expected is None or whole else self._read_changed(scan, expected)
+        is_whole, is_torn = changed is None, False
         if scan is None or changed is None:
             scan = _Scan()
             for path in self.paths:
                 self._add_path(scan, path, Path(path).stat, level=0, named=True)
-            changed = dict.fromkeys(self._files)
+            changed = dict.fromkeys(self._tree.files)
             for path, status in scan.files.items():
                 changed[path] = _with_present_lines(self._read_file(path, status))
             scan.files = {}
-        self._update(changed)
-        self._scan, self._other_files = scan, scan.other_files
-        entries = self._entries(self._files.values())
-        rechecked = {path: self._files[path] for path in sorted(self._rechecked)}
-        findings = (*scan.findings, *(each for file in rechecked.values() for each in file.findings))
-        findings += tuple(
-            Finding(FILE_SKIPPED, Level.WARNING, scan.other_files[path].warning, origin=Origin(path))
-            for path in sorted(path for path, file in scan.other_files.items() if file.warning)
-            if path not in self._named
+            identities = (*scan.directories.items(), *scan.links.items())
+            is_torn = any(_directory_at(path) != identity for path, identity in identities)
+        self._scan = scan
+        self._tree = attrs.evolve(
+            self._tree.with_files(changed),
+            other_files=dict(scan.other_files),
+            findings=tuple(scan.findings),
+            uncertain=tuple(scan.uncertain),
+            directories=scan.directories,
+            links=scan.links.keys(),
+            dangling=scan.dangling,
+            failure=self._failure,
+            is_whole=is_whole,
+            is_torn=is_torn,
         )
-        uncertain = (
-            *scan.uncertain,
-            *(path for path, file in rechecked.items() if file.uncertain),
-            *self._uncertain(entries),
-        )
-        sources = SourceSet(self.name, entries, findings, tuple(sorted(set(uncertain))))
-        return sources if self._last_good is None else self._last_good.keep(sources, self._texts, self._loader)
+        return self._tree
 
-    def _update(self, files: Mapping[str, _File | None]) -> None:
-        before = dict(self._files.items()) if len(files) > CHUNK_SIZE else self._files
-        changed = {path: file for path, file in files.items() if file is not before.get(path)}
-        self._files = self._files.updated(changed)
-        texts = {
-            path: None if file is None or file.uncertain else (file.digest.hex(), file.content.text)
-            for path, file in changed.items()
-        }
-        self._texts = self._texts.updated({path: text for path, text in texts.items() if text != self._texts.get(path)})
-        self._rechecked.difference_update(changed)
-        self._rechecked.update(path for path, file in changed.items() if file and (file.uncertain or file.is_emptied))
+    def sources_of(self, tree: Tree) -> SourceSet:
+        """The documents and findings of a scan."""
+        entries = self._entries(tree.files.values())
+        findings = list(tree.findings)
+        for path in sorted(tree.unreadable):
+            findings += tree.files[path].findings
+        for path in sorted(path for path, file in tree.other_files.items() if file.warning):
+            if path not in self._named:
+                findings.append(
+                    Finding(FILE_SKIPPED, Level.WARNING, tree.other_files[path].warning, origin=Origin(path))
+                )
+        uncertain = {*tree.uncertain, *tree.unreadable, *self._uncertain(entries)}
+        return SourceSet(self.name, entries, tuple(findings), tuple(sorted(uncertain)), stale=tree.failure)
 
     def _read_changed(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
         """The present state of the files at these paths; None if other files may have changed, too."""
@@ -224,7 +279,8 @@ class DirectoryStore:
                 next(Path(each).relative_to(one) for one in bases if Path(each).is_relative_to(one)) for each in changed
             ]
             relevant = (each for each in relative_paths if not _is_ignored(each))
-            paths = {*self._rechecked, *(str(root / each) for each in relevant)}
+            # A file may become readable without a notification.
+            paths = {*self._tree.unreadable, *(str(root / each) for each in relevant)}
             statuses = {path: _status_of(path) for path in paths}
         except (OSError, StopIteration):
             return None
@@ -239,7 +295,7 @@ class DirectoryStore:
                 scan.other_files.pop(path, None)
             else:
                 self._add_other_file(scan, path, file_status)
-        return files if len(self._files) + len(files) < self._limits.max_files else None
+        return files if len(self._tree.files) + len(files) < self._limits.max_files else None
 
     def _add_path(
         self, scan: _Scan, path: str, stat_of: Callable[[], os.stat_result], *, level: int, named: bool = False
@@ -251,6 +307,8 @@ class DirectoryStore:
             gone = isinstance(error, FileNotFoundError) and not has_suffix(path)
             if named or not gone:
                 self._add_unreadable(scan, path, error, directory=not has_suffix(path))
+            elif path in scan.links:
+                scan.dangling.append(path)
             return
         if stat.S_ISDIR(status.st_mode):
             self._add_directory(scan, path, status, level)
@@ -285,54 +343,59 @@ class DirectoryStore:
             self._add_unreadable(scan, path, error, directory=True)
             return
         for each in children:
+            if each.is_symlink() and not has_suffix(each.name):
+                scan.links[each.path.removeprefix("./")] = _directory_at(each.path)
             if not each.name.startswith("."):
                 scan.has_links |= each.is_symlink()
                 self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
-            elif has_suffix(each.name):
+            elif _may_become_configuration(each.name):
                 with contextlib.suppress(OSError):
                     self._add_other_file(scan, each.path.removeprefix("./"), each.stat())
 
     def _add_other_file(self, scan: _Scan, path: str, status: os.stat_result) -> None:
-        stamp, cached = _stamp_of(status), self._other_files.get(path)
+        stamp, cached = _stamp_of(status), self._tree.other_files.get(path)
         if len(scan.other_files) < self._limits.max_files:
             scan.other_files[path] = (
                 cached if cached and cached.stamp == stamp else _OtherFile(stamp, skipped_reason(path))
             )
 
     def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
-        scan.findings.append(unreadable_finding(path, read_problem(path, error)))
+        scan.findings.append(self._note_error(path, error))
         scan.uncertain.append(path)
         if directory:
             scan.uncertain.append(f"{path}/")
 
+    def _note_error(self, path: str, error: OSError) -> Finding:
+        finding = unreadable_finding(path, read_problem(path, error))
+        if error.errno not in LASTING_ERRORS:
+            self._failure = f"{path} {finding.message}"
+        return finding
+
     def _read_file(self, path: str, status: os.stat_result) -> _File:
         stamp = _stamp_of(status)
-        last: _File | None = self._files.get(path)
+        last: _File | None = self._tree.files.get(path)
         last = None if last is None or last.uncertain else last
-        now = self._wall_clock()
-        is_old = now - status.st_mtime > MTIME_RESOLUTION
-        if last is not None and last.stamp == stamp and is_old and not last.is_emptied:
+        is_old = self.wall_clock() - status.st_ctime > MTIME_RESOLUTION
+        if last is not None and last.stamp == stamp and is_old:
             return last
-        limit = self._loader.limits.max_bytes
+        limit = self.loader.limits.max_bytes
         if status.st_size > limit or (status.st_size > LARGE_FILE_SIZE and not self._is_configuration(path)):
             return _File(stamp, b"", ParsedText(), (self._too_large(path, status.st_size),), uncertain=True)
         try:
             with Path(path).open("rb") as stream:
                 text = stream.read(limit + 1)
         except OSError as error:
-            return _File(stamp, b"", findings=(unreadable_finding(path, read_problem(path, error)),), uncertain=True)
-        if not text and (kept := _while_written(last, status, now)) is not None:
-            return kept
+            return _File(stamp, b"", findings=(self._note_error(path, error),), uncertain=True)
         if last is not None and last.content.text == text:
-            return last if last.stamp == stamp and not last.is_emptied else _File(stamp, last.digest, last.content)
+            return last if last.stamp == stamp else _File(stamp, last.digest, last.content)
         adjust = (lambda entry: entry) if path in self._named else downgrade_foreign_file_findings
-        content = parse_edited(ParsedText() if last is None else last.content, text, self._loader, path, adjust)
+        content = parse_edited(ParsedText() if last is None else last.content, text, self.loader, path, adjust)
         return _File(stamp, hashlib.sha256(text).digest(), content)
 
     def _too_large(self, path: str, size: int) -> Finding:
         """Files of other tools in the directory are not errors, whatever their size."""
         if self._is_configuration(path):
-            reason = str(too_large_error(size, self._loader.limits.max_bytes))
+            reason = str(too_large_error(size, self.loader.limits.max_bytes))
             return Finding(SYNTAX_ERROR, Level.ERROR, reason, origin=Origin(path, 1, 1))
         return large_foreign_finding(path, size)
 
@@ -341,25 +404,27 @@ class DirectoryStore:
         return path in self._named or begins_with_an_object(path)
 
 
-def _while_written(last: _File | None, status: os.stat_result, now: float) -> _File | None:
-    """The previous state of an empty file that a program may have just started to write; None if it stays empty."""
-    age = now - status.st_mtime
-    if last is None:
-        return None if age > MTIME_RESOLUTION else _File(_stamp_of(status), b"", uncertain=True)
-    # The file's time is not enough: Linux truncates a file before it sets the time, and a file server has its own clock.
-    emptied_at = now if last.emptied_at is None else last.emptied_at
-    if min(abs(age), abs(now - emptied_at)) > MTIME_RESOLUTION:
-        return None
-    return attrs.evolve(last, emptied_at=emptied_at)
+def _may_become_configuration(name: str) -> bool:
+    """Programs such as rsync write ``.a.yaml.x3Tq9z``, and then rename it."""
+    return any(suffix in name.lower() for suffix in SUFFIXES)
 
 
 def _is_ignored(path: Path) -> bool:
-    """Whether a path in the store is neither read nor named in a warning."""
-    return any(name.startswith(".") for name in (path.parent if has_suffix(path) else path).parts)
+    """Whether a path in the store is neither read nor watched."""
+    return any(name.startswith(".") for name in (path.parent if _may_become_configuration(path.name) else path).parts)
 
 
-def _stamp_of(status: os.stat_result) -> tuple[int, int, int]:
-    return status.st_mtime_ns, status.st_size, status.st_ino
+def _stamp_of(status: os.stat_result) -> tuple[int, ...]:
+    # A copy can keep the time of its original, but no program can set ``st_ctime``.
+    return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino
+
+
+def _directory_at(path: str) -> tuple[int, int] | None:
+    try:
+        status = Path(path).stat()
+    except OSError:
+        return None
+    return (status.st_dev, status.st_ino) if stat.S_ISDIR(status.st_mode) else None
 
 
 def _status_of(path: str) -> os.stat_result | None:

@@ -23,7 +23,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from meshd.config.documents.installation import SETTINGS_KEY, choose_settings
-from meshd.config.documents.source import GENERATED_RANK, REGISTRY_RANK, Entry, SourceSet
+from meshd.config.documents.source import GENERATED_RANK, REGISTRY_RANK, Entry, Place, SourceSet
 from meshd.config.documents.version import Change, change_between
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.mesh.installation import INSTALLATION
@@ -72,24 +72,13 @@ def apply_source_set(
         incoming: The new set of the source.
         read_files: The files that have entries, if ``incoming`` is only a part of the set.
     """
-    valid: dict[tuple[Key, str], Entry] = {}
-    findings = list(incoming.findings)
-    invalid: dict[tuple[Key, str], Entry] = {}
-    repeated: list[tuple[tuple[Key, str], Entry]] = []
-    for entry in incoming.entries:
-        findings += entry.findings
-        if entry.key is None:
-            continue
-        slot = (entry.key, entry.file)
-        if entry.document is None:
-            invalid.setdefault(slot, entry)
-            continue
-        if slot in valid:
-            repeated.append((slot, valid[slot]))
-        valid[slot] = entry
+    valid, invalid, repeated = _split_entries(incoming.entries)
+    findings = [*incoming.findings, *(each for entry in incoming.entries for each in entry.findings)]
     findings += [_duplicate_finding(entry, valid[slot], "comes later in the file") for slot, entry in repeated]
     remembered = {(entry.key, entry.file): entry for entry in incoming.remembered if entry.key is not None}
     read_files = {entry.file for entry in incoming.entries} if read_files is None else read_files
+    vanished: set[Key] = set()
+    without_namespace: set[Place] = set()
     for slot, last in (previous or remembered).items():
         if slot in valid:
             continue
@@ -103,11 +92,42 @@ def apply_source_set(
             valid[slot] = last
             if slot[1] in read_files:
                 findings.append(_unreadable_part_finding(last))
+        elif slot in incoming.kept and last.document is not None:
+            if last.document.stands_in and any(key == slot[0] for key, _ in invalid):
+                continue
+            valid[slot] = last
+            if invalid_file := incoming.kept[slot]:
+                findings.append(_vanished_finding(last.document, invalid_file))
+            if not last.document.stands_in:
+                vanished.add(slot[0])
+                # A typo in ``metadata`` moves the invalid version to the default namespace.
+                without_namespace.add((attrs.evolve(slot[0], namespace="default"), invalid_file))
     for slot, entry in invalid.items():
-        if slot not in valid and entry.stand_in is not None:
+        has_valid_version = slot in valid or slot[0] in vanished or slot in without_namespace
+        if not has_valid_version and entry.stand_in is not None:
             valid[slot] = attrs.evolve(entry, document=entry.stand_in)
             findings.append(_substitute_finding(entry, entry.stand_in))
     return EffectiveSourceSet(valid, tuple(findings), tuple(entry for _, entry in repeated))
+
+
+def _split_entries(
+    entries: Iterable[Entry],
+) -> tuple[dict[Place, Entry], dict[Place, Entry], list[tuple[Place, Entry]]]:
+    """The valid entries, the invalid ones, and those that a later one of the same file replaces."""
+    valid: dict[Place, Entry] = {}
+    invalid: dict[Place, Entry] = {}
+    repeated: list[tuple[Place, Entry]] = []
+    for entry in entries:
+        if entry.key is None:
+            continue
+        slot = (entry.key, entry.file)
+        if entry.document is None:
+            invalid.setdefault(slot, entry)
+            continue
+        if slot in valid:
+            repeated.append((slot, valid[slot]))
+        valid[slot] = entry
+    return valid, invalid, repeated
 
 
 def combine_sources(sources: Iterable[EffectiveSourceSet], lists: ListMapper | None = None) -> MergeResult:
@@ -228,6 +248,17 @@ def _unreadable_part_finding(last: Entry) -> Finding:
         "the last valid version stays in force until you correct or remove that part",
         str(last.key),
         last.document.origin,
+    )
+
+
+def _vanished_finding(last: Document, invalid_file: str) -> Finding:
+    return Finding(
+        LAST_GOOD_IN_FORCE,
+        Level.WARNING,
+        f"it vanished in the change that made {invalid_file} invalid: "
+        "the last valid version stays in force until you correct or remove the invalid part",
+        str(last.key),
+        last.origin,
     )
 
 

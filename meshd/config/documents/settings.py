@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 import attrs
 
@@ -16,10 +17,18 @@ from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.text import NotText, read_text
 
 
-def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding], name: str, file: str) -> None:
+def apply_settings(
+    loader: Loader,
+    entries: list[Entry],
+    findings: list[Finding],
+    name: str,
+    file: str,
+    *,
+    read: Callable[[str], bytes] = read_file,
+) -> None:
     """Replace one key of the ConfigMap ``istio`` by the content of a file."""
     try:
-        text = read_text(read_file(file))
+        text = read_text(read(file))
     except OSError as error:
         reason = f"cannot be read: {error.strerror}"
         findings.append(Finding(CANNOT_BE_READ, Level.ERROR, reason, origin=Origin(file)))

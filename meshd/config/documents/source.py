@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
 from itertools import chain
-from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 import attrs
 
@@ -21,6 +21,11 @@ from meshd.errors import MeshdError
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
 
 T = TypeVar("T")
+
+Place: TypeAlias = tuple[Key, str]
+"""A resource, and the file that contains it."""
+Texts: TypeAlias = Mapping[str, tuple[str, bytes]]
+"""The digest and the text of each file."""
 
 _SLASH = re.compile("/")
 
@@ -93,13 +98,19 @@ class SourceSet:
     """The name of its Kubernetes cluster, "" for the control plane's own; None for other sources."""
     listed: bool = False
     """Whether it has all Pods and Services of that cluster, from the API server."""
+    kept: Mapping[Place, str] = attrs.field(factory=dict, hash=False)
+    """The missing objects that stay in force, each with the invalid file that is the reason, or "" (``removals.py``)."""
+    stale: str = ""
+    """Why the set may be older than the source; "" if it is not."""
+    pending: Pending | None = attrs.field(default=None, eq=False)
 
     def is_uncertain(self, file: str) -> bool:
         """Whether an object from this file may still exist."""
         paths = self._uncertain
         if not paths:
             return False
-        return file in paths or any(file[: slash.end()] in paths for slash in _SLASH.finditer(file))
+        # The files of the directory "." have the empty prefix.
+        return file in paths or "" in paths or any(file[: slash.end()] in paths for slash in _SLASH.finditer(file))
 
     @cached_property
     def _uncertain(self) -> frozenset[str]:

@@ -13,7 +13,7 @@ from typing import NoReturn, Protocol, TypeVar
 import attrs
 import trio
 
-from meshd.config.documents.source import SourceSet
+from meshd.config.documents.source import Pending, SourceSet
 from meshd.config.documents.version import changes_only_endpoints, pause_after_move
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
@@ -43,15 +43,13 @@ _TIMEOUT_MS = 1000
 
 T = TypeVar("T")
 
-REREAD_DELAY = 0.05
-"""Seconds between two reads of files that another process may be writing."""
+CHECK_INTERVAL = 0.05
+"""Seconds between two checks of ``wait_until``."""
 IDLE_DELAY = 0.5
 """Seconds without a change before the follow-up work starts, because it would delay the updates of proxies."""
 MAX_FOLLOW_UP_DELAY = 5.0
 """Seconds after which the follow-up work starts despite further changes. It is also its time limit when the process
 ends."""
-MAX_READS = 20
-"""After this number of reads the present content is used, even if the files still change."""
 
 
 class Watcher(Protocol):
@@ -207,7 +205,7 @@ async def inline(function: Callable[[], T], /) -> T:
     return function()
 
 
-async def wait_until(is_done: Callable[[], bool], interval: float = REREAD_DELAY) -> None:
+async def wait_until(is_done: Callable[[], bool], interval: float = CHECK_INTERVAL) -> None:
     """Poll a condition that depends on several tasks, such as the end of a requested read."""
     while not is_done():  # noqa: ASYNC110
         await trio.sleep(interval)
@@ -224,6 +222,7 @@ class FileSource:
         after: The follow-up work some time after a set was published.
             It returns whether it succeeded, otherwise it is repeated.
         expect: Tells the store that the next read must check only some paths (``DirectoryStore.expect``).
+        accept_loss: ``FileReader.accept_loss``.
     """
 
     def __init__(
@@ -235,6 +234,7 @@ class FileSource:
         rescan: float = RESCAN_INTERVAL,
         after: Callable[[], bool] | None = None,
         expect: Callable[[Collection[str]], None] = lambda _paths: None,
+        accept_loss: Callable[[], bool] = lambda: False,
     ) -> None:
         self.name = store.name
         self._store = store
@@ -243,11 +243,15 @@ class FileSource:
         self._rescan = rescan
         self._after = after
         self._expect = expect
+        self._accept_loss = accept_loss
+        self.pending: Pending | None = None
+        """The change that was read, but may not be published yet."""
         # The time of the follow-up work is infinite if there is none. The changed paths are None if any path may have
         # changed.
         self._requested = False
         self._waiting: trio.CancelScope | None = None
         self._idle = False
+        self._finished_waits = 0
         self._follow_up_at = math.inf
         self._only_moves = True
         self._paths: set[str] | None = None
@@ -255,7 +259,10 @@ class FileSource:
 
     @property
     def refreshing(self) -> bool:
-        """Whether a change may not be read or published yet. After ``refresh``, this is reliable."""
+        """Whether a change may not be read or published yet. After ``refresh``, this is reliable.
+
+        A removal that is held for seconds does not count, so that meshd's own commands do not wait for it.
+        """
         return self._requested or not self._idle
 
     def refresh(self, paths: Collection[str] | None = None) -> None:
@@ -269,36 +276,57 @@ class FileSource:
         """Read and publish all that the store holds now."""
         self.refresh()
         await wait_until(lambda: not self.refreshing)
+        finished_waits = self._finished_waits
+        await wait_until(lambda: self.pending is None or self._finished_waits > finished_waits)
+
+    async def accept_loss(self) -> bool:
+        """See ``LosableSource``."""
+        if not self._accept_loss():
+            return False
+        self.refresh()
+        return True
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
         last: SourceSet | None = None
-        notified, self._paths = False, None
+        notified = is_awaited = False
+        self._paths = None
         watcher = self._watch()
         try:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
                 last, latest = await self._read_or_warn(last, publish)
-                if not (requested or notified or last is None):
-                    latest = await self._read_until_stable(last, latest)
+                has_waited, pending = self.pending is not None, latest.pending
+                self.pending = pending
+                if pending is not None and pending.is_first:
+                    await self._wait_change(watcher, pending.delay)
+                    continue
                 # A requested read also retries resources that could not be used before.
                 changed = requested or last is None or _differs(last, latest)
                 if changed:
-                    publish(attrs.evolve(latest, debounced=notified))
+                    publish(attrs.evolve(latest, debounced=notified or has_waited))
                     self._schedule(last, latest)
-                last, self._idle = latest, True
-                if trio.current_time() >= self._follow_up_at or not (changed or self._only_moves):
+                is_awaited = (requested or is_awaited) and pending is not None and not pending.is_held
+                last, self._idle = latest, not is_awaited
+                if pending is None:
+                    self._finished_waits += 1
+                if trio.current_time() >= self._follow_up_at or not (changed or pending or self._only_moves):
                     await self._run_follow_up()
-                notified = not self._only_moves and await self._wait_change(watcher, IDLE_DELAY)
-                if not notified:
-                    if not self._only_moves:
-                        await self._run_follow_up()
-                    notified = await self._wait_change(watcher, self._rescan)
-                notified = notified and watcher.gathers
+                notified = await self._wait_next_read(watcher) and watcher.gathers
         finally:
             watcher.close()
             with trio.move_on_after(MAX_FOLLOW_UP_DELAY, shield=True):
                 await self._run_follow_up()
+
+    async def _wait_next_read(self, watcher: Watcher) -> bool:
+        """Return whether a change was reported."""
+        if self.pending is not None:
+            return await self._wait_change(watcher, min(self.pending.delay, self._rescan))
+        if not self._only_moves:
+            if await self._wait_change(watcher, IDLE_DELAY):
+                return True
+            await self._run_follow_up()
+        return await self._wait_change(watcher, self._rescan)
 
     async def _read_or_warn(
         self, last: SourceSet | None, publish: Callable[[SourceSet], None]
@@ -311,7 +339,7 @@ class FileSource:
             if last is not None:
                 message = f"reading takes more than {MAX_SILENCE:g} s, so changes are not seen: check the file system"
                 finding = Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(self.name))
-                last = attrs.evolve(last, findings=(finding, *last.findings))
+                last = attrs.evolve(last, findings=(finding, *last.findings), stale=message)
                 publish(last)
             await trio.sleep_forever()
 
@@ -357,16 +385,6 @@ class FileSource:
         if self._after is not None and self._follow_up_at < math.inf:
             done = await self._run_sync(self._after)
             self._follow_up_at, self._only_moves = math.inf if done else trio.current_time() + MAX_FOLLOW_UP_DELAY, done
-
-    async def _read_until_stable(self, last: SourceSet, latest: SourceSet) -> SourceSet:
-        """Read until the files no longer change. A half-written file would remove the routes in its other half."""
-        before = last
-        for _ in range(MAX_READS):
-            if not _differs(before, latest):
-                break
-            await trio.sleep(REREAD_DELAY)
-            before, latest = latest, await self._run_sync(self._store.read)
-        return latest
 
 
 def _differs(last: SourceSet, latest: SourceSet) -> bool:

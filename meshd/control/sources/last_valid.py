@@ -5,41 +5,62 @@ invalid, its last valid version stays in force. Without this module, a restart w
 authorization policy, the callers that it denies would then be allowed.
 
 A private directory contains a copy of every file with a resource in force, named by its SHA-256, and ``index.json``,
-which maps resources to files. If the directory cannot be written or read, this is logged, and only the stored
-versions are affected. The functions do not use trio.
+which maps resources to files. ``reader.json`` has the ``ReaderRecord`` of a store in a directory. If the directory
+cannot be written or read, this is logged. An unreadable index is set aside with its copies, and never overwritten.
+The functions do not use trio.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import logging
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
 
 from meshd.certs import files
-from meshd.config.documents.directory import Texts
-from meshd.config.documents.source import Entry, SourceSet, read_entries
+from meshd.config.documents.removals import Defect
+from meshd.config.documents.source import Entry, Place, SourceSet, Texts, read_entries
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
+from meshd.control.sources.volumes import Volume
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
+from meshd.protocol.snapshot.codec import read_json
 
 log = logging.getLogger(__name__)
 
 
 INDEX = "index.json"
+RECORD = "reader.json"
 MAX_INDEX_SIZE = 64 * 1024 * 1024
 """Bytes. A resource needs about 200, and a store has at most 100,000 files."""
 
-Place = tuple[Key, str]
-"""A resource, and the file that contains it."""
-
-
 Versions = dict[Place, str]
 """The last valid version of each resource: the digest of a file's text."""
+
+
+@attrs.frozen
+class KeptResource:
+    """A resource that is missing in its file, and the defects because of which it stays in force."""
+
+    key: Key
+    file: str
+    defects: tuple[Defect, ...]
+
+
+@attrs.frozen
+class ReaderRecord:
+    """What a ``FileReader`` needs to compare the files with those before a restart."""
+
+    roots: tuple[str, ...] = ()
+    volumes: tuple[tuple[str, Volume], ...] = ()
+    defects: tuple[Defect, ...] = ()
+    kept: tuple[KeptResource, ...] = ()
 
 
 class _Index:
@@ -66,7 +87,7 @@ class _Index:
         removed, added = ([(each.file, each) for each in some] for some in difference(last.entries, found.entries))
         self._entries = update_groups(self._entries, removed, added)
         changed = {*changed_keys(self.texts, texts), *(file for file, _ in (*removed, *added))}
-        if self._last is None or last.uncertain != found.uncertain:
+        if self._last is None or last.uncertain != found.uncertain or last.kept != found.kept:
             changed.update(self.versions)
         self._last, self.texts = found, texts
         for file in sorted(changed):
@@ -112,6 +133,36 @@ class LastValidResourceStore:
         self._stored: set[str] | None = None
         self._is_writable = True
         self._unwritten: dict[str, bytes] = {}
+        self.record = self._saved_record = ReaderRecord()
+        """It is saved with the versions."""
+        self._saved: Versions | None = None
+        self._copies: dict[str, bytes] = {}
+        self._problem = ""
+        """Why the index or the record is unreadable."""
+
+    def recall(self) -> tuple[list[Place], ReaderRecord]:
+        """The resources that were in force before the start, and the record. Call it before ``keep``."""
+        if self._saved is None or self._problem:
+            self._saved = self._read()
+        return list(self._saved), self._saved_record
+
+    def load_copies(self, places: Iterable[Place], loader: Loader) -> str:
+        """Read the last valid versions of some recalled resources for ``keep``. Return what is unreadable, or ""."""
+        saved = self._saved or {}
+        for digest in sorted({saved[place] for place in places if place in saved}):
+            try:
+                self._read_copy(digest, loader)
+            except OSError as error:
+                return f"its last valid content in {self._directory / digest} is unreadable ({error.strerror or error})"
+        return self._problem
+
+    def _read_copy(self, digest: str, loader: Loader) -> bytes:
+        if digest not in self._copies:
+            text = files.read(self._directory / digest, limit=loader.limits.max_bytes)
+            if text is None or hashlib.sha256(text).hexdigest() != digest:
+                raise OSError("the file is missing or damaged")
+            self._copies[digest] = text
+        return self._copies[digest]
 
     def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
         """Record the valid versions.
@@ -129,17 +180,19 @@ class LastValidResourceStore:
         self._pending = (found, texts)
         if self._index is not None:
             return found
-        self._index = _Index(self._read())
+        self._index = _Index(self._read() if self._saved is None else self._saved)
         self._update_index()
         now = {place: digest for each in self._index.versions.values() for place, digest in each.items()}
         valid = {(entry.key, entry.file) for entry in found.entries if entry.document is not None}
         remembered = self._restore({place: digest for place, digest in now.items() if place not in valid}, loader)
+        self._saved, self._copies = None, {}
         return attrs.evolve(found, remembered=remembered) if remembered else found
 
     def save(self) -> bool:
         """Write the valid versions. Return False if this fails and must be repeated."""
         self._update_index()
-        if self._index is not None and (self._index.is_changed or not self._is_writable):
+        has_new_record = self.record != self._saved_record
+        if self._index is not None and (self._index.is_changed or has_new_record or not self._is_writable):
             self._index.is_changed = False
             self._write(self._index)
         if self._is_writable:
@@ -153,32 +206,52 @@ class LastValidResourceStore:
 
     def _restore(self, lost: Versions, loader: Loader) -> tuple[Entry, ...]:
         found: list[Entry] = []
-        for digest, file in sorted({(digest, place[1]) for place, digest in lost.items()}):
+        by_copy: dict[tuple[str, str], set[Key]] = {}
+        for (key, file), digest in lost.items():
+            by_copy.setdefault((digest, file), set()).add(key)
+        for (digest, file), wanted in sorted(by_copy.items()):
             try:
-                text = files.read(self._directory / digest, limit=loader.limits.max_bytes)
+                text = self._read_copy(digest, loader)
             except OSError as error:
-                text = None
                 log.warning(
                     "a stored copy of the configuration cannot be read", extra={"file": file, "error": str(error)}
                 )
-            if text is None:
                 continue
-            wanted = {key for (key, place), version in lost.items() if (place, version) == (file, digest)}
             entries = map(_restore_entry, read_entries(loader, text, file))
             found += [entry for entry in entries if entry.key in wanted and entry.document is not None]
         return tuple(found)
 
     def _read(self) -> Versions:
+        versions: Versions = {}
+        path = self._directory / INDEX
         try:
-            data = files.read(self._directory / INDEX, limit=MAX_INDEX_SIZE)
+            data = files.read(path, limit=MAX_INDEX_SIZE)
             rows = [] if data is None else json.loads(data)
-            return {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
-        except (OSError, ValueError, TypeError, RecursionError) as error:
-            log.warning(
-                "the configuration that was in force before the restart cannot be read",
-                extra={"file": str(self._directory / INDEX), "error": str(error)},
-            )
-            return {}
+            versions = {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
+            path = self._directory / RECORD
+            if (data := files.read(path, limit=MAX_INDEX_SIZE)) is not None:
+                self._saved_record = read_json(data, ReaderRecord)
+        except (OSError, ValueError, TypeError, RecursionError, ConfigError) as error:
+            if not self._problem:
+                log.warning(
+                    "the configuration that was in force before the restart cannot be read",
+                    extra={"file": str(path), "error": str(error)},
+                )
+            self._problem = f"the record of its last valid content in {path} is unreadable"
+        else:
+            self._problem = ""
+        return versions
+
+    def _set_aside(self, wanted: Iterable[str]) -> None:
+        """Move an unreadable index away, with the copies that it may name."""
+        for name in (*self._copy_names().difference(wanted), RECORD, INDEX):
+            with suppress(FileNotFoundError):
+                files.set_aside(self._directory / name)
+        self._problem = ""
+
+    def _copy_names(self) -> set[str]:
+        names = {path.name for path in files.ensure_directory(self._directory).iterdir()}
+        return {name for name in names - {INDEX, RECORD} if not name.endswith(".unreadable")}
 
     def _write(self, index: _Index) -> None:
         """Write the copies first, then the index, and then delete unused copies."""
@@ -186,11 +259,17 @@ class LastValidResourceStore:
         texts = self._unwritten = {digest: text for digest, text in self._unwritten.items() if digest in wanted}
         stored, self._stored = self._stored, None
         try:
+            if self._problem:
+                self._set_aside(wanted)
             if stored is None or not (self._directory / INDEX).exists():
-                stored = {path.name for path in files.ensure_directory(self._directory).iterdir()} - {INDEX}
+                stored, self._saved_record = self._copy_names(), ReaderRecord()
                 texts = texts | {digest: text for digest, text in index.texts.values() if digest in wanted}
             fresh = {digest: texts[digest] for digest in sorted(texts.keys() - stored)}
             files.write_all(self._directory, fresh)
+            if self.record != self._saved_record:
+                # After a crash, an older record would not say why the index has a missing resource.
+                files.write(self._directory / RECORD, json.dumps(attrs.asdict(self.record)).encode())
+                self._saved_record = self.record
             files.write(self._directory / INDEX, index.to_json())
             for name in stored - wanted:
                 files.remove(self._directory / name)
@@ -211,7 +290,9 @@ class LastValidResourceStore:
 def _may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
     """Whether a version that only the first set has may stay in force after the second one."""
     removed, added = difference(before.entries, after.entries)
-    if before.uncertain != after.uncertain or any(each.document is None for each in (*removed, *added)):
+    if before.uncertain != after.uncertain or before.kept != after.kept:
+        return True
+    if any(each.document is None for each in (*removed, *added)):
         return True
     valid = {(each.key, each.file) for each in added}
     return any((each.key, each.file) not in valid and after.is_uncertain(each.file) for each in removed)
@@ -233,7 +314,7 @@ def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet
         elif entry.file in texts:
             now[place] = texts[entry.file][0]
     for place, digest in before.items():
-        if place not in now and (place in invalid or found.is_uncertain(place[1])):
+        if place not in now and (place in invalid or place in found.kept or found.is_uncertain(place[1])):
             now[place] = digest
     return now
 

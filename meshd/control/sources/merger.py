@@ -13,15 +13,17 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from types import MappingProxyType
 
 import trio
 
 from meshd.config.documents.merge import EffectiveSourceSet, IncrementalMerge, MergeResult
+from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change, compare_documents
-from meshd.config.yaml.document import Document
+from meshd.config.yaml.document import Document, Key
+from meshd.incremental.persistent import difference
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +42,12 @@ OPTIONAL_SOURCE_TIMEOUT = 30.0
 """Seconds that a start waits for sources that are not required (Istio's PILOT_REMOTE_CLUSTER_TIMEOUT)."""
 
 OnMerged = Callable[[MergeResult, Change], None]
+
+
+def log_removed_policies(removed: Iterable[Key]) -> None:
+    """Log a line for each policy among resources that are no longer in force."""
+    for name in sorted(str(key) for key in removed if is_policy(key)):
+        log.info("a policy was removed", extra={"policy": name})
 
 
 class SourceMerger:
@@ -69,6 +77,7 @@ class SourceMerger:
         self._expected = set(expected)
         self._merging = IncrementalMerge(settled)
         self._delivered = delivered
+        self._documents = () if delivered is None else delivered.documents
         self._flushed_at = -math.inf
         self._changed = trio.Event()
         self._pending = False
@@ -137,6 +146,10 @@ class SourceMerger:
             return
         self._pending = False
         merged = self._merging.result()
+        removed, added = difference(self._documents, merged.documents)
+        self._documents = merged.documents
+        if removed:
+            log_removed_policies({each.key for each in removed} - {each.key for each in added})
         delivered = self._delivered
         change = Change.CONTENT
         if delivered is not None:

@@ -272,6 +272,9 @@ class ChangeApi:
             await self.changer.catch_up(MAX_WAIT)
         seconds = min(request.seconds, MAX_WAIT) - int(trio.current_time() - started)
         response = await self.rollout.wait(attrs.evolve(request, seconds=max(seconds, 0)))
+        pending = self.changer.deps.pending()
+        if not request.version and pending is not None and trio.current_time() >= started + MAX_WAIT:
+            response = attrs.evolve(response, done=False)
         return attrs.evolve(response, errors=tuple(self.changer.deps.errors()[:MAX_LISTED_ERRORS]))
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:

@@ -223,22 +223,39 @@ class ConfigurationChanger:
             with trio.fail_at(deadline):
                 await self.deps.catch_up()
         except (MeshdError, trio.TooSlowError) as error:
+            if self.deps.pending() is not None and not self.deps.source_problem():
+                # The store responds, but its writer has not finished.
+                return
             reason = str(error) or self.deps.source_problem() or f"it has not responded within {seconds:g} s"
             raise Refusal(503, "not_ready", f"the control plane cannot read its store now: {reason}") from error
         with trio.move_on_at(deadline):
             await wait_until(lambda: self.deps.settled() and self.history.settled)
 
-    async def read_edits(self, *, force: bool) -> None:
+    async def read_edits(self, *, force: bool, keys: Iterable[Key] | None = None) -> None:
         """Put the latest edits by hand into force, so that a plan takes them into account.
+
+        Args:
+            force: Whether to continue if this takes too long.
+            keys: The resources of the plan; None for all. It does not wait for a held removal of others.
 
         Raises:
             Refusal: they are not read in time, and ``force`` is not set.
         """
-        if self.deps.writable is not None and not self.deps.source_problem():
-            self.deps.rescan()
-            if not await self._wait_settled() and not force:
-                reason = f"nothing was changed, because the store was not read within {APPLY_TIMEOUT:g} s"
-                raise Refusal(503, "not_ready", f"{reason}: try again, or skip this check with --force")
+        if self.deps.writable is None or self.deps.source_problem():
+            return
+
+        def is_published() -> bool:
+            pending = self.deps.pending()
+            return pending is None or not pending.is_held or (keys is not None and pending.keys.isdisjoint(keys))
+
+        self.deps.rescan()
+        with trio.move_on_after(APPLY_TIMEOUT):
+            await wait_until(lambda: is_published() and self.deps.settled() and self.history.settled, CHECK_INTERVAL)
+            return
+        if not force:
+            problem = "the store was not read" if is_published() else "a change of the store's files has not ended"
+            reason = f"nothing was changed, because {problem} within {APPLY_TIMEOUT:g} s"
+            raise Refusal(503, "not_ready", f"{reason}: try again, or skip this check with --force")
 
     async def _wait_settled(self) -> bool:
         with trio.move_on_after(APPLY_TIMEOUT):
@@ -297,7 +314,7 @@ class ConfigurationChanger:
                 raise ChangeNotPossible("conflict", [f"a later change has replaced {name}" for name in changed])
             return plan_texts({name: self._stored_text(name, before) for name, (before, _) in texts.items()}, present)
 
-        await self.read_edits(force=True)
+        await self.read_edits(force=True, keys=())
         wanted = () if self.deps.validating is None else self.deps.validating.keys_of(texts)
         return await self._change(attrs.evolve(options, whole=True), wanted, make)
 
@@ -414,7 +431,7 @@ class ConfigurationChanger:
             await self.wait_ready()
             # A large store relies on its notifications.
             if not (options.whole or options.dry_run or pause_after_move(len(self.deps.content().entries))):
-                await self.read_edits(force=options.force)
+                await self.read_edits(force=options.force, keys=keys)
             if options.since and not self.history.version.startswith(options.since):
                 now = f"the current version is {self.history.version}, not {options.since}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])

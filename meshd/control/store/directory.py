@@ -29,6 +29,8 @@ import attrs
 from meshd.certs import files
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import Store
+from meshd.control.sources.reader import FileReader
+from meshd.control.sources.volumes import is_below
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
 from meshd.errors import describe_os_error
 from meshd.net.abc import Work
@@ -78,6 +80,7 @@ class WritableDirectory:
     written: tuple[str, ...] = attrs.field(default=(), init=False)
     """The absolute paths of the files of the last change."""
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
+    _reader: FileReader | None = attrs.field(default=None, init=False)
     _swept: bool = attrs.field(default=False, init=False)
     _is_undoing: bool = attrs.field(default=False, init=False)
     _unconfirmed: Sequence[Move] = attrs.field(default=(), init=False)
@@ -86,9 +89,10 @@ class WritableDirectory:
         """Return the name of a file in the directory."""
         return file.removeprefix(f"{self.root}/")
 
-    def reading(self, store: Store) -> Store:
+    def reading(self, reader: FileReader) -> Store:
         """Return the same directory as a store to read from."""
-        return _DirectoryReader(store, self.unchanging)
+        self._reader = reader
+        return _DirectoryReader(reader, self.unchanging)
 
     @contextlib.contextmanager
     def unchanging(self) -> Iterator[None]:
@@ -146,7 +150,13 @@ class WritableDirectory:
                     )
 
     def _replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
+        digests = {str(self.root / name): digest_of(text) for name, text in texts.items()}
         with self._lock:
+            if self._reader is not None and any(is_below(path, self._reader.lost_directories) for path in digests):
+                raise NotWritable(
+                    "nothing was changed, because a directory of the store is gone or unmounted: restore it, or run "
+                    f"`meshd accept-loss {self._reader.name}`"
+                )
             try:
                 self._finish_journal()
                 for name, digest in expected.items():
@@ -158,6 +168,8 @@ class WritableDirectory:
                 self._commit(texts, expected)
             except OSError as error:
                 raise NotWritable(_write_error_message(self.root, error)) from error
+            if self._reader is not None:
+                self._reader.note_written(digests)
 
     def _commit(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
         moves: list[Move] = []

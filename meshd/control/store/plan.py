@@ -23,9 +23,9 @@ from typing import Final, NamedTuple, Protocol
 
 import attrs
 
-from meshd.config.documents.directory import LastGoodStore, Texts
+from meshd.config.documents.directory import LastGoodStore
 from meshd.config.documents.merge import entry_precedence
-from meshd.config.documents.source import Entry, SourceSet, uncertain_files
+from meshd.config.documents.source import Entry, SourceSet, Texts, uncertain_files
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written, to_yaml
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, grouped

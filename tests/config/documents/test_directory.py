@@ -127,18 +127,6 @@ def test_a_fresh_file_is_compared_by_content(tmp_path: Path) -> None:
     assert names(directory.read()) == ["b"]
 
 
-def test_a_file_that_is_being_written_anew_keeps_its_word(tmp_path: Path) -> None:
-    file = tmp_path / "a.yaml"
-    file.write_text(namespace("a"))
-    clock = [file.stat().st_mtime]
-    directory = store(tmp_path, wall_clock=lambda: clock[0])
-    assert names(directory.read()) == ["a"]
-    file.write_text("")
-    assert names(directory.read()) == ["a"]
-    clock[0] += 60
-    assert names(directory.read()) == []
-
-
 def test_the_time_of_a_file_decides_nothing(tmp_path: Path) -> None:
     for name, time in (("a.yaml", 9), ("b.yaml", 5)):
         (tmp_path / name).write_text(namespace("a"))
@@ -344,22 +332,12 @@ def test_load_paths_never_fails(paths: list[str], tmp_path: Path, monkeypatch: p
     assert load_paths(paths) == ((), ())
 
 
-@pytest.mark.parametrize("mtime", [1e9, 2e9], ids=["past", "future"])
-def test_an_emptied_file_keeps_its_content_for_a_moment_whatever_its_time(tmp_path: Path, mtime: float) -> None:
-    file, now = tmp_path / "a.yaml", 1.5e9
-    files = store(tmp_path, wall_clock=lambda: now)
-    steps = [
-        (0, namespace("a"), ["a"]),
-        (9, "", ["a"]),
-        (1, "", ["a"]),
-        (0, namespace("a"), ["a"]),
-        (9, "", ["a"]),
-        (1.5, "", ["a"]),
-        (1.5, "", []),
-        (0, namespace("b"), ["b"]),
-    ]
-    for seconds, text, expected in steps:
-        now += seconds
-        file.write_text(text)
-        os.utime(file, (mtime, mtime))
-        assert names(files.read()) == expected
+def test_a_copy_that_keeps_its_time_and_size_is_read(tmp_path: Path) -> None:
+    file = tmp_path / "a.yaml"
+    file.write_text(namespace("a"))
+    directory, status = store(tmp_path), file.stat()
+    directory.read()
+    file.write_text(namespace("b"))
+    while file.stat().st_ctime_ns == status.st_ctime_ns or file.stat().st_mtime_ns != status.st_mtime_ns:
+        os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+    assert names(directory.read()) == ["b"]

@@ -19,6 +19,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.sources import files
 from meshd.control.sources.files import FileSource, ManualWatcher, NativeWatcher, PollingWatcher, inline, make_watcher
 from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.reader import FileReader
 
 
 def namespace(name: str, comment: str = "") -> str:
@@ -33,7 +34,9 @@ class Mesh:
         self.watcher = ManualWatcher()
         self.time = 1e12
         store = DirectoryStore([root], Loader(), wall_clock=lambda: self.time)
-        self.source = FileSource(store, lambda: self.watcher, run_sync=inline, rescan=math.inf)
+        self.source = FileSource(
+            FileReader(store, trio.current_time), lambda: self.watcher, run_sync=inline, rescan=math.inf
+        )
         self.names: list[str] = []
         self.codes: list[str] = []
         self.changes: list[Change] = []
@@ -51,7 +54,7 @@ class Mesh:
 
     async def settle(self) -> None:
         self.watcher.changed()
-        await trio.sleep(2)
+        await trio.sleep(4)
 
 
 @pytest.fixture
@@ -104,8 +107,7 @@ async def test_a_broken_document_never_takes_down_what_worked(mesh: Mesh, autoju
         (mesh.root / "a.yaml").write_text(text)
         (mesh.root / "d.yaml").write_text(namespace("d"))
         await mesh.settle()
-        expected = ["a", "b", "c", "d"] if "Namespace" not in text else ["b", "c", "d"]
-        assert mesh.names == expected, text[:40]
+        assert mesh.names == ["a", "b", "c", "d"], text[:40]
         assert mesh.codes
         (mesh.root / "d.yaml").unlink()
         (mesh.root / "a.yaml").write_text(namespace("a") + "---\n" + namespace("b") + "# mended\n")
@@ -171,7 +173,7 @@ async def test_a_file_is_not_read_while_it_is_written(
     file.write_text(namespace("a") + "---\n" + namespace("b"))
     published: list[list[str]] = []
     store = DirectoryStore([file], Loader(), wall_clock=lambda: 1e12)
-    source = FileSource(store, lambda: PollingWatcher(0.5), run_sync=inline)
+    source = FileSource(FileReader(store, trio.current_time), lambda: PollingWatcher(0.5), run_sync=inline)
     nursery.start_soon(source.run, lambda found: published.append([each.document.name for each in found.entries]))
     await trio.sleep(0.98)
     file.write_text("")
@@ -179,7 +181,7 @@ async def test_a_file_is_not_read_while_it_is_written(
     file.write_text(namespace("a"))
     await trio.sleep(0.04)
     file.write_text(namespace("a") + "---\n" + namespace("c"))
-    await trio.sleep(1)
+    await trio.sleep(4)
     assert published == [["a", "b"], ["a", "c"]]
 
 

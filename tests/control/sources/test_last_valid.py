@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 import os
 import shutil
@@ -12,10 +13,11 @@ import pytest
 
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import apply_source_set, combine_sources
-from meshd.config.documents.source import SourceSet, read_entries
+from meshd.config.documents.source import SourceLost, SourceSet, read_entries
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources.last_valid import INDEX, LastValidResourceStore
+from meshd.control.sources.last_valid import INDEX, RECORD, LastValidResourceStore
+from meshd.control.sources.reader import FileReader
 from tests.support.builders.resources import resource
 
 POLICY = resource("AuthorizationPolicy", "NAME", '{action: ALLOW, rules: [{to: [{operation: {paths: ["PATH"]}}]}]}')
@@ -34,13 +36,16 @@ class Life:
 
     def __init__(self, root: Path) -> None:
         self.memory = LastValidResourceStore(root / "state")
-        self._store = DirectoryStore([root / "store"], Loader(), wall_clock=lambda: 0.0, last_good=self.memory)
+        store = DirectoryStore([root / "store"], Loader(), wall_clock=lambda: 0.0)
+        self.reader = FileReader(store, itertools.count().__next__, memory=self.memory)
         self._good: object = {}
         self.codes: list[str] = []
 
     def read(self, *, save: bool = True) -> dict[str, str]:
         """The path each policy allows, by name."""
-        settled = apply_source_set(self._good, self._store.read())  # type: ignore[arg-type]
+        while (sources := self.reader.read()).pending:
+            pass
+        settled = apply_source_set(self._good, sources)  # type: ignore[arg-type]
         if save:
             self.memory.save()
         self._good = settled.good
@@ -61,6 +66,40 @@ def root(tmp_path: Path) -> Path:
 
 def write(root: Path, *texts: str, name: str = "f.yaml") -> None:
     (root / "store" / name).write_text("---".join(texts))
+
+
+def read_after_loss(root):
+    life = Life(root)
+    with pytest.raises(SourceLost, match=r"unreadable.*meshd accept-loss files"):
+        life.read()
+    assert life.reader.accept_loss()
+    return life.read()
+
+
+@pytest.mark.parametrize("name", [INDEX, RECORD])
+def test_an_unreadable_record_is_not_taken_for_empty(root, name):
+    write(root, policy())
+    Life(root).read()
+    write(root, "a: [")
+    file = root / "state" / name
+    content = file.read_bytes()
+    file.write_text("damaged")
+    life = Life(root)
+    with pytest.raises(SourceLost):
+        life.read()
+    life.memory.save()
+    assert file.read_text() == "damaged"
+    file.write_bytes(content)
+    assert life.read() == {"p": "/a"}
+
+
+def test_an_unreadable_index_is_set_aside_with_its_copies(root):
+    write(root, policy())
+    Life(root).read()
+    write(root, policy(path="/b"))
+    (root / "state" / INDEX).write_text("damaged")
+    assert Life(root).read() == Life(root).read() == {"p": "/b"}
+    assert {"damaged", policy()} <= {each.read_text() for each in root.glob("state/.*.unreadable")}
 
 
 def test_broken_while_nobody_looked(root: Path) -> None:
@@ -132,7 +171,7 @@ def test_only_what_is_needed_is_kept(root: Path) -> None:
     for number in range(5):
         write(root, policy(path=f"/{number}"))
         life.read()
-    assert len(list((root / "state").iterdir())) == 2
+    assert len(list((root / "state").iterdir())) == 3
     for path in (root / "state").iterdir():
         assert path.stat().st_mode & 0o777 == 0o600
 
@@ -164,9 +203,9 @@ def test_a_copy_that_was_changed_is_read_as_strictly_as_any_file(root: Path) -> 
     Life(root).read()
     write(root, broken())
     for path in (root / "state").iterdir():
-        if path.name != INDEX:
+        if path.name not in (INDEX, RECORD):
             path.write_bytes(b"\xff")
-    assert Life(root).read() == {}
+    assert read_after_loss(root) == {}
 
 
 def accepted_once(root: Path, text: str, key: list[str]) -> None:
@@ -252,7 +291,7 @@ def test_lost_copies_are_written_again_and_one_missing_copy_loses_no_other(root)
         write(root, broken(name), name=f"{name}.yaml")
     assert len(Life(root).read()) == 2
     min((root / "state").iterdir()).unlink()
-    assert len(Life(root).read()) == 1
+    assert len(read_after_loss(root)) == 1
 
 
 def test_a_version_that_returns_after_a_full_disk_is_stored_again(root):
@@ -311,7 +350,7 @@ def test_the_index_cannot_name_a_file_outside_the_state(root: Path) -> None:
     write(root, broken())
     assert Life(root).read(save=False) == {"p": "/a"}
     index = root / "state" / INDEX
-    (copy,) = set(index.parent.iterdir()) - {index}
+    (copy,) = set(index.parent.iterdir()) - {index, index.with_name(RECORD)}
     copy.rename(root / copy.name)
     index.write_text(index.read_text().replace(copy.name, f"../{copy.name}"))
-    assert Life(root).read() == {}
+    assert read_after_loss(root) == {}

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import logging
-import math
+import os
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -33,7 +34,7 @@ from meshd.config.compiler.origins import Origins
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
 from meshd.config.compiler.quarantine import Quarantine
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
-from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.directory import DirectoryStore, unreadable_finding
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.documents.version import Change
@@ -47,6 +48,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher, wait_until
 from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.reader import FileReader
 from meshd.control.sources.supervisor import Supervisor
 from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, report_resource_bug, run_job
@@ -150,6 +152,9 @@ class StaticFeed:
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
     _cross_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _missed: tuple[str, ...] = attrs.field(default=(), init=False)
+    _reader: FileReader = attrs.field(init=False)
+    _store: Store = attrs.field(init=False)
+    _clock: Callable[[], float] = attrs.field(init=False)
     _files: FileSource | None = attrs.field(default=None, init=False)
     _merger: SourceMerger | None = attrs.field(default=None, init=False)
     _supervisor: Supervisor | None = attrs.field(default=None, init=False)
@@ -175,7 +180,11 @@ class StaticFeed:
 
     def attach(self, proxy: Proxy) -> StaticFeed:
         """Show the problems of the files at the proxy's page ``/findings``, for `meshd check`. Returns this feed."""
-        proxy.pages = {**proxy.pages, "/findings": Action(self._page)}
+        proxy.pages = {
+            **proxy.pages,
+            "/findings": Action(self._page),
+            "/accept_loss": Action(self._accept_loss, changes=True),
+        }
         proxy.on_problem = self._on_problem
         proxy.reload_check = self._check_reload
         return self
@@ -191,7 +200,7 @@ class StaticFeed:
             lambda: (
                 self._files is not None
                 and self._merger is not None
-                and not (self._files.refreshing or self._merger.pending)
+                and not (self._files.refreshing or self._files.pending or self._merger.pending)
             )
         )
         failed = (f"{resource}: {text}" for resource, text in self._named_problems() if text.startswith(NOT_APPLIED))
@@ -209,17 +218,29 @@ class StaticFeed:
         rows += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
         return Page(json.dumps(rows).encode(), content_type="application/json")
 
+    async def _accept_loss(self, query: Query) -> Page:
+        if self._supervisor is None:
+            return Page(b"the proxy has not read its files yet\n", 503)
+        try:
+            await self._supervisor.accept_loss(query.get("source", self._reader.name))
+        except ConfigError as error:
+            return Page(f"{error}\n".encode(), 400)
+        return Page(b"OK\n")
+
     def begin(self) -> None:
         """Read and apply the files. The proxy does not start with an invalid configuration.
 
         Raises:
             StartError: a resource is not valid (exit code 65), or the result cannot run.
         """
-        sources = self._store(lambda: math.inf).read()
+        sources = self._read_first()
         self._initial = {sources.name: apply_source_set({}, sources)}
         merged = combine_sources(self._initial.values())
         documents, findings = merged.documents, merged.findings
         errors = [finding for finding in findings if finding.level is Level.ERROR]
+        # The policies of a linked directory must not be left out because its volume is not mounted yet.
+        problem = "the target of this link is missing; restore it, or remove the link"
+        errors += [unreadable_finding(link, problem) for link in self._reader.dangling_links if not Path(link).suffix]
         self._findings.update(findings)
         if errors or not documents:
             raise start_error(self.paths, sources, errors, is_gateway=self.scope.kind == "gateway")
@@ -228,7 +249,8 @@ class StaticFeed:
     async def run(self) -> None:
         """Watch the files. An invalid change is logged and has no effect."""
         merger = self._merger = SourceMerger(self._on_change, delivered=self._running, settled=self._initial)
-        self._files = FileSource(self._store(self.wall_clock), lambda: make_watcher(self.paths))
+        self._clock = trio.lowlevel.current_clock().current_time
+        self._files = FileSource(self._store, lambda: make_watcher(self.paths), accept_loss=self._reader.accept_loss)
         # Only this proxy reads the files, so the pauses between attempts need no random part.
         supervisor = Supervisor((self._files,), merger.accept, wall_clock=self.wall_clock, rng=Random(0))
         self._supervisor = supervisor
@@ -252,12 +274,27 @@ class StaticFeed:
         logger.info("mutual TLS is available from now on", extra={"trust_domain": domain})
         self._on_change(self._running, Change.CONTENT)
 
-    def _store(self, wall_clock: Callable[[], float]) -> Store:
+    def _read_first(self) -> SourceSet:
+        """Wait for a running writer. This can block, because the proxy does not serve anything yet."""
+        waited = 0.0
+        self._clock = lambda: waited
+        self._store = self._open_store()
+        while (sources := self._store.read()).pending is not None:
+            time.sleep(sources.pending.delay)  # noqa: TID251 - no other task runs yet
+            waited += sources.pending.delay
+        return sources
+
+    def _now(self) -> float:
+        return self._clock()
+
+    def _open_store(self) -> Store:
         loader = Loader(without_certificate=Level.ERROR if self.acme is None else None, on_bug=report_resource_bug)
-        store: Store = DirectoryStore(self.paths, loader, wall_clock=wall_clock)
+        directory = DirectoryStore(self.paths, loader, wall_clock=self.wall_clock)
+        self._reader = FileReader(directory, self._now, accept_flags=("--proxy", str(os.getpid())))
+        store: Store = self._reader
         if self.published:
             store = PublishedStore(store, read_entries(loader, self.published, "--publish"))
-        return with_settings_of(store, self.mesh_files)
+        return with_settings_of(store, self.mesh_files, self._now)
 
     def _on_change(self, merged: MergeResult, change: Change) -> None:
         try:
