@@ -20,6 +20,7 @@ HEAD = """# Command line
 
 You can set every flag with the environment variable in its description. The flag overrides the variable.
 For a repeatable flag, separate the values in the variable with spaces.
+If a proxy cannot use a flag or variable in its mode, it refuses to start, or warns in its log and in `meshd check`.
 
 Addresses have the format `[HOST]:PORT`. Without a host, a listener uses every interface. With port 0, it uses any free port.
 

@@ -108,7 +108,7 @@ Readiness checks and metrics still work.
 | `destinations` | caller and port | the same, of the limit plus an eighth |
 | metric series | caller's namespace and service | the same, of the limit plus an eighth; further series count as `overflow` |
 | DNS lookups that wait for a Docker sidecar | container | the same; further ones do not wait |
-| password checks of Ingresses | Secret | the same, and locations take turns |
+| password checks | Secret, then client address | the same, and resources and addresses take turns |
 | connections and waiting polls at the control plane | identity, otherwise address | the same |
 | requests, certificates and nodes at the control plane | identity, node, address | [a limit for each](control-api.md#limits) |
 | the node agent's threads for attestation; its connections | Unix user | 4 of 16; 1,000 of 4,000 |
