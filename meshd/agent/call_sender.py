@@ -7,6 +7,7 @@ from typing import Final
 
 from meshd.agent.client import Channel, ControlPlaneRequest, fill_message, request_all
 from meshd.protocol.messages.calls import MAX_REPORTED_KINDS, CallReport, RecordedCalls
+from meshd.protocol.messages.graph import MAX_REPORT_ROWS, OutcomeRow, Signals
 
 TIMEOUT: Final = 5.0
 MAX_PENDING_ROWS: Final = 4_000
@@ -23,6 +24,7 @@ class CallKindSender:
     def __init__(self, take_calls: Callable[[], Awaitable[Sequence[RecordedCalls]]]) -> None:
         self._take_calls = take_calls
         self._pending: list[RecordedCalls] = []
+        self._outcomes: list[RecordedCalls] = []
 
     async def send(self, channels: Sequence[Channel]) -> None:
         """Send all calls to several control planes. One successful control plane is sufficient.
@@ -30,8 +32,27 @@ class CallKindSender:
         Raises:
             Unreachable, ControlError: None of them responds. The calls are sent later.
         """
-        self._pending = [*self._pending, *await self._take_calls()][-MAX_PENDING_ROWS:]
+        taken = await self._take_calls()
+        self._outcomes = [each for each in taken if each.outcome]
+        kinds = [each for each in taken if not each.outcome]
+        self._pending = [*self._pending, *kinds][-MAX_PENDING_ROWS:]
         while self._pending:
             count, body = fill_message(tuple(self._pending[:MAX_REPORTED_KINDS]), CallReport)
             await request_all(channels, ControlPlaneRequest(b"POST", "/v1/calls", body, timeout=TIMEOUT))
             del self._pending[:count]
+
+    async def send_outcomes(self, channels: Sequence[Channel], seconds: float) -> None:
+        """Send the outcomes that the last ``send`` has taken. Raises as it does, but late outcomes are of no use."""
+        rows = [_outcome_row(each) for each in self._outcomes]
+        self._outcomes = []
+        # Both versions of a route should be in the same message, because each message is judged.
+        rows.sort(key=lambda row: (row.service, row.route))
+        while rows:
+            count, body = fill_message(tuple(rows[:MAX_REPORT_ROWS]), lambda some: Signals(seconds, (), some))
+            await request_all(channels, ControlPlaneRequest(b"POST", "/v1/signals", body, timeout=TIMEOUT))
+            del rows[:count]
+
+
+def _outcome_row(calls: RecordedCalls) -> OutcomeRow:
+    kind = calls.kind
+    return OutcomeRow(kind.service, calls.version, kind.path, calls.outcome, calls.count, calls.times, calls.counts)

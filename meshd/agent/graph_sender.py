@@ -15,7 +15,14 @@ import trio
 
 from meshd.agent.client import EXPECTED_ERRORS, Channel, ControlPlaneRequest, fill_message, request_all
 from meshd.errors import ConfigError
-from meshd.protocol.messages.graph import CALLS_HEADER, MAX_REPORT_ROWS, SIGNALS_HEADER, Signals, TrafficRow
+from meshd.protocol.messages.graph import (
+    CALLS_HEADER,
+    MAX_REPORT_ROWS,
+    OUTCOMES_FORMAT,
+    SIGNALS_HEADER,
+    Signals,
+    TrafficRow,
+)
 from meshd.protocol.messages.proxy import Headers, format_of
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import MINUTES
@@ -107,6 +114,10 @@ class CallReportSender:
             self._next_report_at = trio.current_time() + self._interval * self._rng.uniform(0.8, 1.0)
             await self._report(channels)
 
+    @property
+    def _sends_outcomes(self) -> bool:
+        return self.kinds is not None and self._format >= OUTCOMES_FORMAT
+
     async def _report(self, channels: Sequence[Channel]) -> None:
         assert self.collect is not None
         unsent: list[ReportedCalls] = []
@@ -117,8 +128,10 @@ class CallReportSender:
         try:
             while unsent:
                 unsent = unsent[await self._send(channels, unsent, now - self._since) :]
-            if self.kinds is not None:
-                await self.kinds.send(channels)
+            if (kinds := self.kinds) is not None:
+                await kinds.send(channels)
+                if self._sends_outcomes:
+                    await kinds.send_outcomes(channels, now - self._since)
         except EXPECTED_ERRORS:
             # The registration already reports problems with the control plane.
             return
@@ -131,7 +144,7 @@ class CallReportSender:
         """
         count, body = fill_message(
             tuple(row.for_format(self._format) for row, _ in unsent[:MAX_REPORT_ROWS]),
-            lambda rows: Signals(seconds, rows),
+            lambda rows: Signals(seconds, rows, has_outcomes=self._sends_outcomes),
         )
         await request_all(channels, ControlPlaneRequest(b"POST", "/v1/signals", body, timeout=TIMEOUT))
         for _, confirm in unsent[:count]:

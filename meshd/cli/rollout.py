@@ -53,9 +53,10 @@ def status(
 ) -> None:
     """Show the state of Rollouts, and the reason for their last verdict.
 
-    With --wait, exit code 0 means that the version is the stable one. Exit code 1 means that it was rolled back or
-    replaced, or that the wait timed out. Without --version, the command follows the release that is in progress or
-    begins within 30 seconds. Otherwise it reports the last one.
+    With --wait, exit code 0 means that the version is the stable one. If it has replaced the old one without a
+    comparison, its calls must succeed too. Exit code 1 means that it was rolled back or replaced, that it fails its
+    calls, or that the wait timed out. Without --version, the command follows the release that is in progress or begins
+    within 30 seconds. Otherwise it reports the last one.
     """
     if (wait and not name) or (not wait and (version is not None or timeout)):
         raise typer.BadParameter(
@@ -77,6 +78,18 @@ def status(
     emit(output, COLUMNS, [_plain(each) for each in rows], empty=empty)
     for row in rows:
         _print_warning(row)
+
+
+@app.command("start")
+def start(
+    name: NameArgument,
+    version: Annotated[str | None, _version_option("Start only a release of this version.")] = None,
+    namespace: shared.NamespaceOption = "default",
+    control: shared.ControlOrConsoleOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Start the release of a version that manualStart holds at 0%. You must be an editor."""
+    _print_row(_send("start", name, namespace, version, control), output)
 
 
 @app.command("promote")
@@ -167,6 +180,8 @@ def wait_for_verdict(
     Raises:
         MeshdError: there is no such Rollout, or the control plane does not respond.
     """
+    from meshd.protocol.messages.rollouts import HELD, PROGRESSING
+
     # Each request leaves about 50 KiB of garbage, and a release can take hours.
     gc.enable()
     started = answered = printed_at = clock()
@@ -179,11 +194,14 @@ def wait_for_verdict(
             if now - answered >= min(RESTART_TIMEOUT, timeout) or (printed is None and isinstance(error, StartError)):
                 raise
         else:
-            if printed != (state := (row.since, row.warning)) or now - printed_at >= PRINT_INTERVAL:
+            if (
+                printed != (state := (row.since, row.percent, row.cause, row.warning))
+                or now - printed_at >= PRINT_INTERVAL
+            ):
                 print_message(f"{row.name}: {_progress_text(row, version)}")
                 _print_warning(row)
                 printed, printed_at = state, now
-            if version is None and (row.percent or now - started >= min(START_TIMEOUT, timeout)):
+            if version is None and (row.phase in (HELD, PROGRESSING) or now - started >= min(START_TIMEOUT, timeout)):
                 version = row.stable if row.canary is None else row.canary
             if (problem := _problem(row, version)) is not None:
                 return row, problem
@@ -203,9 +221,13 @@ def _progress_text(row: RolloutRow, version: str | None) -> str:
 
 def _problem(row: RolloutRow, version: str | None) -> str | None:
     """Return why a version was not promoted; "" if it was, and None if this is open."""
-    from meshd.protocol.messages.rollouts import version_name
+    from meshd.protocol.messages.rollouts import ERRORS, SERVING, UNJUDGED, version_name
 
     if version is not None and version == row.stable:
-        return ""
+        if row.phase != UNJUDGED or row.cause == SERVING:
+            return ""
+        return row.message if row.cause == ERRORS else None
+    if version == row.canary and row.percent == 100 and row.cause:
+        return f"{row.message}; {row.warning}"
     reasons = (each.reason for each in row.inactive if each.version == version)
     return next((f"{version_name(version)} gets no requests: {reason}" for reason in reasons), None)

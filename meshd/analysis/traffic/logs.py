@@ -30,7 +30,8 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import ANY_PATH, MAX_TEXT_LENGTH, CallKind, Pairs, RecordedCalls
-from meshd.protocol.messages.graph import NOT_SENT, REFUSALS, upper_bound
+from meshd.protocol.messages.graph import NOT_SENT, upper_bound
+from meshd.protocol.messages.outcomes import REFUSALS
 from meshd.telemetry.calls.counter import DENIALS
 from meshd.telemetry.calls.paths import PLACEHOLDER, fold_path, fold_value
 from meshd.telemetry.calls.service import called_service, other_host

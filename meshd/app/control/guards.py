@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
 import attrs
 
-from meshd.analysis.traffic.changes import ChangedResources
+from meshd.analysis.traffic.changes import WORKLOAD_POLICY_KINDS, ChangedResources
+from meshd.config.compiler.policies.selection import applies_to
+from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.security import PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.resource import NamedResource
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.yaml.document import Document
 from meshd.control.api.context import ApiContext
@@ -26,11 +31,18 @@ from meshd.protocol.messages.calls import CallKind
 GUARDS_DIRECTORY: Final = "guards"
 CONNECTION_KINDS: Final = frozenset({"Gateway", "ListenerSet", "PeerAuthentication", "Secret"})
 """The kinds that decide whether a client can connect."""
+INBOUND_KINDS: Final = frozenset({"AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"})
+"""The kinds that do not affect the calls that a sidecar sends."""
+GATEWAY_KINDS: Final = frozenset({"Gateway", "ListenerSet"})
+PROXY_KINDS: Final = frozenset({"EnvoyFilter", "Sidecar"})
+"""The kinds with a ``workloadSelector``."""
+ROUTE_KINDS: Final = frozenset({"HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"})
 
 
 def with_guards(context: ApiContext) -> ApiContext:
     """Return the parts of the API with the guards."""
     assert context.changer is not None
+    assert context.calls is not None
     guards = ChangeGuards(
         context.changer,
         context.graph,
@@ -39,6 +51,7 @@ def with_guards(context: ApiContext) -> ApiContext:
         name=lambda: context.peers.local().name,
         interval=lambda: report_interval(len(context.nodes)),
         scope_of=partial(_scope_of, context),
+        routes=context.calls.route_reports,
     )
     return attrs.evolve(context, guards=guards)
 
@@ -48,22 +61,97 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
     if not isinstance(mesh, Mesh):
         return Scope(everything=True)
     before, after = ([each for each in side if each.origin != ORIGIN] for side in (old, new))
-    changed = ChangedResources.between(before, after, mesh.root_namespace)
-    connections = any(each.kind in CONNECTION_KINDS for each in changed.resources)
-    if changed.everything:
-        return Scope(everything=True, connections=connections)
+    changed = ChangedResources.between(before, after, mesh.root_namespace).resources
+    of_proxies = [each for each in changed if _selects_proxies(each)]
+    hosts, callers = _selected_workloads(context, mesh, of_proxies)
+    hosts.update(host for each in changed for host in _route_hosts(each))
+    others = [each for each in changed if not (_selects_proxies(each) or _is_route(each))]
+    old_ids = set(map(id, before))
+    rest = ChangedResources.between(
+        (each for each in others if id(each) in old_ids),
+        (each for each in others if id(each) not in old_ids),
+        mesh.root_namespace,
+    )
     called = {node.service for node in context.graph.nodes.values() if node.service in mesh.by_host}
-    hosts = {host for host in called if changed.may_affect(CallKind(host, 0), mesh)}
-    hosts.update(changed.hosts, *map(_destinations, changed.resources))
-    callers = {
-        workload_of(node).id
-        for namespace, labels in changed.workloads
-        for node in context.nodes.local_and_remote
-        if node.scope.namespace == namespace and selects(labels, dict(node.scope.labels))
-    }
-    return Scope(hosts=tuple(sorted(hosts)), callers=tuple(sorted(callers)), connections=connections)
+    if not rest.everything:
+        hosts.update(rest.hosts, (host for host in called if rest.may_affect(CallKind(host, 0), mesh)))
+    return Scope(
+        everything=rest.everything,
+        hosts=tuple(sorted(hosts)),
+        callers=tuple(sorted(callers)),
+        connections=any(each.kind in CONNECTION_KINDS for each in changed),
+        services=tuple(sorted(_graph_names(context, mesh, hosts))),
+        only_denies=all(map(_only_denies, changed)),
+    )
 
 
-def _destinations(document: Document) -> set[str]:
-    rule = document.resource
-    return routed_hosts(NamedResource.of(document, rule)) if isinstance(rule, VirtualService) else set()
+def _graph_names(context: ApiContext, mesh: Mesh, hosts: set[str]) -> set[str]:
+    """Return the hosts under which the graph has the calls to workloads. It knows one service for each."""
+    workloads = map(workload_of, context.nodes.local_and_remote)
+    names = {context.graph.nodes.get(each.id, each).service for each in workloads}
+    return {host for host in hosts & names if host in mesh.by_host}
+
+
+def _selected_workloads(context: ApiContext, mesh: Mesh, documents: Sequence[Document]) -> tuple[set[str], set[str]]:
+    """Return the services of the workloads that some resources select, and the workloads whose own calls they affect."""
+    hosts: set[str] = set()
+    callers: set[str] = set()
+    for node in context.nodes.local_and_remote:
+        kinds = {each.kind for each in documents if _selects(each, node.scope, mesh.root_namespace)}
+        if not kinds:
+            continue
+        workload = workload_of(node)
+        if node.scope.kind == GATEWAY or not kinds <= INBOUND_KINDS:
+            callers.add(workload.id)
+        hosts.add(context.graph.nodes.get(workload.id, workload).service or workload.id)
+        hosts.update(each.service.host for each in targets_of(mesh, node.scope))
+    return hosts, callers
+
+
+def _selects_proxies(document: Document) -> bool:
+    """Whether ``_selects`` knows to which proxies a resource applies."""
+    resource = document.resource
+    if isinstance(resource, PeerAuthentication):
+        return True
+    if document.kind in WORKLOAD_POLICY_KINDS and hasattr(resource, "targetRefs"):
+        # The other targets are enforced by the workloads behind them.
+        return all(each.kind == "Gateway" for each in target_refs(resource))
+    return document.kind in GATEWAY_KINDS or (document.kind in PROXY_KINDS and hasattr(resource, "workloadSelector"))
+
+
+def _selects(document: Document, proxy: ProxyAttributes, root_namespace: str) -> bool:
+    resource, labels = document.resource, dict(proxy.labels)
+    if document.kind in GATEWAY_KINDS:
+        return proxy.kind == GATEWAY
+    is_in_namespace = document.namespace in (proxy.namespace, root_namespace)
+    if document.kind in PROXY_KINDS:
+        wanted = () if resource.workloadSelector is None else tuple(resource.workloadSelector.labels.items())
+        return is_in_namespace and selects(wanted, labels)
+    if isinstance(resource, PeerAuthentication):
+        return is_in_namespace and selects(tuple(selector_labels(resource).items()), labels)
+    if target_refs(resource):
+        # A gateway can serve the Gateways of other namespaces, and the workloads enforce the policies of a waypoint.
+        return proxy.kind == GATEWAY or proxy.namespace == document.namespace
+    return applies_to(NamedResource.of(document, resource), proxy.namespace, labels, root_namespace)
+
+
+def _only_denies(document: Document) -> bool:
+    if document.kind == "AuthorizationPolicy":
+        # The service behind a CUSTOM policy can fail.
+        return getattr(document.resource, "provider", None) is None
+    return document.kind in GATEWAY_KINDS
+
+
+def _is_route(document: Document) -> bool:
+    """Whether this is a route of Gateway API that cannot take the requests of other hosts."""
+    return document.kind in ROUTE_KINDS and bool(getattr(document.resource, "hostnames", ()))
+
+
+def _route_hosts(document: Document) -> Iterator[str]:
+    resource = document.resource
+    if isinstance(resource, VirtualService):
+        yield from routed_hosts(NamedResource.of(document, resource))
+    elif _is_route(document):
+        yield from resource.hostnames
+        for rule in resource.rules:
+            yield from (service_host(each.name, each.namespace or document.namespace) for each in rule.backendRefs)

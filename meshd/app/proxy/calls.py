@@ -13,14 +13,16 @@ if TYPE_CHECKING:
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
     from meshd.request.exchange import Exchange
     from meshd.telemetry.calls.counter import CallCounter
+    from meshd.telemetry.calls.outcomes import OutcomeCounter
 
 
 class OnDemandCallCounter:
-    """Stands for a ``CallCounter``, which it creates when it is first wanted."""
+    """Stands for a ``CallCounter`` and an ``OutcomeCounter``, which it creates when they are first wanted."""
 
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self._wall_clock = wall_clock
         self._counter: CallCounter | None = None
+        self._outcomes: OutcomeCounter | None = None
         self._context: ObserverContext | None = None
 
     @property
@@ -35,26 +37,32 @@ class OnDemandCallCounter:
                 return
             # Older control planes do not want them, and a sidecar loads only what it uses.
             from meshd.telemetry.calls.counter import CallCounter
+            from meshd.telemetry.calls.outcomes import OutcomeCounter
 
             self._counter = CallCounter(self._wall_clock)
+            self._outcomes = OutcomeCounter()
         self._counter.want(names)
 
     def take(self) -> tuple[RecordedCalls, ...]:
         """The calls since the last time."""
-        if self._counter is None:
+        if self._counter is None or self._outcomes is None:
             return ()
         if self._context is not None:
             self._counter.count_open(self._context, trio.current_time())
-        return self._counter.take()
+            self._outcomes.count_open(self._context, trio.current_time())
+        return (*self._counter.take(), *self._outcomes.take())
 
     def _observe(self, context: ObserverContext) -> Reader:
-        counting: Reader | None = None
+        readers: list[Reader] = []
         self._context = context
 
         def observe(exchanges: Iterator[Exchange], now: float) -> None:
-            nonlocal counting
-            if self._counter is not None:
-                counting = counting or self._counter.observe(context)
-                counting.read(exchanges, now)
+            if self._counter is None or self._outcomes is None:
+                return
+            if not readers:
+                readers.extend((self._counter.observe(context), self._outcomes.observe(context)))
+            batch = list(exchanges)
+            for reader in readers:
+                reader.read(iter(batch), now)
 
         return Reader(observe)

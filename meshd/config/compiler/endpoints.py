@@ -252,8 +252,8 @@ def _split_endpoints(
     if subset or split.canary is None:
         return select(subset)
     stable, canary = select(names.STABLE_SUBSET), select(names.CANARY_SUBSET)
-    if stable == canary:
-        return stable
+    if stable == canary or split.percent == 100:
+        return canary
     return [*_with_share(stable, 100 - split.percent), *_with_share(canary, split.percent)]
 
 

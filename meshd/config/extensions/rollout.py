@@ -41,7 +41,10 @@ class Rollout:
     step warms it up, so its latency counts only afterwards.
 
     A new version is rolled back if its error rate is more than ``maxErrorIncrease`` percentage points above that of
-    the stable version, or if its latency is more than ``maxLatencyFactor`` times as high.
+    the stable version, or if its latency is more than ``maxLatencyFactor`` times as high. A difference counts
+    only if it is too large for chance, so a small one needs many requests. A promotion states what it has excluded.
+
+    With ``manualStart``, a new version gets no requests until ``meshd rollout start``, so that testers can try it first.
     """
 
     service: str = ""
@@ -50,6 +53,7 @@ class Rollout:
     stepDuration: Duration = Duration(120.0)
     maxErrorIncrease: float = 1.0
     maxLatencyFactor: float = 2.0
+    manualStart: bool = False
 
     @property
     def percentages(self) -> tuple[int, ...]:

@@ -30,7 +30,8 @@ from typing import Final
 import attrs
 
 from meshd.config.kinds.fields import grouped
-from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, Signals, TrafficRow
+from meshd.protocol.messages import outcomes
+from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, OutcomeRow, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH
 
@@ -49,9 +50,21 @@ CLIENT_PLAINTEXT: Final = 8
 """Requests of a gateway by how its clients sent them. Older gateways report neither."""
 REJECTED: Final = 9
 """Requests with another 4xx status than those of ``REFUSED``, such as 404. Older proxies report none."""
-FIRST_BUCKET: Final = 10
+REDIRECTED: Final = 10
+HANGING: Final = 11
+"""Open requests without a response, which are not yet part of ``REQUESTS``. Older proxies report neither of the two."""
+FIRST_BUCKET: Final = 12
 """The first bucket of durations. The others follow in the order of ``DURATION_BUCKETS``, and one for longer durations."""
 _PROTECTION: Final = (ARRIVED, SECURE, TLS, CLIENT_TLS, CLIENT_PLAINTEXT)
+OUTCOME_COUNTERS: Final = {
+    outcomes.GOOD: (REQUESTS,),
+    outcomes.REDIRECTED: (REQUESTS, REDIRECTED),
+    outcomes.REFUSED: (REQUESTS, REFUSED),
+    outcomes.REJECTED: (REQUESTS, REJECTED),
+    outcomes.FAILED: (REQUESTS, ERRORS),
+    outcomes.HANGING: (HANGING,),
+}
+"""The counters in which a call with an outcome counts."""
 
 Counters = dict[int, int]
 
@@ -93,7 +106,23 @@ def counters_of(row: TrafficRow) -> Counters:
         CLIENT_TLS: row.client_tls,
         CLIENT_PLAINTEXT: row.client_plaintext,
         REJECTED: min(row.rejected, row.requests),
+        REDIRECTED: min(row.redirected, row.requests),
     }
+    return _with_durations(counters, row)
+
+
+def outcome_counters(row: OutcomeRow) -> Counters:
+    """Return the counters of calls with one outcome."""
+    return _with_durations(dict.fromkeys(OUTCOME_COUNTERS[row.outcome], row.count), row)
+
+
+def good_calls(counters: Mapping[int, int]) -> int:
+    """Return the number of calls with a good outcome."""
+    others = sum(counters.get(each, 0) for each in (ERRORS, REFUSED, REJECTED, REDIRECTED))
+    return max(0, counters.get(REQUESTS, 0) - others)
+
+
+def _with_durations(counters: Counters, row: TrafficRow | OutcomeRow) -> Counters:
     for bucket_bound, count in zip(row.times, row.counts, strict=True):
         bucket = FIRST_BUCKET + bisect_left(DURATION_BUCKETS, bucket_bound)
         counters[bucket] = counters.get(bucket, 0) + count
@@ -365,7 +394,12 @@ class CallReports:
         self.nodes[reporter.id] = attrs.evolve(reporter, service=called_service or reporter.service)
         begin = now - min(signals.seconds, HOUR)
         for row in signals.seen:
-            self._add_calls(reporter.id, row, begin, now)
+            self._add_calls(reporter.id, row, counters_of(row), begin, now)
+        for each in signals.outcomes:
+            # The calls with other outcomes have ended, so ``seen`` has them. No server reports a hanging one.
+            if each.outcome == outcomes.HANGING:
+                row = TrafficRow(LOST, "http", version=each.version, service=each.service)
+                self._add_calls(reporter.id, row, {HANGING: each.count}, begin, now)
         for listener in self.listeners:
             listener(signals, now)
 
@@ -377,7 +411,7 @@ class CallReports:
         """Return how many accounts did not fit within the last minute. Very large numbers are counted only in part."""
         return sum(1 for when in self._left_out.values() if when > now - MINUTE)
 
-    def _add_calls(self, reporter: str, row: TrafficRow, begin: float, now: float) -> None:
+    def _add_calls(self, reporter: str, row: TrafficRow, counters: Counters, begin: float, now: float) -> None:
         other = f"{row.namespace}/{row.workload}" if row.workload else ""
         source, target = (other, reporter) if row.way == SERVER else (reporter, other)
         service, version = ("", "") if target else (row.service, row.version)
@@ -394,7 +428,6 @@ class CallReports:
             account = self._accounts[call_key] = Account(call_key)
             self._account_counts[reporter] += 1
             self._add_peer(other, row)
-        counters = counters_of(row)
         if row.requests:
             account.protection = {each: counters[each] for each in _PROTECTION if each in counters}
         elif row.secure and not account.last:

@@ -9,6 +9,7 @@ from meshd.control.graph.builder import (
     ARRIVED,
     BLOCKED,
     ERRORS,
+    HANGING,
     NO_ROUTE,
     REFUSED,
     REQUESTS,
@@ -17,6 +18,7 @@ from meshd.control.graph.builder import (
     ReportedGraphEdge,
     Window,
     add_counters,
+    good_calls,
 )
 from meshd.protocol.messages.health import ERROR, RECENT_PERIOD, SAMPLE_SIZE, RecentRequests
 from meshd.protocol.messages.operator import GraphNode
@@ -47,7 +49,7 @@ def recent_requests(
         )
         if failed := [each for each in parts if each.state == ERROR]:
             yield from failed
-        elif whole.requests:
+        elif whole.requests or whole.hanging:
             yield whole
 
 
@@ -74,4 +76,5 @@ def _count_requests(
     failed = min(requests, total.get(ERRORS, 0))
     unsent = requests - total.get(ARRIVED, 0) > failed / 2
     cause = "they did not reach an instance" if unsent else "the response was an error, or did not arrive"
-    return RecentRequests(target, requests, failed, cause, refused, external)
+    has_success = good_calls(total) > 0
+    return RecentRequests(target, requests, failed, cause, refused, external, total.get(HANGING, 0), has_success)

@@ -20,6 +20,7 @@ from meshd.control.graph.builder import (
     ERRORS,
     FIRST_BUCKET,
     HOUR,
+    OUTCOME_COUNTERS,
     REFUSED,
     REQUESTS,
     SLOT,
@@ -31,8 +32,9 @@ from meshd.control.graph.builder import (
     Window,
     add_counters,
 )
+from meshd.protocol.messages import outcomes
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
-from meshd.protocol.messages.graph import LOST, REFUSALS, upper_bound
+from meshd.protocol.messages.graph import LOST, upper_bound
 
 MAX_ROWS: Final = 25
 """The number of routes with their own row. The others share one."""
@@ -48,6 +50,8 @@ Route = tuple[str, str, str]
 """The method, the host (only at a gateway) and the folded path."""
 OTHER: Final[Route] = ("", "", "")
 """All routes beyond a limit."""
+CONNECTIONS: Final[Route] = ("TCP", "", "")
+"""The TCP connections. Guards need them, because only the server knows that it has denied one."""
 
 
 @attrs.frozen
@@ -106,12 +110,17 @@ class RouteReports:
     def __len__(self) -> int:
         return self._size
 
+    @property
+    def targets(self) -> tuple[str, ...]:
+        """The hosts of the services, and the IDs of the gateways."""
+        return tuple(self._targets)
+
     def add(self, calls: RecordedCalls, now: float) -> None:
         """Add calls of one kind. They count for their own time, because proxies keep reports during an outage."""
         if now >= self._due:
             self._expire(now)
         kind, end = calls.kind, min(calls.last, now)
-        if not (kind.method and end > now - RETENTION):
+        if end <= now - RETENTION:
             return
         counters = _counters_of(calls)
         found = self._find(kind.gateway or kind.service, _route_of(kind), now) if counters else None
@@ -121,7 +130,7 @@ class RouteReports:
             found.slots.add(counters, end - min(max(0.0, calls.last - calls.first), HOUR), end)
 
     def within(self, target: str, window: Window) -> dict[Route, Counters]:
-        """Return the traffic of each route of a service's host or a gateway's ID, in a window of at most a minute."""
+        """Return the traffic of each route of a service's host or a gateway's ID, in the slots of a window."""
         routes: dict[Route, Counters] = {}
         for route, counters in self._targets.get(target, {}).items():
             for number in window.slots:
@@ -165,18 +174,19 @@ class RouteReports:
 
 
 def _route_of(kind: CallKind) -> Route:
+    if not kind.method:
+        return CONNECTIONS
     return OTHER if kind.path == ANY_PATH else (kind.method, kind.service if kind.gateway else "", kind.path)
 
 
 def _counters_of(calls: RecordedCalls) -> Counters:
-    """Return the counters of calls, with the outcomes of ``telemetry/graph/reporter.py``, and buckets by bits."""
-    status = calls.kind.status
-    counters = {REQUESTS: calls.count}
-    # A denied gRPC call has the status 200.
-    if status in REFUSALS or (calls.kind.refused and status == 200):
-        counters[REFUSED] = calls.count
-    elif status >= 500 or not status:
-        counters[ERRORS] = calls.count
+    """Return the counters of calls, with buckets by bits."""
+    kind = calls.kind
+    outcome = outcomes.request_outcome(kind.status) if kind.method else outcomes.GOOD
+    if kind.refused and outcome == outcomes.GOOD:
+        # A denied gRPC call has the status 200, and a denied connection has none.
+        outcome = outcomes.REFUSED
+    counters = dict.fromkeys(OUTCOME_COUNTERS[outcome], calls.count)
     for bucket_bound, count in zip(calls.times, calls.counts, strict=True):
         if bucket_bound in _BITS:
             add_counters(counters, {FIRST_BUCKET + _BITS[bucket_bound]: count})
@@ -206,7 +216,7 @@ def undelivered_requests(
 
 def route_table(routes: Mapping[Route, Counters], undelivered: Counters, seconds: float) -> RouteTable:
     """Return the rows for the traffic of some seconds, the busiest first."""
-    used = (route for route, counters in routes.items() if route != OTHER and counters.get(REQUESTS))
+    used = (route for route, counters in routes.items() if route not in (OTHER, CONNECTIONS) and counters.get(REQUESTS))
     ordered = sorted(used, key=lambda route: (-routes[route][REQUESTS], route))
     other: Counters = {}
     for route in (OTHER, *ordered[MAX_ROWS:]):

@@ -2,15 +2,29 @@
 
 The new version gets a rising share of the calls. In plain sums, an outage of both versions would therefore count more
 for the one than for the other. So the calls of each short period are scaled to the same number for both versions.
+
+Durations are scaled in the same way for each route, so a route that only one version serves has no weight.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 import attrs
 
-from meshd.control.releases.verdict import Sample
+from meshd.control.releases.reports import ALL_ROUTES
+from meshd.control.releases.verdict import (
+    SUSPECT_CHANCE,
+    WORSE_CHANCE,
+    Comparison,
+    Limits,
+    Sample,
+    Verdict,
+    chance_of_streak,
+    compare_latency,
+    compare_outcomes,
+)
 
 MIN_PERIOD_REQUESTS: Final = 10
 """The calls of each version after which a period ends. Scaling loses more of a shorter one."""
@@ -20,6 +34,17 @@ DEAD_ERROR_INCREASE: Final = 0.4
 """A version that fails this much more often than the stable one is dead, whatever it has served before."""
 DEAD_THRESHOLD: Final = 4.5
 """The failed calls above that rate after which this is no chance: eight failures in a row."""
+MAX_ROUTES: Final = 500
+"""At this number, the half with the fewest good outcomes is forgotten. Any client can send random paths."""
+MIN_ROUTE_CALLS: Final = 4
+"""The first calls of a route count for its folder, too. Paths with names in them may never repeat."""
+SUSPECT_STREAK: Final = 3
+WORSE_STREAK: Final = 5
+"""The fewest bad calls in a row with which a route delays a release, and ends it."""
+BROKEN_ROUTE_CALLS: Final = 10
+"""A route that has had only bad calls ends a release at this number, even if the stable version has had few."""
+MIN_COMPARABLE: Final = 0.25
+"""If a smaller share of the calls succeeds at both versions, a promotion does not wait for their durations."""
 
 
 @attrs.frozen
@@ -40,6 +65,9 @@ class Samples:
     @property
     def is_outage(self) -> bool:
         return min(self.stable.error_rate, self.canary.error_rate) > OUTAGE_ERROR_RATE
+
+    def swapped(self) -> Samples:
+        return Samples(self.canary, self.stable)
 
     def matched(self) -> Samples:
         """Return the same number of calls for both versions."""
@@ -69,6 +97,79 @@ class MatchedSamples:
         return self.ended + self.present.matched()
 
 
+def _extend_streak(streak: Samples, report: Samples) -> Samples:
+    """Return the calls of both versions since the last one of the new version that was not bad."""
+    return Samples() if report.canary.requests > report.canary.bad else streak + report
+
+
+def _chance_of(streak: Samples) -> float:
+    return chance_of_streak(streak.canary.requests, streak.stable.requests, streak.stable.bad)
+
+
+@attrs.frozen
+class RouteEvidence:
+    """The calls of one route."""
+
+    calls: Samples = Samples()
+    streak: Samples = Samples()
+    """See ``_extend_streak``."""
+    durations: MatchedSamples = MatchedSamples()
+
+    @property
+    def is_rare(self) -> bool:
+        return self.calls.stable.requests + self.calls.canary.requests < MIN_ROUTE_CALLS
+
+    def add(self, report: Samples, *, is_timed: bool) -> tuple[RouteEvidence, Samples]:
+        """Add a report. Return its outcomes too, in which hanging calls have failed or are left out."""
+        stable, canary = report.stable.without_durations(), report.canary.without_durations()
+        calls = self.calls + Samples(stable, canary)
+        outcomes = Samples(_judge_hanging(stable, calls.canary), _judge_hanging(canary, calls.stable))
+        durations = self.durations
+        if is_timed:
+            durations = durations.add(Samples(report.stable.only_durations(), report.canary.only_durations()))
+        return RouteEvidence(calls, _extend_streak(self.streak, outcomes), durations), outcomes
+
+    @property
+    def verdict(self) -> Verdict:
+        """Whether the route works at the stable version, and always fails at the new one."""
+        length, stable = self.streak.canary.requests, self.streak.stable
+        if length < SUSPECT_STREAK or stable.bad >= stable.requests:
+            return Verdict.GOOD
+        chance = _chance_of(self.streak)
+        if length >= WORSE_STREAK and chance < WORSE_CHANCE:
+            return Verdict.WORSE
+        has_never_worked = self.calls.canary.bad == self.calls.canary.requests
+        if has_never_worked and stable.bad <= stable.requests / 2:
+            is_broken = length >= BROKEN_ROUTE_CALLS and chance < SUSPECT_CHANCE
+            return Verdict.WORSE if is_broken else Verdict.SUSPECT
+        return Verdict.SUSPECT if chance < SUSPECT_CHANCE else Verdict.GOOD
+
+
+def _judge_hanging(sample: Sample, other: Sample) -> Sample:
+    """A hanging call has failed only on a route that the other version serves in time."""
+    if sample.hanging and other.bad == other.requests:
+        return attrs.evolve(sample, hanging=0.0)
+    return sample.beside(other)
+
+
+def _folder_of(route: str) -> str:
+    """Return ``GET /blog/...`` for ``GET /blog/2/title``, and ``GET /...`` for ``GET /about``."""
+    method, _, path = route.partition("/")
+    folder, has_more, _ = path.partition("/")
+    return f"{method}/{folder}/..." if has_more else f"{method}/..."
+
+
+def _add_route(routes: dict[str, RouteEvidence], name: str, report: Samples, *, is_warm: bool) -> Samples:
+    """Add the report of one route to ``routes``, and return its outcomes."""
+    before = routes.get(name, RouteEvidence())
+    routes[name], outcomes = before.add(report, is_timed=is_warm)
+    if routes[name].is_rare and "/" in name:
+        routes[name] = attrs.evolve(routes[name], durations=before.durations)
+        folder = _folder_of(name)
+        routes[folder], outcomes = routes.get(folder, RouteEvidence()).add(report, is_timed=is_warm)
+    return outcomes
+
+
 @attrs.frozen
 class Evidence:
     """What is known about a new version."""
@@ -76,6 +177,9 @@ class Evidence:
     all_calls: MatchedSamples = MatchedSamples()
     warm_calls: MatchedSamples = MatchedSamples()
     """Those after the warm-up."""
+    step_calls: Samples = Samples()
+    """Those of the present step, as they were reported."""
+    routes: Mapping[str, RouteEvidence] = attrs.field(factory=dict)
     earlier_requests: float = 0.0
     """The matched calls of the earlier steps."""
     stable_error_rate: float = 0.0
@@ -85,27 +189,42 @@ class Evidence:
     """The sum that ``DEAD_THRESHOLD`` limits. Successful calls reduce it."""
     recent: Sample = Sample()
     """The calls of the new version since that sum was last zero."""
+    stable_streak: Samples = Samples()
+    """As in ``RouteEvidence``, but for all routes and with the versions swapped."""
 
-    def add(self, report: Samples, *, is_warm: bool) -> Evidence:
-        """Add the calls in the report of one caller."""
+    def add(self, reports: Mapping[str, Samples], *, is_warm: bool) -> Evidence:
+        """Add the calls in the report of one caller, by route."""
+        routes, report = dict(self.routes), Samples()
+        for name, each in reports.items():
+            report += _add_route(routes, name, each, is_warm=is_warm)
+        if len(routes) > MAX_ROUTES:
+            ordered = sorted(routes.items(), key=lambda each: each[1].calls.stable.good, reverse=True)
+            routes = dict(ordered[: MAX_ROUTES // 2])
         stable, canary = report.stable, report.canary
         # With sticky sessions, all users of the moment may be at the new version.
         error_rate = stable.error_rate if stable.requests else self.stable_error_rate
         excess = max(0.0, self.excess_failures + canary.failed - canary.requests * (error_rate + DEAD_ERROR_INCREASE))
         return Evidence(
-            self.all_calls.add(report),
-            self.warm_calls.add(report) if is_warm else self.warm_calls,
-            self.earlier_requests,
-            error_rate,
-            canary.error_rate if canary.requests else self.canary_error_rate,
-            excess,
-            self.recent + canary if excess else Sample(),
+            all_calls=self.all_calls.add(report),
+            warm_calls=self.warm_calls.add(report) if is_warm else self.warm_calls,
+            step_calls=sum(reports.values(), self.step_calls),
+            routes=routes,
+            earlier_requests=self.earlier_requests,
+            stable_error_rate=error_rate,
+            canary_error_rate=canary.error_rate if canary.requests else self.canary_error_rate,
+            excess_failures=excess,
+            recent=self.recent + canary if excess else Sample(),
+            stable_streak=_extend_streak(self.stable_streak, report.swapped()),
         )
 
-    def next_step(self) -> Evidence:
+    def next_share(self) -> Evidence:
         """Return the same evidence for another share of the calls."""
+        routes = {name: attrs.evolve(each, durations=each.durations.end_period()) for name, each in self.routes.items()}
         all_calls, warm_calls = self.all_calls.end_period(), self.warm_calls.end_period()
-        return attrs.evolve(self, all_calls=all_calls, warm_calls=warm_calls, earlier_requests=all_calls.ended.requests)
+        return attrs.evolve(self, all_calls=all_calls, warm_calls=warm_calls, routes=routes)
+
+    def next_step(self) -> Evidence:
+        return attrs.evolve(self.next_share(), earlier_requests=self.all_calls.total.requests, step_calls=Samples())
 
     @property
     def is_failing(self) -> bool:
@@ -115,3 +234,67 @@ class Evidence:
     @property
     def is_dead(self) -> bool:
         return self.excess_failures >= DEAD_THRESHOLD
+
+    @property
+    def death(self) -> str:
+        """The figures of ``is_dead``."""
+        return f"{self.recent.failed:g} of its last {self.recent.requests:g} requests failed"
+
+    @property
+    def _is_stable_dead(self) -> bool:
+        return _chance_of(self.stable_streak) < WORSE_CHANCE
+
+    def is_repair(self, limits: Limits) -> bool:
+        """Whether the stable version is the worse one."""
+        calls = self.all_calls.total
+        return self._is_stable_dead or compare_outcomes(calls.canary, calls.stable, limits).verdict is Verdict.WORSE
+
+    @property
+    def serves_more(self) -> bool:
+        """Whether the new version has good outcomes, and the stable one is worse."""
+        return self.all_calls.total.canary.good > 0 and self.is_repair(Limits())
+
+    @property
+    def replaces_dead_version(self) -> bool:
+        """Whether the new version works, while the stable one fails now, and has done so for most of the release."""
+        calls = self.all_calls.total
+        has_served = calls.canary.good >= max(MIN_PERIOD_REQUESTS, 2 * calls.stable.good)
+        return self._is_stable_dead and has_served
+
+    @property
+    def usual_calls(self) -> Sample:
+        """What to expect of the new version with all requests: its own durations, and the worse outcomes of the two."""
+        stable, canary = self.step_calls.stable, self.step_calls.canary
+        worse = min(canary, stable, key=lambda each: each.scaled(1.0).good)
+        return attrs.evolve(worse, durations=canary.durations, hanging=max(stable.hanging, canary.hanging))
+
+    def compare_routes(self) -> Comparison:
+        """Return the verdict of the worst route."""
+        worst = Comparison(Verdict.GOOD)
+        for name, route in self.routes.items():
+            if (verdict := route.verdict) > worst.verdict:
+                stable, canary = route.streak.stable, route.streak.canary
+                outcome = "failed" if canary.failed >= canary.rejected else "got a 4xx status"
+                figures = (
+                    f"its last {canary.requests:g} requests {outcome}, against {stable.bad:g} of {stable.requests:g}"
+                )
+                worst = Comparison(verdict, f"{name}: {figures}" if name else figures)
+        return worst
+
+    def compare_latency(self, limits: Limits) -> Comparison:
+        """Compare the durations of the successful calls of the routes that both versions serve."""
+        timed = Samples()
+        for name, route in self.routes.items():
+            # Totals include the durations of errors, which are often faster than their repair.
+            if name != ALL_ROUTES or not _succeeds_more_often(route.calls):
+                timed += route.durations.total
+        comparison = compare_latency(timed.stable, timed.canary, limits)
+        warm_requests = self.warm_calls.total.requests
+        is_incomparable = warm_requests >= MIN_PERIOD_REQUESTS and timed.requests < MIN_COMPARABLE * warm_requests
+        if comparison.verdict is Verdict.TOO_FEW and is_incomparable:
+            return Comparison(Verdict.GOOD)
+        return comparison
+
+
+def _succeeds_more_often(calls: Samples) -> bool:
+    return compare_outcomes(calls.canary, calls.stable).verdict is Verdict.WORSE

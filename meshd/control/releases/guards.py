@@ -29,10 +29,15 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
 from meshd.control.audit import AuditWriteError
-from meshd.control.autosave import load_json, save_json
+from meshd.control.autosave import save_json
 from meshd.control.graph.builder import HOUR, MINUTE, CallReports
+from meshd.control.graph.routes import RouteReports
+from meshd.control.releases.causes import CallGraph
 from meshd.control.releases.rises import ALL, Baseline, CallerView, Result, Rise, Scope, accounts_by_caller, summarize
+from meshd.control.releases.routes import RouteBaseline, RouteView
+from meshd.control.releases.states import UNDOING, Event, state_after
 from meshd.control.releases.verdict import Verdict
+from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import Change
 from meshd.control.store.plan import Action, ChangeNotPossible, digest_of
@@ -79,6 +84,7 @@ class Watch:
     ends: float
     scope: Scope
     baselines: tuple[Baseline, ...]
+    routes: tuple[RouteBaseline, ...] = ()
 
 
 @attrs.frozen
@@ -100,6 +106,14 @@ class Guard:
     is_resumed: bool = False
     is_read_back: bool = True
     """Whether the control plane has seen the change in its store. The watch of a cluster can be late."""
+
+    def after(self, event: Event, reason: str, now: float) -> Guard:
+        """Return the guard in the state after an event (``states.py``)."""
+        state = state_after(event, UNDOING if self.failing_since else self.state)
+        if state == UNDOING:
+            return attrs.evolve(self, reason=reason, failing_since=now)
+        watch = attrs.evolve(self.watch, baselines=(), routes=())
+        return attrs.evolve(self, watch=watch, state=state, reason=reason, ended=now)
 
     def differing(self, digests: Mapping[str, str]) -> list[str]:
         """Return the names of the texts that are not as the change has written them."""
@@ -146,6 +160,7 @@ class ChangeGuards:
     """Returns the seconds between two reports of a proxy."""
     scope_of: Callable[[Sequence[Document], Sequence[Document]], Scope]
     """Returns the calls that a change from some resources to others can affect."""
+    routes: RouteReports
     _guards: dict[str, Guard] = attrs.field(factory=dict, init=False)
     _suspects: list[_Suspect] = attrs.field(factory=list, init=False)
     _failing: set[str] = attrs.field(factory=set, init=False)
@@ -186,6 +201,7 @@ class ChangeGuards:
             for side in ([step.before for step in steps], [step.after for step in steps])
         )
         watch = await self._begin_watch(result.previous, self.scope_of(old, new), seconds)
+        watch = attrs.evolve(watch, routes=await self._route_baselines(watch))
         texts = {name: (plan.expected.get(name, ""), digest_of(text)) for name, text in plan.texts.items()}
         guard = Guard(token_hex(8), self.name(), operator.name, watch, texts)
         guard = attrs.evolve(guard, is_read_back=not guard.differing(self.changer.deps.content().digests))
@@ -196,11 +212,29 @@ class ChangeGuards:
 
     async def _begin_watch(self, previous: str, scope: Scope, seconds: float) -> Watch:
         now, version, baselines = self.wall_clock(), self.changer.history.version, list[Baseline]()
+        scope = self._call_graph().with_dependents(scope)
         for view in self._views(scope):
             node = self.graph.nodes.get(view.caller)
             baselines += view.baselines(is_entrance=scope.connections and (node is None or node.kind == "gateway"))
             await trio.lowlevel.checkpoint()
         return Watch(version, previous, now, now + seconds, scope, tuple(baselines))
+
+    def _call_graph(self) -> CallGraph:
+        return CallGraph(accounts_by_caller(self.graph.accounts, self.graph.nodes), self.graph.nodes)
+
+    async def _route_baselines(self, watch: Watch) -> tuple[RouteBaseline, ...]:
+        baselines: list[RouteBaseline] = []
+        targets = {name for each in watch.baselines for name in (each.caller, each.service)}
+        for target in sorted(targets.intersection(self.routes.targets)):
+            found = RouteView(target, self.routes, watch.started, self.interval()).baselines()
+            baselines += (each for each in found if each.is_in(watch.scope))
+            await trio.lowlevel.checkpoint()
+        return tuple(baselines)
+
+    def _by_target(self, watch: Watch) -> list[tuple[RouteView, Sequence[RouteBaseline]]]:
+        now, interval = self.wall_clock(), self.interval()
+        baselines = grouped((each.target, each) for each in watch.routes)
+        return [(RouteView(target, self.routes, now, interval), own) for target, own in baselines.items()]
 
     def _views(self, scope: Scope, callers: Iterable[str] | None = None) -> Iterator[CallerView]:
         now, interval = self.wall_clock(), self.interval()
@@ -219,6 +253,8 @@ class ChangeGuards:
             while guard_id in self._guards and self._guards[guard_id].state == GuardState.WATCHING:
                 await self._ended.wait()
         guard = self._guards.get(guard_id)
+        if guard is None and not self._is_loaded:
+            raise Refusal(503, "not_ready", "the file of a guard is unreadable: `meshd check` names it")
         if guard is None:
             raise Refusal(400, "no_guard", "the control plane does not know this guard")
         remaining = 0 if guard.ended else max(0, math.ceil(guard.watch.ends - self.wall_clock()))
@@ -241,9 +277,13 @@ class ChangeGuards:
 
     async def _note_change(self, change: Change, previous: str, scope: Scope) -> None:
         watch = await self._begin_watch(previous, scope, WATCH_PERIOD)
+        scope = watch.scope
         async with self._lock:
             for guard in self._running:
-                if (updated := await self._with_later(guard.watch, scope)) != guard.watch:
+                updated = await self._with_later(guard.watch, scope)
+                if guard.is_read_back and guard.watch.version != change.version:
+                    updated = self._without_routes_of(updated, scope)
+                if updated != guard.watch:
                     await self._store(attrs.evolve(guard, watch=updated))
             self._suspects = [each for each in self._suspects if each.watch.previous != change.version]
             for suspect in self._suspects:
@@ -270,11 +310,19 @@ class ChangeGuards:
             await trio.lowlevel.checkpoint()
         return attrs.evolve(watch, baselines=tuple(updated))
 
+    def _without_routes_of(self, watch: Watch, later: Scope) -> Watch:
+        """Return a watch without the routes that a later change can break, unless they already fail."""
+        routes: list[RouteBaseline] = []
+        for view, baselines in self._by_target(watch):
+            failing = view.have_failed(baselines, watch.started)
+            routes += (each for each in baselines if each in failing or not each.is_in(later))
+        return attrs.evolve(watch, routes=tuple(routes))
+
     async def run(self) -> None:
         """Compare the calls after each report, until cancelled."""
-        self._load()
         while True:
-            if not (self._running or self._suspects):
+            self._load()
+            if self._is_loaded and not (self._running or self._suspects):
                 self._added = trio.Event()
                 await self._added.wait()
             await trio.sleep(self.interval() / 2)
@@ -296,10 +344,24 @@ class ChangeGuards:
     async def _rises(self, watch: Watch) -> list[Rise]:
         rises: list[Rise] = []
         failing = tuple(each for each in watch.baselines if each.caller in self._failing)
-        for view, baselines in self._by_caller(attrs.evolve(watch, baselines=failing)) if failing else ():
-            rises += view.rises(baselines, watch.started)
+        if not failing:
+            return rises
+        excused = self._excused(watch)
+        scanned = frozenset(
+            view.target
+            for view, baselines in self._by_target(watch)
+            if view.usual_calls_succeed(baselines, watch.started)
+        )
+        for view, baselines in self._by_caller(attrs.evolve(watch, baselines=failing)):
+            rises += attrs.evolve(view, excused=excused, scanned=scanned).rises(baselines, watch.started)
             await trio.lowlevel.checkpoint()
         return rises
+
+    def _excused(self, watch: Watch) -> frozenset[str]:
+        watched = {each.service for each in watch.baselines} - {ALL}
+        return self._call_graph().excused_services(
+            watch.scope, watched, watch.started, self.wall_clock(), self.interval()
+        )
 
     async def _decide(self, guard: Guard) -> None:
         deps, watch = self.changer.deps, guard.watch
@@ -318,16 +380,16 @@ class ChangeGuards:
         deps, watch, now = self.changer.deps, guard.watch, self.wall_clock()
         if guard.failing_since and all(digests.get(name, "") == old for name, (old, _) in guard.texts.items()):
             # The control plane has stopped during the undo, or the store's response was lost.
-            await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
+            await self._end(guard, Event.UNDONE, guard.reason)
         elif changed and deps.settled() and not deps.source_problem():
-            await self._end(guard, GuardState.REPLACED, f"a later change has replaced {first_names(changed)}")
+            await self._end(guard, Event.CHANGED_AGAIN, f"a later change has replaced {first_names(changed)}")
         elif now > watch.ends + MAX_INTERRUPTION:
             reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
-            await self._end(guard, GuardState.FAILED, reason)
+            await self._end(guard, Event.GIVE_UP, reason)
         elif guard.failing_since:
             await self._take_back(guard)
-        elif reasons := [each.text for each in await self._rises(watch)] or await self._stopped_calls(guard):
-            guard = attrs.evolve(guard, reason="; ".join(first_details(reasons)), failing_since=now)
+        elif reasons := await self._problems(guard):
+            guard = guard.after(Event.CALLS_FAIL, "; ".join(first_details(reasons)), now)
             await self._store(guard)
             await self._take_back(guard)
         elif now >= watch.ends + self.interval():
@@ -336,14 +398,39 @@ class ChangeGuards:
             for view, baselines in self._by_caller(watch):
                 results += [view.compare(each, watch.started) for each in baselines]
                 await trio.lowlevel.checkpoint()
-            summary = summarize(results)
-            state = GuardState.PASSED if summary.verdict is Verdict.GOOD else GuardState.UNCERTAIN
-            await self._end(guard, state, summary.reason)
+            summary = summarize(results, watch.scope, self._gaps(guard))
+            event = Event.CALLS_SUCCEED if summary.verdict is Verdict.GOOD else Event.NOT_OBSERVED
+            await self._end(guard, event, summary.reason)
 
-    async def _stopped_calls(self, guard: Guard) -> list[str]:
+    def _gaps(self, guard: Guard) -> Iterator[str]:
+        """Yield what a guard could not observe."""
+        if self.graph.left_out(self.wall_clock()):
+            yield "the service graph is full, so it omits some calls"
+        started = guard.watch.started
+        silent = [name for view, own in self._by_target(guard.watch) for name in view.silent(own, started)]
+        if silent:
+            yield f"no success was seen for {first_names(silent)}"
+
+    async def _problems(self, guard: Guard) -> list[str]:
+        """Return the reasons to take a change back."""
+        watch = guard.watch
+        if rises := await self._rises(watch):
+            return [each.text for each in rises]
         # After a restart, the reports since the change are missing.
-        if guard.is_resumed or not guard.watch.scope.connections:
-            return []
+        watches_connections = watch.scope.connections and not guard.is_resumed
+        problems = self._stopped_calls(guard) if watches_connections else []
+        excused = self._excused(watch) if self._failing else frozenset()
+        for view, baselines in self._by_target(watch):
+            # The routes of a gateway do not say which service has responded.
+            is_gateway = view.target in self.graph.nodes
+            is_excused = bool(excused) if is_gateway else view.target in excused
+            problems += view.broken(baselines, watch.started, counts_errors=bool(self._failing) and not is_excused)
+            if watches_connections:
+                problems += view.stopped(baselines, watch.started)
+            await trio.lowlevel.checkpoint()
+        return problems
+
+    def _stopped_calls(self, guard: Guard) -> list[str]:
         return [
             f"{each.name}: requests have stopped, down from {each.latest.success_rate:.3g} per second"
             for view, baselines in self._by_caller(guard.watch)
@@ -368,13 +455,13 @@ class ChangeGuards:
                 errors = (each for each in error.findings if each.level is Level.ERROR)
                 problem = f"that would cause errors: {first_names(each.message for each in errors)}"
             if isinstance(error, ChangeNotPossible) or self.wall_clock() >= guard.failing_since + UNDO_PERIOD:
-                await self._end(guard, GuardState.FAILED, f"{guard.reason}; it cannot be rolled back: {problem}")
+                await self._end(guard, Event.GIVE_UP, f"{guard.reason}; it cannot be rolled back: {problem}")
         else:
-            await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
+            await self._end(guard, Event.UNDONE, guard.reason)
 
-    async def _end(self, guard: Guard, state: str, reason: str) -> None:
-        watch = attrs.evolve(guard.watch, baselines=())
-        guard = attrs.evolve(guard, watch=watch, state=state, reason=reason, ended=self.wall_clock())
+    async def _end(self, guard: Guard, event: Event, reason: str) -> None:
+        guard = guard.after(event, reason, self.wall_clock())
+        state, watch = guard.state, guard.watch
         level = logging.WARNING if state in (GuardState.TAKEN_BACK, GuardState.FAILED) else logging.INFO
         log.log(level, "a guard has ended", extra={"change": watch.version, "result": str(state), "reason": reason})
         self._audit("guard_ended", guard, result=str(state), reason=reason)
@@ -410,14 +497,28 @@ class ChangeGuards:
     def _load(self) -> None:
         if self._is_loaded:
             return
-        self._is_loaded, now = True, self.wall_clock()
-        for path in sorted(self.directory.glob("*.json")):
-            guard = load_json(path, Guard, MAX_GUARD_SIZE, "a guard cannot be read, so its change stays in force")
-            if guard is None or now > guard.watch.ends + 24 * HOUR:
-                with suppress(OSError, MeshdError):
-                    files.remove(path)
-            elif guard.owner == self.name():
-                self._guards[guard.id] = guard if guard.ended else _resumed(guard, now)
+        try:
+            paths = list_state(self.directory, "*.json")
+        except UnreadableState:
+            return
+        self._is_loaded = True
+        for path in paths:
+            try:
+                self._load_guard(path)
+            except UnreadableState:
+                # `meshd check` reports the file, and ``run`` tries again.
+                self._is_loaded = False
+
+    def _load_guard(self, path: Path) -> None:
+        guard = None if path.stem in self._guards else load_state(path, Guard, MAX_GUARD_SIZE)
+        if guard is None:
+            return
+        now = self.wall_clock()
+        if now > guard.watch.ends + 24 * HOUR:
+            with suppress(OSError, MeshdError):
+                files.remove(path)
+        elif guard.owner == self.name():
+            self._guards[guard.id] = guard if guard.ended else _resumed(guard, now)
 
     async def _update_suspects(self) -> None:
         now, named = self.wall_clock(), set[str]()

@@ -3,11 +3,12 @@
 Calls count as their callers saw them. They are compared for each caller and service, and for each caller as a whole,
 because a call without a route, or with a wrong one, no longer belongs to its service.
 
-``compare_failures`` decides whether more calls fail. The change is not the cause in these cases:
+``compare_outcomes`` decides whether more calls fail. The change is not the cause in these cases:
 
 - The calls were already failing just before it.
 - They succeeded after it, and began to fail with a later change.
-- New calls get a 4xx status, while as many as before succeed. Everybody can send such calls to a gateway.
+- New calls fail, while as many as before succeed. Everybody can send such calls to a gateway.
+- They fail because of a service that the change does not affect (``causes.py``).
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.model.hosts import covers
 from meshd.control.graph.builder import (
     ERRORS,
+    HANGING,
     MINUTE,
     PLAIN_NAMES,
+    REDIRECTED,
     REFUSED,
     REJECTED,
     REQUESTS,
@@ -32,9 +35,10 @@ from meshd.control.graph.builder import (
     Account,
     Window,
 )
-from meshd.control.releases.verdict import Comparison, Sample, Verdict, compare_failures, percent
-from meshd.protocol.messages.graph import SERVER
+from meshd.control.releases.verdict import Comparison, Sample, Verdict, compare_outcomes, describe_rise
+from meshd.protocol.messages.graph import LOST, SERVER
 from meshd.protocol.messages.operator import GraphNode
+from meshd.text import first_names
 
 BASELINE_PERIOD: Final = 5 * MINUTE
 RATE_PERIOD: Final = 2 * MINUTE
@@ -44,8 +48,10 @@ MIN_RECENT_FAILURES: Final = 10
 """With fewer expected failures, their absence can be chance."""
 MIN_STEADY_CALLS: Final = 2
 """The calls in each slot from which their sudden end is no chance."""
-MISSING_THRESHOLD: Final = 1.5
-"""The standard deviations by which successful calls must become fewer, so that calls with a 4xx status replace them."""
+MISSING_THRESHOLD: Final = 2.0
+"""The standard deviations by which successful calls must become fewer, so that failing calls replace them."""
+MIN_EXPECTED_CALLS: Final = 10
+"""If this many successful calls were expected, their absence is worth a mention."""
 MAX_LATER_SAMPLES: Final = 10
 
 ALL: Final = "*"
@@ -70,8 +76,18 @@ class Scope:
     """The IDs of the workloads whose own proxies get other policies."""
     connections: bool = False
     """Whether it can refuse the connections of clients outside the mesh. No proxy then reports their calls."""
+    services: tuple[str, ...] = ()
+    """Those of ``hosts`` that are services, and so should have calls."""
+    dependents: tuple[str, ...] = ()
+    """The services that make these calls, and their callers."""
+    only_denies: bool = False
+    """Whether it only decides who gets in, so that it causes a 5xx status only in a caller that was denied."""
 
     def includes(self, caller: str, service: str) -> bool:
+        return service in self.dependents or self.selects(caller, service)
+
+    def selects(self, caller: str, service: str) -> bool:
+        """Whether the change itself applies to these calls."""
         if self.everything or caller in self.callers:
             return True
         return bool(self.hosts) if service in (ALL, UNROUTED) else any(covers(each, service) for each in self.hosts)
@@ -85,14 +101,15 @@ class Calls:
     failed: float = 0.0
     rejected: float = 0.0
     seconds: float = 0.0
+    redirected: float = 0.0
 
     @property
     def sample(self) -> Sample:
-        return Sample(self.requests, self.failed, self.rejected)
+        return Sample(self.requests, self.failed, self.rejected, redirected=self.redirected)
 
     @property
     def bad(self) -> float:
-        return self.failed + self.rejected
+        return self.failed + self.rejected + self.redirected
 
     @property
     def bad_share(self) -> float:
@@ -123,6 +140,8 @@ class Baseline:
     """Whether calls from outside the mesh arrived without a pause until the change."""
     later: tuple[Calls, ...] = ()
     """The calls from the change until each later event that can explain failures, too."""
+    counts_redirects: bool = False
+    """Whether a redirect is bad. It is not if the service mostly redirected, or if 0.4.0 has stored the baseline."""
 
     @property
     def name(self) -> str:
@@ -136,6 +155,8 @@ class Result(NamedTuple):
     baseline: Baseline
     calls: Calls
     comparison: Comparison
+    is_silent: bool
+    """Whether the successful calls have ended."""
 
 
 @attrs.frozen
@@ -182,17 +203,6 @@ def _slot_window(slot: int) -> Window:
     return Window(range(0), range(slot, slot + 1), SLOT)
 
 
-def _count(accounts: Iterable[Account], window: Window, seconds: float) -> Calls:
-    requests = failed = rejected = 0
-    for account in accounts:
-        get = account.within(window).get
-        requests += get(REQUESTS, 0)
-        failed += get(ERRORS, 0)
-        rejected += get(REFUSED, 0) + get(REJECTED, 0)
-    # Each counter is rounded separately when a report is divided between slots.
-    return Calls(max(requests, failed + rejected), failed, rejected, seconds)
-
-
 @attrs.frozen
 class CallerView:
     """The reported calls of one caller that a change can affect."""
@@ -202,6 +212,11 @@ class CallerView:
     now: float
     interval: float
     """The seconds between two reports."""
+    excused: frozenset[str] = frozenset()
+    """The services whose 5xx responses have another cause. They count as good."""
+    scanned: frozenset[str] = frozenset()
+    """The services whose usual calls are known to succeed. All their responses count as good."""
+    counts_redirects: bool = True
 
     @classmethod
     def of(cls, caller: str, accounts: Accounts, scope: Scope, now: float, interval: float) -> CallerView:
@@ -212,13 +227,32 @@ class CallerView:
             return [each for own in self.accounts.values() for each in own]
         return self.accounts.get(service, ())
 
+    def _count(self, service: str, window: Window, seconds: float) -> Calls:
+        requests = failed = rejected = redirected = 0
+        for name in self.accounts if service == ALL else (service,):
+            for account in self.accounts.get(name, ()):
+                get = account.within(window).get
+                requests += get(REQUESTS, 0) + get(HANGING, 0)
+                if name in self.scanned and account.key.way != LOST:
+                    continue
+                if name not in self.excused:
+                    failed += get(ERRORS, 0) + get(HANGING, 0)
+                if self.counts_redirects:
+                    redirected += get(REDIRECTED, 0)
+                rejected += get(REFUSED, 0) + get(REJECTED, 0)
+        # Each counter is rounded separately when a report is divided between slots.
+        return Calls(max(requests, failed + rejected + redirected), failed, rejected, seconds, redirected)
+
+    def _for(self, baseline: Baseline) -> CallerView:
+        return attrs.evolve(self, counts_redirects=baseline.counts_redirects)
+
     def calls(self, service: str, begin: float) -> Calls:
         """Return the calls to a service since a time."""
         window = _window_since(begin, self.now)
         # The calls since the last report are missing.
         reported_at = max((each.last for each in self._accounts_of(ALL)), default=0.0)
         seconds = max(0.0, window.seconds - min(self.interval, self.now - reported_at))
-        return _count(self._accounts_of(service), window, seconds)
+        return self._count(service, window, seconds)
 
     @property
     def recent_begin(self) -> float:
@@ -226,35 +260,47 @@ class CallerView:
 
     def baselines(self, *, is_entrance: bool) -> Iterator[Baseline]:
         """Yield the baselines for a change that happens now. ``is_entrance``: the calls come from outside the mesh."""
-        begin = self.now - BASELINE_PERIOD
-        unrouted = self.calls(UNROUTED, begin)
         for service in (*filter(None, self.accounts), ALL):
-            usual = self.calls(service, begin)
-            if usual.requests > usual.bad:
-                is_steady = is_entrance and service == ALL and self._is_steady()
-                latest, rate = self.calls(service, self.recent_begin), self._success_rate(service)
-                # An outage that has ended would hide the next one.
-                usual = latest if _is_worse(latest, usual) else usual
-                yield Baseline(self.caller, service, usual, latest, rate or usual.success_rate, unrouted, is_steady)
+            usual = self.calls(service, self.now - BASELINE_PERIOD)
+            if usual.requests > usual.failed + usual.rejected:
+                view = attrs.evolve(self, counts_redirects=usual.sample.successes(usual.sample) == usual.sample.good)
+                yield view._baseline(service, is_entrance=is_entrance)
+
+    def _baseline(self, service: str, *, is_entrance: bool) -> Baseline:
+        begin = self.now - BASELINE_PERIOD
+        usual, latest = self.calls(service, begin), self.calls(service, self.recent_begin)
+        if _is_worse(latest, usual):
+            # An outage that has ended would hide the next one.
+            usual = latest
+        return Baseline(
+            self.caller,
+            service,
+            usual,
+            latest,
+            self._success_rate(service) or usual.success_rate,
+            self.calls(UNROUTED, begin),
+            # A gateway may send the requests of a host to another service now. ``routes.py`` watches its hosts.
+            is_steady=is_entrance and (service == ALL or not self.caller) and self._is_steady(service),
+            counts_redirects=self.counts_redirects,
+        )
 
     def _success_rate(self, service: str) -> float:
         """Calls may have begun only a moment ago, so the time before the first ones does not count."""
-        accounts = self._accounts_of(service)
         for slot in _window_since(self.now - RATE_PERIOD, self.now).slots:
-            if _count(accounts, _slot_window(slot), SLOT).requests:
+            if self._count(service, _slot_window(slot), SLOT).requests:
                 return self.calls(service, (slot + 1) * SLOT).success_rate
         return 0.0
 
-    def _is_steady(self) -> bool:
-        accounts, end = self._accounts_of(ALL), int((self.now - self.interval) // SLOT)
+    def _is_steady(self, service: str) -> bool:
+        accounts, end = self._accounts_of(service), int((self.now - self.interval) // SLOT)
         windows = map(_slot_window, range(end - RECENT_REPORTS, end))
         return any(each.last >= self.now - self.interval for each in accounts) and all(
-            _count(accounts, each, SLOT).success_rate * SLOT >= MIN_STEADY_CALLS for each in windows
+            self._count(service, each, SLOT).success_rate * SLOT >= MIN_STEADY_CALLS for each in windows
         )
 
     def calls_after(self, baseline: Baseline, begin: float) -> Calls:
         """Return the calls of a baseline since a time, including those that have lost their route."""
-        calls = self.calls(baseline.service, begin)
+        calls = self._for(baseline).calls(baseline.service, begin)
         if calls.requests or baseline.service == ALL:
             return calls
         unrouted = self.calls(UNROUTED, begin)
@@ -268,18 +314,24 @@ class CallerView:
     def compare(self, baseline: Baseline, changed_at: float) -> Result:
         """Compare the calls since a change with those before it. Failures with another cause are only ``SUSPECT``."""
         calls = self.calls_after(baseline, changed_at)
-        comparison = compare_failures(baseline.usual.sample, calls.sample)
+        comparison = compare_outcomes(baseline.usual.sample, calls.sample)
         if comparison.verdict is Verdict.WORSE:
             recent = self.calls_after(baseline, max(changed_at, self.recent_begin))
             if _has_other_cause(baseline, calls, recent):
                 comparison = attrs.evolve(comparison, verdict=Verdict.SUSPECT)
-        return Result(baseline, calls, comparison)
+        return Result(baseline, calls, comparison, self._is_silent(baseline, changed_at))
+
+    def _is_silent(self, baseline: Baseline, changed_at: float) -> bool:
+        if not (baseline.latest.success_rate and baseline.success_rate):
+            return False
+        begin = min(self.recent_begin, self.now - self.interval - MIN_EXPECTED_CALLS / baseline.success_rate)
+        return begin >= changed_at and not self.calls_after(baseline, begin).sample.good
 
     def rises(self, baselines: Iterable[Baseline], changed_at: float) -> list[Rise]:
         """Return the services whose calls fail since a change, or else the caller as a whole if its calls do."""
         found = [
             Rise(baseline, calls.bad_share, comparison.reason)
-            for baseline, calls, comparison in (self.compare(each, changed_at) for each in baselines)
+            for baseline, calls, comparison, _ in (self.compare(each, changed_at) for each in baselines)
             if comparison.verdict is Verdict.WORSE
         ]
         return [each for each in found if each.baseline.service != ALL] or found
@@ -290,8 +342,8 @@ class CallerView:
         if not (baseline.is_steady and is_reported and not baseline.later):
             return False
         # The last report with calls spreads them over its whole interval.
-        return not self.calls(ALL, changed_at + self.interval).requests and (
-            self.calls(ALL, changed_at).requests <= baseline.latest.success_rate * self.interval
+        return not self.calls(baseline.service, changed_at + self.interval).requests and (
+            self.calls(baseline.service, changed_at).requests <= baseline.latest.success_rate * self.interval
         )
 
     def with_later(self, baseline: Baseline, changed_at: float) -> Baseline:
@@ -309,10 +361,7 @@ class CallerView:
         usual = rise.baseline.usual.bad_share
         if calls.bad_share < (usual + rise.bad_share) / 2:
             return None
-        result = "failed" if calls.failed >= calls.rejected else "got a 4xx status"
-        return attrs.evolve(
-            rise, reason=f"{percent(calls.bad_share)} of the requests {result}, against {percent(usual)}"
-        )
+        return attrs.evolve(rise, reason=describe_rise(rise.baseline.usual.sample, calls.sample))
 
 
 def _has_other_cause(baseline: Baseline, calls: Calls, recent: Calls) -> bool:
@@ -324,26 +373,48 @@ def _has_other_cause(baseline: Baseline, calls: Calls, recent: Calls) -> bool:
         return True
     if any(each.bad_share < halfway and (_is_worse(each, calls) or _is_worse(each, recent)) for each in baseline.later):
         return True
-    failures = compare_failures(Sample(usual.requests, usual.failed), Sample(calls.requests, calls.failed))
+    return _are_additional(baseline, calls, increase)
+
+
+def _are_additional(baseline: Baseline, calls: Calls, increase: float) -> bool:
+    """Whether about as many calls succeed as before."""
     expected = baseline.success_rate * calls.seconds
     missing = expected - (calls.requests - calls.bad)
-    is_additional = missing <= max(expected * increase / 2, MISSING_THRESHOLD * math.sqrt(expected))
-    return failures.verdict is not Verdict.WORSE and is_additional
+    return missing <= max(expected * increase / 2, MISSING_THRESHOLD * math.sqrt(expected))
 
 
 def _is_worse(old: Calls, new: Calls) -> bool:
-    return compare_failures(Sample(old.requests, old.bad), Sample(new.requests, new.bad)).verdict >= Verdict.SUSPECT
+    return compare_outcomes(Sample(old.requests, old.bad), Sample(new.requests, new.bad)).verdict >= Verdict.SUSPECT
 
 
-def summarize(results: Sequence[Result]) -> Comparison:
-    """Return what the calls since a change show, if none of them is a rise. The reason is never empty."""
-    totals = [(baseline.usual.sample, calls.sample) for baseline, calls, _ in results if baseline.service == ALL]
-    before, after = (sum((pair[side] for pair in totals), Sample()) for side in (0, 1))
-    for baseline, _, comparison in results:
-        if comparison.verdict >= Verdict.SUSPECT:
-            reason = f"{baseline.name}: {comparison.reason} before, but this can be chance or have another cause"
+def summarize(results: Sequence[Result], scope: Scope, gaps: Iterable[str] = ()) -> Comparison:
+    """Return what the calls since a change show, if none of them is a rise. The reason is never empty.
+
+    ``gaps``: what else the guard could not observe.
+    """
+    for each in results:
+        if each.comparison.verdict >= Verdict.SUSPECT:
+            reason = (
+                f"{each.baseline.name}: {each.comparison.reason} before, but this can be chance or have another cause"
+            )
             return Comparison(Verdict.SUSPECT, reason)
+    totals = [each for each in results if each.baseline.service == ALL]
+    before = sum((each.baseline.usual.sample for each in totals), Sample())
+    after = sum((each.calls.sample for each in totals), Sample())
     counts = f"{before.requests:,.0f} before the change, and {after.requests:,.0f} after it"
-    if compare_failures(before, after).verdict is not Verdict.GOOD:
-        return Comparison(Verdict.TOO_FEW, f"too few calls to tell: {counts}")
+    unobserved = "".join(f"; {each}" for each in (*_unobserved(results, scope), *gaps))
+    if compare_outcomes(before, after).verdict is not Verdict.GOOD or after.good < MIN_EXPECTED_CALLS:
+        return Comparison(Verdict.TOO_FEW, f"too few calls to tell: {counts}{unobserved}")
+    if unobserved:
+        return Comparison(
+            Verdict.TOO_FEW, f"not everything could be observed{unobserved}; other calls succeed: {counts}"
+        )
     return Comparison(Verdict.GOOD, f"the failure rate has not risen; calls compared: {counts}")
+
+
+def _unobserved(results: Sequence[Result], scope: Scope) -> Iterator[str]:
+    if silent := [each.baseline.name for each in results if each.is_silent and each.baseline.service != ALL]:
+        yield f"the successful calls of {first_names(silent)} have stopped"
+    observed = {each.baseline.service for each in results if each.calls.sample.good}
+    if others := sorted(set(scope.services) - observed):
+        yield f"no calls to {first_names(others)} could be compared"

@@ -1,4 +1,9 @@
-"""Decides about the next step of a Rollout. Pure."""
+"""Decides about the next state of a Rollout (``states.py``). Pure.
+
+The versions come first: which one serves, and whether a new one is ready. Then a release compares the two, step by
+step. With all requests, the new version can be compared only with earlier calls, which an outage of both versions
+would also fail. So a worse result there first leads back to the comparison.
+"""
 
 from __future__ import annotations
 
@@ -8,62 +13,35 @@ from typing import Final
 import attrs
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.evidence import Evidence, Samples
+from meshd.control.releases.evidence import OUTAGE_ERROR_RATE, Evidence, Samples
+from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.verdict import Comparison, Limits, Verdict, compare_failures, compare_latency, percent
-from meshd.protocol.messages.rollouts import PROGRESSING, version_name
+from meshd.control.releases.shares import bounded_percent, canary_percent, missing_percent
+from meshd.control.releases.states import CONFIRMING
+from meshd.control.releases.verdict import (
+    Comparison,
+    Limits,
+    Sample,
+    Verdict,
+    compare_latency,
+    compare_outcomes,
+    percent,
+    possible_increase,
+)
+from meshd.protocol.messages.rollouts import ERRORS, HELD, PROGRESSING, SERVING, UNJUDGED, version_name
 
 MIN_STEP_REQUESTS: Final = 10
 """The calls of each version that a step needs. The promotion needs many more (``verdict.py``)."""
 MAX_CANARY_ABSENCE: Final = 10.0
 """Seconds without a ready instance after which a new version has failed. It gets no requests in the meantime."""
-MAX_STABLE_ABSENCE: Final = 60.0
-"""Seconds without a ready instance after which the next release starts from the version that serves instead."""
-
-
-@attrs.frozen
-class Facts:
-    """What one control plane has seen of a service. Times are seconds on a monotonic clock."""
-
-    ready: frozenset[str] = frozenset()
-    """The versions with a ready instance."""
-    evidence: Evidence = Evidence()
-    now: float = 0.0
-    step_start: float = 0.0
-    """Since when both versions have been ready in this step."""
-    stable_seen: float = 0.0
-    canary_seen: float = 0.0
-    """When each version last had a ready instance."""
-
-    def at(self, now: float, ready: frozenset[str], progress: Progress) -> Facts:
-        """Return the facts at a later time."""
-        has_stable, has_canary = progress.stable in ready, progress.canary in ready
-        return Facts(
-            ready,
-            self.evidence,
-            now,
-            self.step_start if has_stable and has_canary else now,
-            now if has_stable else self.stable_seen,
-            # Without any instance, the cause may be anything.
-            now if has_canary or not has_stable else self.canary_seen,
-        )
-
-    def after(self, before: Progress, progress: Progress) -> Facts:
-        """Return the facts that still hold after a change of the state."""
-        if (progress.phase, progress.canary, progress.started) != (before.phase, before.canary, before.started):
-            stable_seen = self.stable_seen if progress.stable == before.stable else self.now
-            return Facts(self.ready, Evidence(), self.now, self.now, stable_seen, self.now)
-        if (progress.step, progress.percent) != (before.step, before.percent):
-            return attrs.evolve(self, evidence=self.evidence.next_step(), step_start=self.now)
-        return self
-
-    def with_report(self, report: Samples, rollout: Rollout, progress: Progress) -> Facts:
-        """Return the facts after the report of one caller."""
-        if progress.stable not in self.ready:
-            return self
-        is_only_step = len(rollout.percentages) == 1
-        is_warm = progress.step > 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
-        return attrs.evolve(self, evidence=self.evidence.add(report, is_warm=is_warm))
+MAX_STABLE_ABSENCE: Final = 20.0
+"""Seconds without a ready instance after which the version that serves instead is stable. A restart takes less."""
+MAX_CRASHES: Final = 3
+MIN_CONFIRMATION: Final = 10.0
+MAX_CONFIRMATION: Final = 30.0
+"""The bounds in seconds for the step to 100 %. It needs two reports, and an overload shows quickly."""
+ALONE_ERROR_INCREASE: Final = 0.1
+"""The rise of the error rate that counts outside a release. Smaller ones happen to every service."""
 
 
 @attrs.frozen
@@ -77,17 +55,73 @@ class Decision:
 def decide(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
     """Return the next state of a Rollout. ``now``: seconds since the epoch."""
     if progress.stable is None:
-        candidates = {rollout.stable} if rollout.stable else facts.ready
+        candidates = {rollout.stable} if rollout.stable else set(facts.ready)
         return Decision(progress.with_stable(min(candidates), now) if len(candidates) == 1 else progress)
-    if new := sorted(progress.new_versions(facts.ready), key=_version_order):
-        return Decision(_begin(rollout, progress, facts, new, now))
-    if progress.phase != PROGRESSING:
-        return Decision(progress)
-    step = min(progress.step, len(rollout.percentages) - 1)
-    if (step, rollout.percentages[step]) != (progress.step, progress.percent):
-        # The steps were edited.
-        return Decision(attrs.evolve(progress, step=step, percent=rollout.percentages[step], since=now))
-    return _judge(rollout, progress, facts, now)
+    # The steps may have been edited.
+    progress = attrs.evolve(progress, step=min(progress.step, len(rollout.percentages) - 1))
+    if (changed := _follow_versions(rollout, progress, facts, now)) is not None:
+        decision = Decision(changed)
+    elif progress.state == HELD:
+        decision = Decision(_hold(rollout, progress, facts, now))
+    elif progress.phase == PROGRESSING:
+        decision = _judge(rollout, progress, facts, now)
+    else:
+        decision = Decision(_watch_stable(rollout, progress, facts, now))
+    return Decision(with_shares(rollout, decision.progress, facts), decision.waiting)
+
+
+def with_shares(rollout: Rollout, progress: Progress, facts: Facts) -> Progress:
+    """Return the state with the shares that fit the instances."""
+    if progress.state != PROGRESSING:
+        return progress
+    progress = attrs.evolve(progress, capacity=max(progress.capacity, facts.capacity(progress.stable)))
+    return attrs.evolve(progress, percent=canary_percent(rollout, progress, facts))
+
+
+# Which versions take part.
+
+
+def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress | None:
+    """Return the state after a version has come or gone; None if there is no such change."""
+    if progress.phase == UNJUDGED and progress.previous in facts.ready:
+        assert progress.stable is not None
+        return _begin(
+            rollout, progress.returned_to(progress.previous), attrs.evolve(facts, recent=Sample()), progress.stable, now
+        )
+    new = sorted(progress.new_versions(facts.ready), key=_version_order)
+    if progress.stable not in facts.ready and (serving := _successor(progress, facts, has_new=bool(new))) is not None:
+        is_confirmed_soon = progress.is_confirming and serving == progress.canary and not new
+        if is_confirmed_soon or facts.now - facts.stable_seen < MAX_STABLE_ABSENCE:
+            return None
+        if progress.phase in (HELD, PROGRESSING) and progress.canary in facts.ready and serving != progress.canary:
+            assert progress.canary is not None
+            unjudged = progress.with_unjudged(serving, now)
+            return (
+                unjudged.hold(progress.canary, now) if progress.phase == HELD else unjudged.begin(progress.canary, now)
+            )
+        return progress.with_unjudged(serving, now)
+    if not new:
+        return None
+    *others, version = new
+    if progress.phase == PROGRESSING and progress.canary in facts.ready and facts.evidence.serves_more:
+        progress = progress.with_repair_as_stable()
+    for each in others:
+        progress = progress.without_traffic(each, f"{version_name(version)} has replaced it")
+    return _begin(rollout, progress, facts, version, now)
+
+
+def _successor(progress: Progress, facts: Facts, *, has_new: bool) -> str | None:
+    """Return the known version that takes the place of a stable one without instances."""
+    has_canary = progress.phase in (HELD, PROGRESSING) and progress.canary in facts.ready
+    if has_canary and progress.is_confirming:
+        return progress.canary
+    if spare := progress.spare_versions(facts.ready):
+        return spare[-1]
+    if has_canary:
+        return progress.canary
+    # A failed version remains failed while it serves, but the next one must be compared with something.
+    failed = [each.version for each in progress.inactive if each.version in facts.ready]
+    return failed[-1] if failed and has_new else None
 
 
 def _version_order(version: str) -> list[tuple[int, str]]:
@@ -96,57 +130,174 @@ def _version_order(version: str) -> list[tuple[int, str]]:
     return [(len(part.lstrip("0")), part.lstrip("0")) if index % 2 else (0, part) for index, part in enumerate(parts)]
 
 
-def _begin(rollout: Rollout, progress: Progress, facts: Facts, new: list[str], now: float) -> Progress:
-    """Release the last of these versions."""
-    *others, version = new
-    serving = progress.canary if progress.phase == PROGRESSING and progress.canary in facts.ready else None
-    if serving is not None and facts.now - facts.stable_seen >= MAX_STABLE_ABSENCE:
-        # Otherwise the untested version would get all requests.
-        progress = progress.promote(serving, "", "", now)
-    for each in others:
-        progress = progress.without_traffic(each, f"{version_name(version)} has replaced it")
-    return progress.begin(version, rollout.percentages[0], now)
+def _begin(rollout: Rollout, progress: Progress, facts: Facts, version: str, now: float) -> Progress:
+    if progress.phase not in (HELD, PROGRESSING):
+        progress = attrs.evolve(progress, capacity=facts.peak)
+    recent = facts.recent
+    has_worked = recent.successes(progress.usual or recent) >= 1 and recent.error_rate < ALONE_ERROR_INCREASE
+    if progress.phase != PROGRESSING and has_worked:
+        # If the new version replaces this one at once, there is nothing else to compare it with.
+        progress = attrs.evolve(progress, usual=facts.recent)
+    return progress.hold(version, now) if rollout.manualStart else progress.begin(version, now)
+
+
+def _hold(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress:
+    assert progress.canary is not None
+    if facts.now - facts.canary_seen >= MAX_CANARY_ABSENCE:
+        return progress.withdraw(now)
+    return progress if rollout.manualStart else progress.begin(progress.canary, now)
+
+
+# The stable version between two releases.
+
+
+def _watch_stable(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress:
+    if progress.stable not in facts.ready:
+        return progress
+    calls = facts.recent.beside(progress.usual)
+    spare = progress.spare_versions(facts.ready)
+    if progress.phase == UNJUDGED:
+        progress = _observe(progress, calls)
+        if progress.cause == ERRORS and spare:
+            return _begin(rollout, progress, facts, spare[-1], now)
+    elif progress.standby_version(facts.ready) is not None:
+        if progress.is_repair and calls.requests >= MIN_STEP_REQUESTS and calls.successes(progress.usual) < 1:
+            return progress.take_back("no request succeeded", facts.ready, now)
+        # Everybody can send requests that get a 4xx status, so only failures count.
+        limits = Limits(max(rollout.maxErrorIncrease / 100, ALONE_ERROR_INCREASE))
+        comparison = compare_outcomes(progress.usual.beside(progress.usual).failures(), calls.failures(), limits)
+        if comparison.verdict is Verdict.WORSE:
+            return progress.take_back(comparison.reason, facts.ready, now)
+    return _with_substitute(progress, facts, spare)
+
+
+def _observe(progress: Progress, calls: Sample) -> Progress:
+    """Return the state that says whether a version without a comparison serves its calls."""
+    if calls.requests < MIN_STEP_REQUESTS:
+        return progress
+    usual = progress.usual.beside(progress.usual)
+    is_failing = calls.error_rate > OUTAGE_ERROR_RATE
+    if progress.cause != SERVING:
+        # Once it has served, only an outage changes the state, so that the state does not change with each report.
+        is_failing |= calls.error_rate > usual.error_rate + ALONE_ERROR_INCREASE
+        is_failing |= calls.successes(usual) < 1
+        is_failing |= compare_outcomes(usual, calls, Limits(ALONE_ERROR_INCREASE)).verdict is Verdict.WORSE
+    cause = ERRORS if is_failing else SERVING
+    if cause == progress.cause:
+        return progress
+    reason = f"{percent(calls.successes(usual) / calls.requests)} of {calls.requests:.0f} requests succeeded"
+    return attrs.evolve(progress, cause=cause, reason=reason)
+
+
+def _with_substitute(progress: Progress, facts: Facts, spare: list[str]) -> Progress:
+    """While an earlier version replaces the stable instances one by one, it gets the share of those that have left."""
+    stable = facts.capacity(progress.stable)
+    grown = [each for each in spare if facts.capacity(each) > facts.settled.get(each, 0)]
+    if not grown or stable >= facts.peak:
+        return attrs.evolve(progress, substitute=None, percent=0)
+    share = missing_percent(stable, facts.capacity(grown[-1]), facts.peak)
+    return attrs.evolve(progress, substitute=grown[-1], percent=bounded_percent(share))
+
+
+# A release.
 
 
 def _judge(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
-    evidence, canary = facts.evidence, version_name(progress.canary)
-    if progress.stable not in facts.ready:
+    if progress.stable not in facts.ready and not progress.is_confirming:
         return Decision(progress, f"waiting for an instance of {version_name(progress.stable)} to compare with")
-    if evidence.is_dead:
-        reason = f"{evidence.recent.failed:g} of its last {evidence.recent.requests:g} requests failed"
-        return Decision(progress.fail("errors", reason, now))
+    if facts.evidence.is_dead and not progress.is_confirming:
+        return Decision(progress.fail(ERRORS, facts.evidence.death, now))
+    if facts.crashes >= MAX_CRASHES:
+        return Decision(progress.fail("crashes", f"it has lost its last ready instance {facts.crashes} times", now))
     if progress.canary not in facts.ready:
         if facts.now - facts.canary_seen >= MAX_CANARY_ABSENCE:
             return Decision(progress.fail("no_instance", "it has no ready instance", now))
-        return Decision(progress, f"waiting for a ready instance of {canary}")
-    limits = Limits(rollout.maxErrorIncrease / 100, rollout.maxLatencyFactor)
+        return Decision(progress, f"waiting for a ready instance of {version_name(progress.canary)}")
+    if progress.state == CONFIRMING:
+        return _confirm(rollout, progress, facts, now)
+    return _compare(rollout, progress, facts, now)
+
+
+def _limits(rollout: Rollout) -> Limits:
+    return Limits(rollout.maxErrorIncrease / 100, rollout.maxLatencyFactor)
+
+
+def _compare(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
+    evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.all_calls.total
-    failures = compare_failures(calls.stable, calls.canary, limits)
-    if failures.verdict is Verdict.WORSE:
-        return Decision(progress.fail("errors", failures.reason, now))
+    outcomes = max(compare_outcomes(calls.stable, calls.canary, limits), evidence.compare_routes())
+    if outcomes.verdict is Verdict.WORSE:
+        return Decision(progress.fail(ERRORS, outcomes.reason, now))
+    if evidence.is_repair(limits):
+        progress = attrs.evolve(progress, is_repair=True)
+    if evidence.replaces_dead_version and outcomes.verdict < Verdict.SUSPECT and not progress.overloaded_at:
+        # Each further step would only send requests to a version that fails them.
+        return Decision(progress.confirm(_proof(calls), calls.stable, now))
     if facts.now - facts.step_start < rollout.stepDuration:
         return Decision(progress, f"step {progress.step + 1} of {len(rollout.percentages)}, {_figures(calls)}")
-    warm = evidence.warm_calls.total
-    latency = compare_latency(warm.stable, warm.canary, limits)
+    latency = evidence.compare_latency(limits)
     if latency.verdict is Verdict.WORSE:
         return Decision(progress.fail("latency", latency.reason, now))
-    return _end_step(rollout, progress, evidence, max(failures, latency), now)
+    return _end_step(rollout, progress, facts, max(outcomes, latency), now)
 
 
-def _end_step(rollout: Rollout, progress: Progress, evidence: Evidence, comparison: Comparison, now: float) -> Decision:
-    assert progress.canary is not None
-    calls, step = evidence.all_calls.total, progress.step + 1
+def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float) -> Decision:
+    evidence = facts.evidence
+    calls = evidence.all_calls.total
     if evidence.is_failing:
         return Decision(progress, "waiting, because its last requests failed")
-    if calls.requests - evidence.earlier_requests >= MIN_STEP_REQUESTS:
-        if step < len(rollout.percentages) and comparison.verdict < Verdict.SUSPECT:
-            return Decision(attrs.evolve(progress, step=step, percent=rollout.percentages[step], since=now))
-        if comparison.verdict is Verdict.GOOD:
-            if calls.canary.requests - calls.canary.failed - calls.canary.rejected < MIN_STEP_REQUESTS:
-                # A policy may have kept all requests from the application.
-                return Decision(progress, "waiting for successful requests, because nearly all got an error status")
-            return Decision(progress.promote(progress.canary, "passed", _figures(calls), now))
-    return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
+    is_last = progress.step + 1 == len(rollout.percentages)
+    needed = Verdict.GOOD if is_last else Verdict.TOO_FEW
+    if calls.requests - evidence.earlier_requests < MIN_STEP_REQUESTS or comparison.verdict > needed:
+        return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
+    if not is_last:
+        return Decision(progress.next_step(now))
+    if calls.canary.successes(progress.usual or calls.stable) < MIN_STEP_REQUESTS:
+        # A policy may have kept all requests from the application.
+        return Decision(progress, "waiting for successful requests, because nearly all got an error status")
+    if reason := _missing_capacity(progress, facts):
+        return Decision(progress, f"waiting for more instances of {version_name(progress.canary)}, because {reason}")
+    return Decision(progress.confirm(_proof(calls), evidence.usual_calls, now))
+
+
+def _missing_capacity(progress: Progress, facts: Facts) -> str:
+    """Return why the instances of the new version should not get all requests yet; "" if they can."""
+    stable, canary = facts.capacity(progress.stable), facts.capacity(progress.canary)
+    if canary <= progress.overloaded_at and canary < stable:
+        return f"with all requests, {progress.reason}"
+    if max(stable, canary) < progress.capacity and not facts.is_settled:
+        return "the old ones are being replaced"
+    return ""
+
+
+def _confirm(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
+    assert progress.canary is not None
+    evidence = facts.evidence
+    cause, comparison = _compare_alone(evidence, progress.usual, _limits(rollout))
+    if comparison.verdict is Verdict.WORSE:
+        has_failed_before = facts.capacity(progress.canary) <= progress.overloaded_at and not progress.is_repair
+        if has_failed_before or progress.stable not in facts.ready:
+            return Decision(progress.fail(cause, f"with all requests, {comparison.reason}", now))
+        return Decision(progress.take_back(comparison.reason, facts.ready, now))
+    duration = min(max(rollout.stepDuration, MIN_CONFIRMATION), MAX_CONFIRMATION)
+    if facts.now - facts.step_start < duration:
+        return Decision(progress, f"the last step, which is watched for {duration:g} s")
+    if evidence.is_failing or evidence.step_calls.canary.successes(progress.usual) < MIN_STEP_REQUESTS:
+        return Decision(progress, "waiting for more successful requests")
+    if comparison.verdict is Verdict.SUSPECT and evidence.step_calls.canary.requests < progress.usual.requests:
+        return Decision(progress, f"waiting for more requests: {comparison.reason}")
+    return Decision(progress.confirmed(evidence.step_calls.canary, now))
+
+
+def _compare_alone(evidence: Evidence, usual: Sample, limits: Limits) -> tuple[str, Comparison]:
+    """Compare the calls of the step to 100 % with those before it. Return the cause of the worst result, too."""
+    if evidence.is_dead:
+        return ERRORS, Comparison(Verdict.WORSE, evidence.death)
+    calls = evidence.step_calls.canary
+    outcomes = compare_outcomes(usual.beside(usual), calls.beside(usual), limits)
+    outcomes = max(outcomes, evidence.compare_routes())
+    latency = compare_latency(usual, calls, limits)
+    return ("latency", latency) if latency > outcomes else (ERRORS, outcomes)
 
 
 def _figures(calls: Samples) -> str:
@@ -154,3 +305,11 @@ def _figures(calls: Samples) -> str:
         return "callers have not reported requests to both versions yet"
     canary, stable = percent(calls.canary.error_rate), percent(calls.stable.error_rate)
     return f"{canary} of {calls.requests:.0f} requests failed, against {stable}"
+
+
+def _proof(calls: Samples) -> str:
+    """Return the figures of a promotion, and what they prove."""
+    points = 100 * possible_increase(calls.stable, calls.canary)
+    if points <= 0:
+        return f"{_figures(calls)}, so its error rate is lower"
+    return f"{_figures(calls)}, so its error rate is at most {max(points, 0.1):.1f} points higher"

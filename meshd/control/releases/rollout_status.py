@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+import attrs
+
 from meshd.config.extensions.rollout import LABEL_PROBLEM
 from meshd.config.yaml.document import Document
+from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout import Decision
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
-from meshd.protocol.messages.rollouts import RolloutRow, version_name
+from meshd.protocol.messages.rollouts import ERRORS, UNJUDGED, RolloutRow, version_name
 from meshd.text import first_names
 
 
@@ -16,7 +19,7 @@ def rollout_row(
     document: Document, decision: Decision, ready: Collection[str], *, problem: str, exists: bool
 ) -> RolloutRow:
     """Return the row of a Rollout. ``problem``: why its state cannot be stored. ``exists``: whether its service does."""
-    progress = decision.progress
+    progress = _in_force(decision.progress, ready)
     name = document.resource.service if document.derived else document.name
     promote = f"`meshd rollout promote {name} -n {document.namespace} --version VERSION`"
     stable, warning, hint = version_name(progress.stable), "", ""
@@ -28,10 +31,13 @@ def rollout_row(
     elif progress.stable is None and len(ready) > 1:
         warning = f"{_names(ready)} all get requests, because the stable version is unknown"
         hint = f"name it in the field `stable`, or with {promote}"
-    elif (split := progress.split) is not None and ready and progress.stable not in ready:
+    elif (split := progress.split) and ready and progress.stable not in ready and not progress.is_confirming:
         serving = _names(split.select(sorted(ready), str))
         warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
         hint = f"start {stable} again, or accept another version with {promote}"
+    elif (progress.phase, progress.cause) == (UNJUDGED, ERRORS):
+        warning = f"{stable} fails its calls, and no other version runs to return to: {progress.reason}"
+        hint = "start the previous version, or a repaired one"
     elif document.derived and LABEL_PROBLEM in document.annotations:
         warning = f"{document.annotations[LABEL_PROBLEM]}, so the defaults apply"
         hint = 'write "true", "false", or the duration of a step, such as 30s'
@@ -44,13 +50,24 @@ def rollout_row(
         message,
         progress.stable,
         progress.canary,
-        progress.percent,
+        progress.percent if progress.substitute is None else 0,
         progress.cause,
         progress.since,
         warning,
         hint,
         progress.inactive,
     )
+
+
+def _in_force(progress: Progress, ready: Collection[str]) -> Progress:
+    """Return the state with the share that proxies apply. They send nothing to a version without instances."""
+    split = progress.split
+    second = progress.canary if progress.substitute is None else progress.substitute
+    if split is None or second not in ready:
+        return attrs.evolve(progress, percent=0)
+    if split.select(sorted(ready), str) == [second]:
+        return attrs.evolve(progress, percent=100)
+    return progress
 
 
 def _names(versions: Iterable[str]) -> str:
@@ -63,5 +80,5 @@ def check_rollouts(rows: Iterable[RolloutRow]) -> Iterator[Line]:
         name = f"Rollout {row.namespace}/{row.name}"
         if row.warning:
             yield Line(TRAFFIC, WARNING, f"{name}: {row.warning}", hint=row.hint)
-        elif row.canary is not None:
+        elif row.canary is not None or row.phase == UNJUDGED:
             yield Line(TRAFFIC, OK, f"{name}: {row.message}")

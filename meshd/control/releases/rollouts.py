@@ -25,17 +25,16 @@ from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
-from meshd.control.graph.builder import counters_of
-from meshd.control.releases.evidence import Samples
+from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import Progress, apply_request
-from meshd.control.releases.rollout import Decision, Facts, decide
+from meshd.control.releases.reports import reports_by_service
+from meshd.control.releases.rollout import Decision, decide, with_shares
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollout_status import rollout_row
-from meshd.control.releases.verdict import Sample
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
-from meshd.protocol.messages.graph import LOST, SERVER, Signals, TrafficRow
+from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, RolloutRequest, RolloutRow
 
@@ -121,12 +120,12 @@ class Rollouts:
             return documents
         before, self._watches, now = self._watches, {}, trio.current_time()
         if found.keys() - before.keys():
-            self._read_files()
+            self._stored = self._deps.files.read_all()
         replaced = {}
         for key, candidates in found.items():
             document, stored = deciding_rollout(candidates), self._stored.get(key, Progress(*key))
             assert document is not None
-            facts = Facts(now=now, step_start=now, stable_seen=now, canary_seen=now)
+            facts = Facts.starting_at(now)
             watch = self._watches[key] = before.get(key) or _Watch(document, stored, facts, stored)
             watch.document = document
             replaced[id(document)] = watch.with_status()
@@ -138,38 +137,33 @@ class Rollouts:
 
     def add_report(self, signals: Signals, at: float) -> None:
         """Count the calls in the report of a proxy. ``at``: when it arrived, in seconds since the epoch."""
-        watches = [each for each in self._watches.values() if each.progress.phase == PROGRESSING]
-        rows = grouped((row.service, row) for row in signals.seen if _is_of_a_version(row)) if watches else {}
-        for watch in watches:
+        hosts = {host for host, _ in self._watches}
+        released = {host for (host, _), each in self._watches.items() if each.progress.phase == PROGRESSING}
+        reports = reports_by_service(signals, hosts, released)
+        for watch in self._watches.values():
             progress = watch.progress
-            if progress.host in rows and at - signals.seconds >= progress.counts_from:
-                report = Samples(*(_sample(rows[progress.host], each) for each in (progress.stable, progress.canary)))
-                watch.facts = watch.facts.with_report(report, watch.document.resource, progress)
-                self._wake.set()
+            if progress.host in reports and at - signals.seconds >= progress.counts_from:
+                watch.facts = watch.facts.with_report(reports[progress.host], watch.document.resource, progress)
+                if progress.phase == PROGRESSING:
+                    self._wake.set()
 
     async def run(self) -> None:
         """Decide about all Rollouts, until cancelled."""
-        self._read_files()
+        self._stored = self._deps.files.read_all()
         while True:
             with trio.move_on_after(CHECK_INTERVAL if self._watches or self._stored else math.inf):
                 await self._wake.wait()
             self._wake = trio.Event()
-            self._refresh()
+            self.refresh()
             if self._deps.mesh() is not None and self._deps.may_decide():
                 for key, watch in tuple(self._watches.items()):
                     await self._advance(key, watch)
                 await self._remove_unused()
             await trio.sleep(MIN_CHECK_INTERVAL)
 
-    def _read_files(self) -> None:
-        try:
-            self._stored = self._deps.files.read_all()
-        except OSError as error:
-            log.debug("the states of the Rollouts cannot be read: %s", error)
-
-    def _refresh(self) -> None:
+    def refresh(self) -> None:
         """Follow the stored states and the instances."""
-        self._read_files()
+        self._stored = self._deps.files.read_all()
         now, is_changed = trio.current_time(), False
         for key, watch in self._watches.items():
             facts = watch.facts.at(now, self._ready(key), watch.progress)
@@ -180,7 +174,7 @@ class Rollouts:
         if is_changed:
             self._deps.publish()
 
-    def _ready(self, key: ServiceKey) -> frozenset[str]:
+    def _ready(self, key: ServiceKey) -> Mapping[str, int]:
         mesh = self._deps.mesh()
         return ready_versions(mesh.backends.get(key, ()) if mesh is not None else ())
 
@@ -203,7 +197,8 @@ class Rollouts:
         if not watch.problem:
             log.warning("the state of a Rollout cannot be stored", extra={"service": key[0], "error": problem})
         watch.problem = problem
-        if progress.phase == FAILED and progress != watch.progress and watch.stored == expected:
+        is_rollback = progress.phase == FAILED or progress.overloaded_at > watch.progress.overloaded_at
+        if is_rollback and progress != watch.progress and watch.stored == expected:
             # A bad version must not keep its traffic because of a full disk.
             watch.follow(progress)
             self._deps.publish()
@@ -217,14 +212,17 @@ class Rollouts:
             if progress == stored:
                 return None
             fields = {"service": progress.host, "namespace": progress.namespace, "phase": progress.phase}
-            self._deps.audit("rollout", **fields, message=progress.summary, **({"by": operator} if operator else {}))
+            if operator or (progress.summary, progress.since) != (stored.summary, stored.since):
+                self._deps.audit(
+                    "rollout", **fields, message=progress.summary, **({"by": operator} if operator else {})
+                )
             self._deps.files.write(progress)
             return progress
 
         if (progress := await self._deps.agreement.settle(write)) is not None:
             level = logging.WARNING if progress.phase == FAILED else logging.INFO
             log.log(level, "rollout of %s: %s", progress.host, progress.summary)
-        self._refresh()
+        self.refresh()
 
     async def _remove_unused(self) -> None:
         """Remove the state of a deleted Rollout. That of a label stays while the containers are stopped."""
@@ -256,30 +254,17 @@ class Rollouts:
         """
         key = _find(self._watches, request)
         watch, now = self._watches[key], self._deps.wall_clock()
-        first_step = watch.document.resource.percentages[0]
-        change = partial(
-            apply_request, request=request, operator=operator, ready=self._ready(key), percent=first_step, now=now
-        )
+
+        def change(stored: Progress) -> Progress:
+            facts = attrs.evolve(watch.facts, ready=self._ready(key))
+            progress = apply_request(stored, request, operator, ready=facts.ready, now=now)
+            return with_shares(watch.document.resource, progress, facts)
+
         try:
             await self._change(key, change, operator)
         except OSError as error:
             raise AuditWriteError(f"the state of the Rollout cannot be stored: {error}") from error
         return self._row(key, watch)
-
-
-def _is_of_a_version(row: TrafficRow) -> bool:
-    """Whether a caller reports requests, and knows for which version they were meant."""
-    return row.way != SERVER and row.protocol != "tcp" and bool(row.version or row.workload)
-
-
-def _sample(rows: Sequence[TrafficRow], version: str | None) -> Sample:
-    return sum((_sample_of(row) for row in rows if row.version == version), Sample())
-
-
-def _sample_of(row: TrafficRow) -> Sample:
-    """A request that the caller's proxy did not send can only count against a version. A refusal says nothing."""
-    sample = Sample.of(counters_of(row))
-    return Sample(sample.failed, sample.failed) if row.way == LOST else sample
 
 
 def _find(watches: Mapping[ServiceKey, _Watch], request: RolloutRequest) -> ServiceKey:

@@ -1,7 +1,8 @@
 """Decides whether a new version or configuration serves calls worse than the old one. Pure.
 
-Each check compares the share of bad calls in two samples: failed calls, rejected calls, and slow calls. A check can
-be repeated after every report, so its thresholds are much stricter than those of a single statistical test.
+Each check compares the share of bad calls in two samples: calls without a good outcome
+(``protocol/messages/outcomes.py``), and slow calls. A check can be repeated after every report, so its thresholds are
+much stricter than those of a single statistical test.
 ``tests/control/releases/test_simulation.py`` measures the rates of wrong verdicts.
 """
 
@@ -10,11 +11,12 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Iterator, Mapping
+from operator import add
 from typing import Final
 
 import attrs
 
-from meshd.control.graph.builder import ERRORS, FIRST_BUCKET, REFUSED, REJECTED, REQUESTS
+from meshd.control.graph.builder import ERRORS, FIRST_BUCKET, HANGING, REDIRECTED, REFUSED, REJECTED, REQUESTS
 from meshd.protocol.messages.graph import BOUNDS
 
 WORSE_THRESHOLD: Final = 14.0
@@ -32,6 +34,15 @@ MIN_OTHER_INCREASE: Final = 0.02
 """The increase of rejected or slow calls that is always allowed."""
 OTHER_INCREASE: Final = 0.2
 """The same, as a fraction of their old share."""
+MAX_REDIRECTED: Final = 0.25
+"""The share of the good outcomes that may become redirects, because pages move."""
+USUAL_HANGING: Final = 0.01
+"""If this share of the calls hangs, long calls are normal, as with long polling."""
+WORSE_CHANCE: Final = 1e-5
+SUSPECT_CHANCE: Final = 0.01
+"""The same two thresholds for ``chance_of_streak``. Ten failed calls beside ten successful ones reach the first."""
+CONFIDENCE: Final = 2.33
+"""The standard deviations of a bound that holds in 99 of 100 cases."""
 QUANTILES: Final = (0.5, 0.9, 0.99)
 MIN_LATENCY_INCREASE: Final = 5.0
 """Milliseconds that are always allowed. Another machine can be that much farther away."""
@@ -67,22 +78,38 @@ class Sample:
     failed: float = 0.0
     rejected: float = 0.0
     """The calls with a status from 400 to 499, or its gRPC equivalent."""
-    durations: tuple[float, ...] = (0.0,) * len(BOUNDS)
-    """The number of calls for each of ``BOUNDS``."""
+    durations: tuple[float, ...] = ()
+    """The number of calls for each of ``BOUNDS``; empty if none has a duration."""
+    redirected: float = 0.0
+    hanging: float = 0.0
+    """These are not part of ``requests``. ``beside`` decides whether they have failed."""
 
     @classmethod
     def of(cls, counters: Mapping[int, int]) -> Sample:
         """Return the sample for counters of the service graph."""
         get = counters.get
-        durations = tuple(get(FIRST_BUCKET + index, 0) for index in range(len(BOUNDS)))
-        return cls(get(REQUESTS, 0), get(ERRORS, 0), get(REFUSED, 0) + get(REJECTED, 0), durations)
+        durations: tuple[float, ...] = ()
+        if max(counters, default=0) >= FIRST_BUCKET:
+            durations = tuple([get(each, 0) for each in range(FIRST_BUCKET, FIRST_BUCKET + len(BOUNDS))])
+        rejected = get(REFUSED, 0) + get(REJECTED, 0)
+        return cls(get(REQUESTS, 0), get(ERRORS, 0), rejected, durations, get(REDIRECTED, 0), get(HANGING, 0))
+
+    def __bool__(self) -> bool:
+        return bool(self.requests or self.hanging)
 
     def __add__(self, other: Sample) -> Sample:
-        if not (self.requests and other.requests):
-            return self if self.requests else other
-        durations = tuple(map(sum, zip(self.durations, other.durations, strict=True)))
+        if not (self and other):
+            return self or other
+        durations = self.durations or other.durations
+        if self.durations and other.durations:
+            durations = tuple(map(add, self.durations, other.durations))
         return Sample(
-            self.requests + other.requests, self.failed + other.failed, self.rejected + other.rejected, durations
+            self.requests + other.requests,
+            self.failed + other.failed,
+            self.rejected + other.rejected,
+            durations,
+            self.redirected + other.redirected,
+            self.hanging + other.hanging,
         )
 
     def scaled(self, requests: float) -> Sample:
@@ -90,8 +117,39 @@ class Sample:
         if requests == self.requests or not self.requests:
             return self
         factor = requests / self.requests
-        durations = tuple(count * factor for count in self.durations)
-        return Sample(requests, self.failed * factor, self.rejected * factor, durations)
+        durations = tuple([count * factor for count in self.durations])
+        failed, rejected = self.failed * factor, self.rejected * factor
+        return Sample(requests, failed, rejected, durations, self.redirected * factor, self.hanging * factor)
+
+    def without_durations(self) -> Sample:
+        return Sample(self.requests, self.failed, self.rejected, (), self.redirected, self.hanging)
+
+    def only_durations(self) -> Sample:
+        return Sample(sum(self.durations), durations=self.durations)
+
+    def failures(self) -> Sample:
+        """Return the sample in which only failed calls are bad."""
+        return Sample(self.requests, self.failed)
+
+    def beside(self, usual: Sample) -> Sample:
+        """Return the sample in which hanging calls have failed, unless they are usual."""
+        if not self.hanging:
+            return self
+        failed = 0.0 if usual.hanging > USUAL_HANGING * usual.requests else self.hanging
+        return attrs.evolve(self, requests=self.requests + failed, failed=self.failed + failed, hanging=0.0)
+
+    @property
+    def bad(self) -> float:
+        return self.failed + self.rejected
+
+    @property
+    def good(self) -> float:
+        return max(0.0, self.requests - self.bad - self.redirected)
+
+    def successes(self, usual: Sample) -> float:
+        """Return the good calls. Redirects are among them if that is what the service usually does."""
+        is_redirector = usual.good < usual.redirected / 10
+        return self.good + self.redirected if is_redirector else self.good
 
     @property
     def error_rate(self) -> float:
@@ -123,22 +181,58 @@ class Comparison:
     """For example "12% of the requests failed, against 0.5%"; "" unless something is above a limit."""
 
 
-def compare_failures(old: Sample, new: Sample, limits: Limits = Limits()) -> Comparison:
-    """Compare the shares of failed and of rejected calls."""
+def compare_outcomes(old: Sample, new: Sample, limits: Limits = Limits()) -> Comparison:
+    """Compare how often calls have no good outcome.
+
+    Each check includes the calls of the one before it, so a 500 that becomes a 404 or a redirect is no rise.
+    """
     requests = min(old.requests, new.requests)
     if not requests:
         return Comparison(Verdict.TOO_FEW)
-    old_rejected, new_rejected = old.rejected / old.requests, new.rejected / new.requests
-    failed = _compare_shares(old.error_rate, new.error_rate, requests, limits.error_increase, ERROR_MARGIN)
-    allowed = max(limits.error_increase, _allowed_increase(old_rejected))
-    rejected = _compare_shares(old_rejected, new_rejected, requests, allowed, REJECTION_MARGIN)
-    if failed >= rejected:
-        return _comparison(
-            failed, f"{percent(new.error_rate)} of the requests failed, against {percent(old.error_rate)}"
-        )
-    return _comparison(
-        rejected, f"{percent(new_rejected)} of the requests got a 4xx status, against {percent(old_rejected)}"
+    old, new = old.without_durations().scaled(1.0), new.without_durations().scaled(1.0)
+    failed = _compare_shares(old.failed, new.failed, requests, limits.error_increase, ERROR_MARGIN)
+    allowed = max(limits.error_increase, _allowed_increase(old.bad))
+    rejected = _compare_shares(old.bad, new.bad, requests, allowed, REJECTION_MARGIN)
+    redirected = Verdict.GOOD
+    if new.redirected > old.redirected:
+        tolerated = 1 - old.good * (1 - MAX_REDIRECTED)
+        redirected = _compare_shares(tolerated, 1 - new.good, requests, MIN_OTHER_INCREASE, REJECTION_MARGIN)
+    verdict = max(failed, rejected, redirected)
+    if verdict < Verdict.SUSPECT:
+        return Comparison(verdict)
+    return Comparison(verdict, describe_rise(old, new))
+
+
+def describe_rise(old: Sample, new: Sample) -> str:
+    """Return the figures of the outcome that has risen most."""
+    old, new = old.scaled(1.0), new.scaled(1.0)
+    shares = (
+        ("failed", old.failed, new.failed),
+        ("got a 4xx status", old.rejected, new.rejected),
+        ("were redirected", old.redirected, new.redirected),
     )
+    outcome, before, after = max(shares, key=lambda each: each[2] - each[1])
+    return f"{percent(after)} of the requests {outcome}, against {percent(before)}"
+
+
+def chance_of_streak(length: float, other_calls: float, other_bad: float) -> float:
+    """Return the probability that all calls of one sample are bad, if it is as good as another (Fisher's exact test)."""
+    bad_orders = math.lgamma(other_bad + length + 1) - math.lgamma(other_bad + 1)
+    all_orders = math.lgamma(other_calls + length + 1) - math.lgamma(other_calls + 1)
+    return math.exp(min(0.0, bad_orders - all_orders))
+
+
+def possible_increase(old: Sample, new: Sample) -> float:
+    """Return how much higher the true error rate of the new calls can be (Newcombe's interval for a difference)."""
+    above = _wilson_bound(new, CONFIDENCE) - new.error_rate
+    below = old.error_rate - _wilson_bound(old, -CONFIDENCE)
+    return new.error_rate - old.error_rate + math.hypot(above, below)
+
+
+def _wilson_bound(sample: Sample, deviations: float) -> float:
+    square = deviations**2
+    spread = deviations * math.sqrt(sample.failed * (1 - sample.error_rate) + square / 4)
+    return (sample.failed + square / 2 + spread) / (sample.requests + square)
 
 
 def compare_latency(old: Sample, new: Sample, limits: Limits = Limits()) -> Comparison:
@@ -173,7 +267,7 @@ def _compare_shares(old: float, new: float, requests: float, allowed: float, mar
         return Verdict.SUSPECT if statistic >= SUSPECT_THRESHOLD else Verdict.TOO_FEW
     too_high = old + allowed + margin
     bounded = min(too_high, 0.5)
-    deviation = math.sqrt((old * (1 - old) + bounded * (1 - bounded)) / requests)
+    deviation = math.sqrt((max(0.0, old * (1 - old)) + bounded * (1 - bounded)) / requests)
     return Verdict.GOOD if too_high - new >= GOOD_THRESHOLD * deviation else Verdict.TOO_FEW
 
 

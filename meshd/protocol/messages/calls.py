@@ -78,6 +78,9 @@ class RecordedCalls:
     """The number of calls for each of ``times``."""
     example: str = attrs.field(default="", validator=_text)
     """The ID of one of the requests, for `meshd why`."""
+    version: str = ""
+    outcome: str = ""
+    """Set only inside a proxy, for calls that it sends as an ``OutcomeRow``. The path of their kind is the route."""
 
     def __attrs_post_init__(self) -> None:
         check_durations(self.times, self.counts)

@@ -11,6 +11,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.protocol.messages.outcomes import OUTCOMES
 from meshd.protocol.messages.validators import (
     Check,
     list_of_at_most,
@@ -49,13 +50,13 @@ HELD = "held"
 """The same as ``CLIENT``, but the reporter's proxy injected a delay, which the other side cannot see."""
 NOT_SENT: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
 """The response flags of requests that the caller's proxy did not send."""
-REFUSALS: Final = frozenset((401, 403, 429))
-"""Statuses for a missing token, a missing permission, or too many requests, from a policy or the application."""
 WAYS: Final = (SERVER, CLIENT, LOST, HELD)
 PROTOCOLS: Final = ("http", "grpc", "tcp")
 
 TLS_FORMAT: Final = 9
 """The first format in which a row counts TLS other than the mesh's, and rejected requests."""
+OUTCOMES_FORMAT: Final = 10
+"""The first format in which a row counts redirects, and a report has outcomes."""
 MAX_REPORT_ROWS = 512
 """The maximum number of rows in one report; a proxy with more rows sends several reports."""
 MAX_NAME_LENGTH = 253
@@ -132,13 +133,36 @@ class TrafficRow:
     """At a gateway, the number of plaintext requests that it forwarded."""
     rejected: int = attrs.field(default=0, validator=check_count)
     """The number of requests with another 4xx status than those of ``refused``, or its gRPC equivalent."""
+    redirected: int = attrs.field(default=0, validator=check_count)
 
     def __attrs_post_init__(self) -> None:
         check_durations(self.times, self.counts)
 
     def for_format(self, reader: int) -> TrafficRow:
         """The row for a control plane of this format. Older ones reject a report with unknown fields."""
-        return self if reader >= TLS_FORMAT else attrs.evolve(self, tls=0, client_tls=0, client_plaintext=0, rejected=0)
+        if reader >= OUTCOMES_FORMAT:
+            return self
+        if reader >= TLS_FORMAT:
+            return attrs.evolve(self, redirected=0)
+        return attrs.evolve(self, redirected=0, tls=0, client_tls=0, client_plaintext=0, rejected=0)
+
+
+@attrs.frozen
+class OutcomeRow:
+    """The calls that the reporter has sent to one version of a service, with one outcome (``outcomes.py``)."""
+
+    service: str = attrs.field(validator=_name)
+    version: str = attrs.field(validator=_name)
+    route: str = attrs.field(validator=_name)
+    """Such as ``GET /orders/*`` or ``TCP 5432``; "" for calls that no Rollout divides."""
+    outcome: str = attrs.field(validator=one_of(*OUTCOMES))
+    count: int = attrs.field(validator=check_count)
+    times: tuple[float, ...] = ()
+    counts: tuple[int, ...] = ()
+    """As in ``TrafficRow``, but only for requests with a good outcome."""
+
+    def __attrs_post_init__(self) -> None:
+        check_durations(self.times, self.counts)
 
 
 @attrs.frozen
@@ -148,6 +172,9 @@ class Signals:
     seconds: float
     """The seconds since the last report."""
     seen: tuple[TrafficRow, ...] = attrs.field(validator=list_of_at_most(MAX_REPORT_ROWS, "rows"))
+    outcomes: tuple[OutcomeRow, ...] = attrs.field(default=(), validator=list_of_at_most(MAX_REPORT_ROWS, "rows"))
+    has_outcomes: bool = False
+    """Whether the proxy also reports these requests as ``outcomes``, if their service has a release."""
 
     def __attrs_post_init__(self) -> None:
         if not 0 <= self.seconds < 1e9:

@@ -253,6 +253,10 @@ class RecentRequests:
     """The requests of callers in the mesh that got the status 401, 403 or 429."""
     external: bool = False
     """Whether the target is outside the mesh. Its failure is only a warning."""
+    hanging: int = 0
+    """The open requests without a response. They are not part of ``requests``."""
+    has_success: bool = True
+    """Whether a request had a good outcome (``outcomes.py``)."""
 
     @property
     def state(self) -> str:
@@ -276,5 +280,16 @@ def check_requests(targets: Sequence[RecentRequests], tap: str) -> Iterator[Line
     refused = [each.target for each in targets if each.refused == each.requests >= MIN_FAILURES]
     text = f"all requests to {format_count(len(refused), 'service')} are refused with status 401, 403 or 429"
     yield from report(TRAFFIC, WARNING, text, refused, f"`{tap} --since 2m` shows the policy or the limit")
-    if targets and not refused and all(each.state == OK for each in targets):
-        yield Line(TRAFFIC, OK, f"the recent requests to {format_count(len(targets), 'service')} succeed")
+    unproven = [each for each in targets if not each.has_success]
+    hanging = [each.target for each in unproven if each.hanging >= SAMPLE_SIZE and each.state == OK]
+    text = f"the requests to {format_count(len(hanging), 'service')} get no response"
+    yield from report(TRAFFIC, WARNING, text, hanging, "check the application, and give its routes a timeout")
+    if refused or hanging or any(each.state != OK for each in targets):
+        return
+    if succeeding := len(targets) - len(unproven):
+        yield Line(TRAFFIC, OK, f"the recent requests to {format_count(succeeding, 'service')} succeed")
+    # A service may exist to redirect, and a scanner may be the only client of another.
+    text = (
+        f"no success was observed at {format_count(len(unproven), 'service')}, only redirects, errors or open requests"
+    )
+    yield from report(TRAFFIC, OK, text, (each.target for each in unproven), "")

@@ -12,10 +12,19 @@ from meshd.protocol.messages.validators import one_of
 UNDECIDED: Final = "undecided"
 """The stable version is unknown, so all versions get requests."""
 STABLE: Final = "stable"
+HELD: Final = "held"
+"""A new version waits for an operator to start its release."""
 PROGRESSING: Final = "progressing"
 PROMOTED: Final = "promoted"
 FAILED: Final = "failed"
+UNJUDGED: Final = "unjudged"
+"""A version has replaced the stable one without a comparison."""
 
+ERRORS: Final = "errors"
+SERVING: Final = "serving"
+"""The causes in the phase ``UNJUDGED``: its calls fail, or succeed. Until that is known, it has none."""
+
+START: Final = "start"
 PROMOTE: Final = "promote"
 ABORT: Final = "abort"
 RETRY: Final = "retry"
@@ -33,6 +42,8 @@ class InactiveVersion:
     version: str
     reason: str
     failed: bool = False
+    standby: bool = False
+    """Whether it gets requests again if the stable version fails. No verdict or operator has decided against it."""
 
 
 @attrs.frozen
@@ -49,6 +60,7 @@ class RolloutRow:
     canary: str | None = None
     """The version that is being released, or that has failed last."""
     percent: int = 0
+    """The share that ``canary`` really gets."""
     cause: str = ""
     """The reason for the last verdict, as one word."""
     since: float = 0.0
@@ -70,7 +82,7 @@ class RolloutsResponse:
 class RolloutRequest:
     """``POST /v1/rollouts``. ``name``: the Rollout or its service."""
 
-    action: str = attrs.field(validator=one_of(PROMOTE, ABORT, RETRY))
+    action: str = attrs.field(validator=one_of(START, PROMOTE, ABORT, RETRY))
     name: str = attrs.field(validator=printable(MAX_NAME_LENGTH))
     namespace: str = attrs.field(default="default", validator=printable(MAX_NAME_LENGTH))
     version: str | None = None

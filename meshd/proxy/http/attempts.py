@@ -46,6 +46,7 @@ from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
 from meshd.proxy.upstream.views import caller_view, pooled_view
 from meshd.proxy.upstream.waiting import EndpointWait, is_missing_endpoint, is_unreachable
+from meshd.request.tries import note_failed_peer
 
 _IDLE_MARGIN: Final = 0.05
 """Seconds by which an attempt ends before the idle timeout, which would end the whole exchange."""
@@ -306,6 +307,7 @@ class UpstreamAttempts:
         self._release_attempt(outcome, step)
         if not decision.is_probe:
             exchange.note_try(outcome, ended - self.attempt_started)
+            note_failed_peer(exchange)
             self.repeated += not decision.uses_retry
         if exchange.failure is not None:
             raise exchange.failure

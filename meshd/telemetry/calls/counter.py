@@ -24,7 +24,8 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import MAX_TEXT_LENGTH, CallKind, ComparedNames, Pairs, RecordedCalls
-from meshd.protocol.messages.graph import NOT_SENT, REFUSALS, upper_bound
+from meshd.protocol.messages.graph import NOT_SENT, upper_bound
+from meshd.protocol.messages.outcomes import REFUSALS
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of

@@ -87,6 +87,7 @@ def divide(row: TrafficRow, hosts: Counter[str]) -> Iterator[tuple[str, TrafficR
                     errors=_part(row.errors, begin, end),
                     refused=_part(row.refused, begin, end),
                     rejected=_part(row.rejected, begin, end),
+                    redirected=_part(row.redirected, begin, end),
                     bytes=_part(row.bytes, begin, end),
                     tls=_part(row.tls, begin, end),
                     client_tls=_part(row.client_tls, begin, end),

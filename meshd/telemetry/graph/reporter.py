@@ -22,9 +22,17 @@ from meshd.protocol.messages.graph import (
     LOST,
     MAX_NAME_LENGTH,
     NOT_SENT,
-    REFUSALS,
     SERVER,
     TrafficRow,
+)
+from meshd.protocol.messages.outcomes import (
+    FAILED,
+    GOOD,
+    NO_GRPC_STATUS,
+    REDIRECTED,
+    REFUSED,
+    REJECTED,
+    request_outcome,
 )
 from meshd.request.exchange import namespace_of
 from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, UNKNOWN
@@ -41,18 +49,6 @@ from meshd.telemetry.metrics.transport import (
 SERIES_PER_STEP: Final = 100
 """Number of series that are checked in one step."""
 _DELAYED: Final = "DI"
-_CLIENT_LEFT: Final = "DC"
-_BROKEN: Final = frozenset(("UC", "UR", "UPE", "UT", "LR", "OM"))
-"""The response flags of a response that the server or the proxy ended early. Its status has already been sent."""
-_GRPC_UNKNOWN: Final = "2"
-_SERVER_FAILURES: Final = frozenset(("2", "4", "12", "13", "14", "15"))
-"""gRPC statuses for failures of the server. Source: OpenTelemetry's conventions for RPC."""
-
-_REFUSALS: Final = frozenset(map(str, REFUSALS))
-_GRPC_REFUSALS: Final = frozenset(("7", "8", "16"))
-"""``REFUSALS`` for gRPC: PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED."""
-_GRPC_REJECTIONS: Final = frozenset(("3", "5", "6", "9", "11"))
-"""The other gRPC statuses that stand for a 4xx status. Source: google/rpc/code.proto."""
 
 _METRICS: Final = (
     ("istio_requests_total", REQUEST_LABELS, "requests"),
@@ -89,6 +85,7 @@ class _Sum:
     """The requests by the label ``transport`` and the outcome."""
     values: Reported = attrs.field(factory=dict)
     rejected: int = 0
+    redirected: int = 0
 
     def add(self, field: str, increase: Sequence[int], outcome: str, transport: str) -> None:
         if field == "transports":
@@ -99,12 +96,14 @@ class _Sum:
             self.bytes += increase[0]
         else:
             self.requests += increase[0]
-            if outcome == "failed":
+            if outcome == FAILED:
                 self.errors += increase[0]
-            elif outcome == "refused":
+            elif outcome == REFUSED:
                 self.refused += increase[0]
-            elif outcome == "rejected":
+            elif outcome == REJECTED:
                 self.rejected += increase[0]
+            elif outcome == REDIRECTED:
+                self.redirected += increase[0]
 
     def to_rows(self, key: CallKey) -> Iterator[TrafficRow]:
         """Yield the row of these calls, and a row ``LOST`` for those that the proxy did not send."""
@@ -122,10 +121,12 @@ class _Sum:
             return
         # Histograms do not show which requests were sent.
         times = [round(count * unsent / self.requests) for count in self.times]
-        errors, refused = (self.transports.get((UNSENT, outcome), 0) for outcome in ("failed", "refused"))
+        errors, refused = (self.transports.get((UNSENT, outcome), 0) for outcome in (FAILED, REFUSED))
         lost = _Sum(unsent, min(errors, self.errors), min(refused, self.refused), 0, times)
         sent = _Sum(self.requests - unsent, self.errors - lost.errors, self.refused - lost.refused, self.bytes)
         sent.times, sent.rejected = list(map(sub, self.times, times)), self.rejected
+        lost.redirected = min(self.transports.get((UNSENT, REDIRECTED), 0), self.redirected)
+        sent.redirected = self.redirected - lost.redirected
         yield sent._row(key, transports)
         yield lost._row(lost_key)
 
@@ -136,7 +137,7 @@ class _Sum:
         """``transports``: the fields of the row about TLS."""
         times = tuple(bound for bound, count in zip(BOUNDS, self.times, strict=True) if count)
         counts = tuple(filter(None, self.times))
-        numbers = (self.refused, *transports, self.rejected)
+        numbers = (self.refused, *transports, self.rejected, self.redirected)
         return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, *numbers)
 
 
@@ -206,7 +207,7 @@ def _known_labels(labels: Labels, names: tuple[str, ...]) -> Mapping[str, str]:
 
 
 def _classify(labels: Mapping[str, str]) -> tuple[CallKey, str]:
-    """The calls of a series, and whether they were ``failed``, ``refused``, ``rejected`` or successful ("")."""
+    """The calls of a series, and their outcome."""
     get = labels.get
     protocol, flags = get("request_protocol", "http"), get("response_flags", "-").split(",")
     inbound = get("reporter") == "destination"
@@ -228,14 +229,13 @@ def _classify(labels: Mapping[str, str]) -> tuple[CallKey, str]:
 
 def _outcome(labels: Mapping[str, str], flags: list[str]) -> str:
     if labels.get("request_protocol") == "tcp":
-        return "failed" if flags != ["-"] else ""
-    status, grpc = labels.get("response_code", "200"), labels.get("grpc_response_status", "")
-    if grpc in _GRPC_REFUSALS or status in _REFUSALS:
-        return "refused"
-    if status[:1] in ("5", "0") or not _BROKEN.isdisjoint(flags):
-        return "failed"
-    # A stream that its client cancels has no status, so Istio reports UNKNOWN. It is a usual end of a stream.
-    is_cancelled = grpc == _GRPC_UNKNOWN and _CLIENT_LEFT in flags
-    if grpc in _SERVER_FAILURES and not is_cancelled:
-        return "failed"
-    return "rejected" if grpc in _GRPC_REJECTIONS or status[:1] == "4" else ""
+        # Metrics count a connection when it opens, so they do not know whether the server responds.
+        return FAILED if flags != ["-"] else GOOD
+    status = _number(labels.get("response_code", ""), 200)
+    return request_outcome(status, _number(labels.get("grpc_response_status", ""), NO_GRPC_STATUS), flags)
+
+
+def _number(label: str, default: int) -> int:
+    """A Telemetry resource can remove a status, or replace it with its class, such as ``5xx``."""
+    digits = label.lower().replace("x", "0")
+    return int(digits) if digits.isdecimal() else default

@@ -85,7 +85,7 @@ def lost_route(second: float) -> Iterable[tuple[str, int, float]]:
         (failing(10, 0, 1, 403), 10, "shop"),
         (failing(10, 0, 1, 404), 10, "shop"),
         (failing(0.2, 0, 1), 90, "shop"),
-        (failing(50, 0.01, 0.11), 20, "shop"),
+        (failing(50, 0.01, 0.11), 50, "shop"),
         (failing(50, 0.3, 0.8, 404), 20, "shop"),
         (lambda second: [("shop", 200 if -20 <= second < 0 else 403, 10)], 10, "shop"),
         (lost_route, 15, "shop"),
@@ -109,6 +109,7 @@ OTHER_CAUSES: dict[str, Traffic] = {
         ("shop", 404, 30 * (second > 20)),
         (NO_ROUTE, 404, 30 * (second > 20)),
     ],
+    "additional errors": lambda second: [("shop", 200, 10), ("shop", 500, 10 * (second > 0))],
     "a new service": lambda second: [("shop", 200, 10), ("new", 403, 30 * (second > 0))],
     "calls end": lambda second: [("shop", 200, 10 * (second < 0))],
 }

@@ -109,7 +109,7 @@ async def test_a_good_version_is_promoted(mesh):
     await mesh.sleep(3)
     assert (shop.row.phase, await shop.served(), await shop.warnings()) == ("promoted", {"v2": 20}, [])
     events = [each for each in audit_lines(mesh.control.components.state) if each["event"] == "rollout"]
-    assert [each["phase"] for each in events] == ["stable", "progressing", "progressing", "promoted"]
+    assert [each["phase"] for each in events] == ["stable", *["progressing"] * 3, "promoted"]
     assert [each for each in mesh.control.findings if each.level.name != "INFO"] == []
 
 

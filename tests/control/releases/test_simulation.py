@@ -8,26 +8,69 @@
 from __future__ import annotations
 
 import math
-from bisect import bisect_left
 from collections import Counter
+from functools import lru_cache
+from itertools import pairwise
 from random import Random
 from statistics import median
 
 import attrs
 import pytest
 
-from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.evidence import Samples
-from meshd.control.releases.progress import Progress
-from meshd.control.releases.rollout import Facts, decide
-from meshd.control.releases.verdict import Sample
-from meshd.protocol.messages.graph import BOUNDS, DURATION_BUCKETS
+from meshd.protocol.messages import outcomes
 from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, PROMOTED
+from tests.control.releases.simulation import Calls, Service, draw, poisson, with_errors
 
-ROLLOUT = Rollout()
-READY = frozenset({"v1", "v2"})
 MAX_TIME = 24 * 3600
-KINDS = ("equal", "errors", "slow", "dead")
+COLD_TIME = 60
+SMALL_ROUTE = "POST /checkout"
+KINDS = {
+    "equal": (0.2, FAILED, 10),
+    "errors": (0.2, PROMOTED, 1),
+    "slow": (0.2, PROMOTED, 1),
+    "dead": (0.2, PROMOTED, 0),
+    "changed_route": (1, FAILED, 10),
+    "broken_route": (1, PROMOTED, 10),
+    "nothing_good": (1, PROMOTED, 0),
+}
+"""The lowest rate of requests, the wrong verdict, and how many of 1,000 releases may have it."""
+BAD_OUTCOMES = (outcomes.FAILED, outcomes.REJECTED, outcomes.HANGING)
+
+
+def behaviours(kind, rng):
+    """The calls of the stable and of the new version."""
+    latency, spread = 3 * 100 ** rng.random(), rng.uniform(0.1, 1.2)
+    not_found, slow = rng.choice((0, 0.02, 0.3)), rng.choice((0, 0.1, 0.5))
+    usual = (
+        Calls((1 - slow) * (1 - not_found), outcomes.GOOD, "GET /*", latency, spread),
+        Calls(slow * (1 - not_found), outcomes.GOOD, "GET /search", latency * 20, spread),
+        Calls(not_found, outcomes.REJECTED, "GET /*"),
+    )
+    small = Calls(rng.choice((0.02, 0.05, 0.1)), outcomes.GOOD, SMALL_ROUTE, latency, spread)
+    if kind == "changed_route":
+        large = small._replace(share=rng.choice((0.02, 0.1, 0.5)), latency=latency * 30)
+        old, new = rng.choice(
+            (
+                (large._replace(outcome=outcomes.FAILED, latency=1), large),
+                (large._replace(outcome=outcomes.REJECTED, latency=1), large),
+                (small, small._replace(outcome=outcomes.REDIRECTED)),
+            )
+        )
+        return (*usual, old), (*usual, new)
+    if kind == "broken_route":
+        return (*usual, small), (*usual, small._replace(outcome=rng.choice(BAD_OUTCOMES)))
+    if kind == "nothing_good":
+        return usual, tuple(each._replace(outcome=rng.choice((*BAD_OUTCOMES, outcomes.REDIRECTED))) for each in usual)
+    return usual, slower(usual, 5 if kind == "slow" else 1)
+
+
+def slower(behaviour, factor):
+    return tuple(each._replace(latency=each.latency * factor) for each in behaviour)
+
+
+@lru_cache(maxsize=16)
+def disturbed(behaviour, factor, error_rate):
+    return with_errors(slower(behaviour, factor), min(1, error_rate))
 
 
 @attrs.frozen
@@ -36,47 +79,39 @@ class World:
 
     kind: str
     rate: float
+    stable: tuple[Calls, ...]
+    canary: tuple[Calls, ...]
     background: float
-    not_found: float
-    latency: float
-    spread: float
-    slow_paths: float
-    """The share of the requests that take twenty times as long."""
     cold_factor: float
     outage: tuple[float, float, float]
     """Start, end and error rate for both versions."""
     death: float
 
     @classmethod
-    def of(cls, kind: str, rng: Random) -> World:
-        rate = 0.2 * 1000 ** rng.random()
-        start = rng.uniform(0, max(360, 300 / rate))
+    def of(cls, kind, rng):
+        lowest = KINDS[kind][0]
+        rate = lowest * (200 / lowest) ** rng.random()
+        start = rng.uniform(0, max(390, 300 / rate))
         outage = (start, start + rng.uniform(5, 120), rng.choice((0.3, 0.6, 1.0))) if rng.random() < 0.5 else (0, 0, 0)
         return cls(
             kind,
             rate,
+            *behaviours(kind, rng),
             background=rng.choice((0, 0.001, 0.01, 0.02, 0.05)),
-            not_found=rng.choice((0, 0.02, 0.3)),
-            latency=3 * 100 ** rng.random(),
-            spread=rng.uniform(0.1, 1.2),
-            slow_paths=rng.choice((0, 0.1, 0.5)),
             cold_factor=rng.choice((1, 3, 10)),
             outage=outage,
             death=rng.choice((0, rng.uniform(0, 350))) if kind == "dead" else math.inf,
         )
 
-    def is_outage(self, time: float) -> bool:
+    def is_outage(self, time):
         return self.outage[0] <= time < self.outage[1]
 
-    def request(self, rng: Random, time: float, *, is_canary: bool) -> tuple[bool, bool, float]:
-        """Whether it fails, whether it is rejected, and its milliseconds."""
+    def behaviour(self, version, time):
         error_rate = self.outage[2] if self.is_outage(time) else self.background
-        latency = rng.lognormvariate(0, self.spread) * self.latency * (20 if rng.random() < self.slow_paths else 1)
-        if is_canary:
-            error_rate += 1 if time >= self.death else 0.1 * (self.kind == "errors")
-            latency *= (self.cold_factor if time < 60 else 1) * (5 if self.kind == "slow" else 1)
-        failed = rng.random() < error_rate
-        return failed, not failed and rng.random() < self.not_found, latency
+        if version == "v1":
+            return disturbed(self.stable, 1, error_rate)
+        error_rate += 1 if time >= self.death else 0.1 * (self.kind == "errors")
+        return disturbed(self.canary, self.cold_factor if time < COLD_TIME else 1, error_rate)
 
 
 @attrs.frozen
@@ -85,63 +120,62 @@ class Result:
     seconds: float
     is_late: bool
     """Whether a dead version has failed more than 20 requests, for more than 10 s. Outages of both do not count."""
+    small_calls: int
+    """The calls of the new version to ``SMALL_ROUTE``."""
 
 
-def sample_of(requests: list[tuple[bool, bool, float]]) -> Sample:
-    if not requests:
-        return Sample()
-    buckets = Counter(bisect_left(DURATION_BUCKETS, each[2]) for each in requests)
-    durations = tuple(buckets.get(index, 0) for index in range(len(BOUNDS)))
-    return Sample(len(requests), sum(each[0] for each in requests), sum(each[1] for each in requests), durations)
-
-
-def release(world: World, rng: Random) -> Result:
+def release(world, rng):
     """Run one release. Each of the callers reports every 4 to 5 s, and gets a new split after a second."""
-    progress, facts = Progress("shop", "default").with_stable("v1", 0).begin("v2", 10, 0), Facts(READY)
+    service = Service()
+    service.scale(v2=1)
     callers = rng.choice((1, 2, 4))
-    reports = [rng.uniform(0, 5) for _ in range(callers)]
-    arrivals = [rng.expovariate(world.rate / callers) for _ in range(callers)]
-    now, earlier_percent, lost = 0.0, 10, 0
-    while progress.phase == PROGRESSING and now < MAX_TIME:
-        now = min(reports)
-        caller = reports.index(now)
-        reports[caller] += rng.uniform(4, 5)
-        requests: tuple[list, list] = ([], [])
-        while (time := arrivals[caller]) < now:
-            arrivals[caller] += rng.expovariate(world.rate / callers)
-            is_canary = rng.random() * 100 < (progress.percent if time > progress.since + 1 else earlier_percent)
-            requests[is_canary].append(world.request(rng, time, is_canary=is_canary))
-            lost += is_canary and time >= world.death and not world.is_outage(time)
-        if any(requests):
-            facts = facts.at(now, READY, progress).with_report(Samples(*map(sample_of, requests)), ROLLOUT, progress)
-            before, progress = progress, decide(ROLLOUT, progress, facts, now).progress
-            facts = facts.after(before, progress)
-            earlier_percent = before.percent if progress != before else earlier_percent
-    hidden = max(0, min(now, world.outage[1]) - max(world.death, world.outage[0]))
-    return Result(progress.phase, now, lost > 20 and now - world.death - hidden > 10)
+    periods = [(rng.uniform(0, 5), 0.0) for _ in range(callers)]
+    shares = earlier_shares = service.shares
+    delivered = lost = small_calls = 0
+    while service.progress.phase == PROGRESSING and service.now < MAX_TIME:
+        periods.sort()
+        end, begin = periods[0]
+        periods[0], service.now = (end + rng.uniform(4, 5), end), end
+        changes = (each for each in (delivered, COLD_TIME, world.death, *world.outage[:2]) if begin < each < end)
+        calls = {}
+        for start, stop in pairwise((begin, *sorted(changes), end)):
+            for version, share in (shares if start >= delivered else earlier_shares).items():
+                if count := poisson(rng, world.rate / callers * share * (stop - start)):
+                    calls.setdefault(version, Counter()).update(draw(rng, world.behaviour(version, start), count))
+                    lost += count * (version == "v2" and start >= world.death and not world.is_outage(start))
+        if calls:
+            small_calls += sum(count for kind, count in calls.get("v2", {}).items() if kind[0] == SMALL_ROUTE)
+            percent = service.progress.percent
+            service.report(calls, end - begin)
+            if service.progress.percent != percent:
+                earlier_shares, shares, delivered = shares, service.shares, end + 1
+    hidden = max(0, min(service.now, world.outage[1]) - max(world.death, world.outage[0]))
+    is_late = lost > 20 and service.now - world.death - hidden > 10
+    return Result(service.progress.phase, service.now, is_late, small_calls)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize(
-    "count", [pytest.param(12, marks=pytest.mark.slow), pytest.param(1000, marks=[pytest.mark.long, pytest.mark.slow])]
-)
+@pytest.mark.parametrize("count", [6, pytest.param(1000, marks=pytest.mark.long)])
 def test_few_decisions_are_wrong(kind, count):
     rngs = [Random(f"{kind} {number}") for number in range(count)]
     worlds = [World.of(kind, rng) for rng in rngs]
     results = list(map(release, worlds, rngs))
-    phases = Counter(each.phase for each in results)
-    late = [world for world, each in zip(worlds, results, strict=True) if each.is_late]
+    _, wrong_phase, allowed = KINDS[kind]
+    wrong = [number for number, each in enumerate(results) if each.phase == wrong_phase]
+    if kind == "broken_route":
+        wrong = [number for number in wrong if results[number].small_calls >= 10]
+    late = [number for number, each in enumerate(results) if each.is_late]
     for low, high in ((0.2, 1), (1, 10), (10, 200)):
         times = [each.seconds for world, each in zip(worlds, results, strict=True) if low <= world.rate < high]
-        print(
-            f"{kind} at {low} to {high} requests a second: median {median(times or [0]):.0f} s, at most {max(times, default=0):.0f} s"
-        )
-    print(f"{kind}: {dict(phases)}, {len(late)} too late")
+        if times:
+            print(
+                f"{kind} at {low} to {high} requests a second: median {median(times):.0f} s, at most {max(times):.0f} s"
+            )
+    phases = Counter(each.phase for each in results)
+    print(f"{kind}: {dict(phases)}, wrong: {wrong}, too late: {late}")
     assert phases[PROGRESSING] == 0
-    if kind == "equal":
-        assert phases[FAILED] <= count // 100
-    else:
-        assert phases[PROMOTED] <= (0 if kind == "dead" else count // 1000)
+    assert len(wrong) <= count * allowed // 1000
     # If it dies in the middle of a release, one report can bring a burst of failures.
-    assert [each for each in late if not each.death] == []
+    assert [number for number in late if not worlds[number].death] == []
     assert len(late) <= count // 1000

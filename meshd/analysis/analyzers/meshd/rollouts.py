@@ -25,7 +25,7 @@ CANNOT_MEASURE: Final = Code(
     "MD0212",
     "RolloutCannotMeasure",
     Level.WARNING,
-    "A Rollout evaluates only HTTP and gRPC requests, and its service has no port for them.",
+    "The service of a Rollout has no HTTP or gRPC port, so a version is judged only by whether it responds to new connections.",
     "Declare the protocol of the port, or end each release with `meshd rollout promote` or `meshd rollout abort`.",
 )
 BYPASSED: Final = Code(
@@ -76,7 +76,7 @@ def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Pro
         yield CANNOT_SHIFT.problem(path, reason)
     elif local and not any(port.protocol.may_be_http for each in local for port in each.ports):
         reason = (
-            f"{host} has no HTTP or gRPC port, so each release stays at its first step until `meshd rollout promote`"
+            f"{host} has no HTTP or gRPC port, so a release sees no error responses, and needs many new connections"
         )
         yield CANNOT_MEASURE.problem(path, reason)
 

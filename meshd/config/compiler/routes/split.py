@@ -37,5 +37,7 @@ def _parts(destination: WeightedCluster, percentages: Mapping[str, int]) -> Iter
     percent = percentages.get(destination.cluster)
     shares = {"": 100} if percent is None else {STABLE_SUBSET: 100 - percent, CANARY_SUBSET: percent}
     for subset, share in shares.items():
+        if not share:
+            continue
         cluster = destination.cluster.replace("||", f"|{subset}|")
         yield attrs.evolve(destination, cluster=cluster, weight=destination.weight * share)

@@ -6,6 +6,7 @@ pod, or an endpoint of a ServiceEntry. A ``Backend`` is the address of one port 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -276,8 +277,14 @@ def version_of(backend: Backend) -> str:
     return backend.labels.get("version", "")
 
 
-def ready_versions(backends: Backends) -> frozenset[str]:
-    """The versions of the instances that callers would use without a split."""
-    ready = [each for _, listed in backends for each in listed if not each.unready]
-    preferred = [each for each in ready if not each.last_choice] or ready
-    return frozenset(map(version_of, preferred))
+def ready_versions(backends: Backends) -> dict[str, int]:
+    """The versions of the instances that callers would use without a split, each with the sum of their weights."""
+    ready = [(port, each) for port, listed in backends for each in listed if not each.unready]
+    preferred = [(port, each) for port, each in ready if not each.last_choice] or ready
+    by_port: Counter[tuple[int, str]] = Counter()
+    for port, backend in preferred:
+        by_port[port, version_of(backend)] += max(backend.weight, 1)
+    weights: dict[str, int] = {}
+    for (_, version), weight in by_port.items():
+        weights[version] = max(weight, weights.get(version, 0))
+    return weights

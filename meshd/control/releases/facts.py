@@ -1,0 +1,130 @@
+"""What one control plane has seen of the instances and calls of a service. Pure.
+
+Nothing of this is stored, so each control plane collects its own facts, and a restart begins with none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.evidence import Evidence, Samples
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.reports import Report
+from meshd.control.releases.states import RELEASING
+from meshd.control.releases.verdict import Sample
+from meshd.protocol.messages.rollouts import UNJUDGED
+
+SETTLE_TIME: Final = 120.0
+"""Seconds without a change of the instances after which a rolling update counts as over."""
+RECENT_CALLS: Final = 50.0
+"""The weight of all earlier calls beside those of a new report."""
+
+
+@attrs.frozen
+class Facts:
+    """Times are seconds on a monotonic clock."""
+
+    ready: Mapping[str, int] = attrs.field(factory=dict)
+    """The capacity of each version with a ready instance: the sum of their weights."""
+    settled: Mapping[str, int] = attrs.field(factory=dict)
+    """The same before the latest changes."""
+    peak: int = 0
+    """The highest capacity of the stable version since then."""
+    evidence: Evidence = Evidence()
+    recent: Sample = Sample()
+    """The last calls of the version that has all requests."""
+    crashes: int = 0
+    """How often the new version has lost its last ready instance."""
+    now: float = 0.0
+    step_start: float = 0.0
+    """Since when both versions have been ready in this step."""
+    stable_seen: float = 0.0
+    canary_seen: float = 0.0
+    """When each version last had a ready instance."""
+    scaled_at: float = 0.0
+    """When ``ready`` last changed."""
+
+    @classmethod
+    def starting_at(cls, now: float) -> Facts:
+        return cls(now=now, step_start=now, stable_seen=now, canary_seen=now)
+
+    @property
+    def is_settled(self) -> bool:
+        return self.now - self.scaled_at >= SETTLE_TIME
+
+    def capacity(self, version: str | None) -> int:
+        return 0 if version is None else self.ready.get(version, 0)
+
+    def at(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
+        """Return the facts at a later time."""
+        has_stable, has_canary = progress.stable in ready, progress.canary in ready
+        step_start, stable_seen, canary_seen = self.step_start, self.stable_seen, self.canary_seen
+        if not (has_canary and (has_stable or progress.is_confirming)):
+            # A step counts only the time in which it can be judged.
+            step_start = now
+        # Without any instance, the cause may be anything.
+        if has_stable or not ready:
+            stable_seen = now
+        if has_canary or not has_stable:
+            canary_seen = now
+        has_crashed = has_stable and not has_canary and progress.canary in self.ready
+        return attrs.evolve(
+            self._with_instances(now, ready, progress),
+            now=now,
+            step_start=step_start,
+            stable_seen=stable_seen,
+            canary_seen=canary_seen,
+            crashes=self.crashes + has_crashed,
+        )
+
+    def _with_instances(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
+        if ready != self.ready:
+            facts = attrs.evolve(self, ready=ready, settled=self.settled or ready, scaled_at=now)
+            return attrs.evolve(facts, peak=max(self.peak, facts.capacity(progress.stable)))
+        if self.is_settled:
+            return attrs.evolve(self, settled=ready, peak=self.capacity(progress.stable))
+        # A version that leaves and starts again has grown.
+        lowest = {version: min(capacity, ready.get(version, 0)) for version, capacity in self.settled.items()}
+        return attrs.evolve(self, settled=lowest)
+
+    def after(self, before: Progress, progress: Progress) -> Facts:
+        """Return the facts that still hold after a change of the state."""
+        facts, now = self, self.now
+        if progress.stable != before.stable:
+            facts = attrs.evolve(facts, stable_seen=now, settled=self.ready, peak=self.capacity(progress.stable))
+        if (progress.phase, progress.canary, progress.started) != (before.phase, before.canary, before.started):
+            keeps_serving = progress.phase == UNJUDGED and progress.stable == before.canary
+            recent = self.recent if keeps_serving else Sample()
+            return attrs.evolve(facts, evidence=Evidence(), recent=recent, crashes=0, step_start=now, canary_seen=now)
+        if (progress.step, progress.is_confirming) != (before.step, before.is_confirming):
+            return attrs.evolve(facts, evidence=self.evidence.next_step(), recent=Sample(), step_start=now)
+        if progress.percent != before.percent:
+            return attrs.evolve(facts, evidence=self.evidence.next_share())
+        return facts
+
+    def with_report(self, report: Report, rollout: Rollout, progress: Progress) -> Facts:
+        """Return the facts after the report of one caller."""
+        if progress.stable not in self.ready and not progress.is_confirming:
+            return self._with_recent(report, progress.canary)
+        if progress.state not in RELEASING:
+            return self._with_recent(report, progress.stable)
+        routes: dict[str, Samples] = {}
+        for (version, route), sample in report.items():
+            if version == progress.stable:
+                routes[route] = Samples(sample, routes.get(route, Samples()).canary)
+            elif version == progress.canary:
+                routes[route] = Samples(routes.get(route, Samples()).stable, sample)
+        is_only_step = len(rollout.percentages) == 1
+        is_warm = progress.step > 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
+        return attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
+
+    def _with_recent(self, report: Report, serving: str | None) -> Facts:
+        calls = sum((sample for (version, _), sample in report.items() if version == serving), Sample())
+        if not calls:
+            return self
+        earlier = self.recent.scaled(min(self.recent.requests, RECENT_CALLS))
+        return attrs.evolve(self, recent=earlier + calls.without_durations())

@@ -1,0 +1,230 @@
+"""Counts what metrics cannot tell about the calls that a proxy sends: routes, retried attempts, and open calls. Pure.
+
+While a service has a release, its calls are counted by version, route and outcome. Calls that a route sends to a
+subset of its own are left out, because they could not have gone to the other version. Of all other calls, only the
+hanging ones are counted, so each costs one search in a dictionary.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+from typing import Final, NamedTuple
+
+from meshd.caches import put_or_reset
+from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
+from meshd.protocol.messages.graph import MAX_NAME_LENGTH, upper_bound
+from meshd.protocol.messages.outcomes import (
+    FAILED,
+    GOOD,
+    HANG_TIME,
+    HANGING,
+    NO_GRPC_STATUS,
+    REDIRECTED,
+    REFUSED,
+    connection_outcome,
+    request_outcome,
+)
+from meshd.protocol.snapshot.cluster import Cluster, Peer
+from meshd.protocol.snapshot.names import CANARY_SUBSET, without_rollout
+from meshd.request.exchange import REASON_HEADER, Exchange
+from meshd.request.tries import FailedPeers
+from meshd.telemetry.calls.paths import fold_path
+from meshd.telemetry.calls.service import called_service
+from meshd.telemetry.observers import ObserverContext, Reader
+
+MAX_ROWS: Final = 500
+"""The rows between two reports from which further routes count as one."""
+MAX_CACHED: Final = 2_000
+"""The remembered routes of paths, and as many clusters."""
+_SWITCHING_PROTOCOLS: Final = 101
+_NO_DURATION: Final = 0.0
+
+
+class Destination(NamedTuple):
+    """What the name of a cluster says about its calls."""
+
+    service: str = ""
+    port: int = 0
+    is_released: bool = False
+    """Whether a Rollout divides these calls between two versions."""
+    version: str = ""
+    """The version of a Rollout's subset."""
+
+
+class Destinations(dict[str, Destination]):
+    """The destinations of one configuration by cluster."""
+
+    def __init__(self, context: ObserverContext) -> None:
+        self._subsets = {each.name: each for each in context.clusters if without_rollout(each.name) != each.name}
+        self._packed = context.packed
+
+    def __missing__(self, cluster: str) -> Destination:
+        return put_or_reset(self, cluster, self._describe(cluster), MAX_CACHED)
+
+    def _describe(self, cluster: str) -> Destination:
+        called = called_service(cluster)
+        if called is None:
+            return Destination()
+        whole = without_rollout(cluster)
+        if "||" not in whole or self._find(whole.replace("||", f"|{CANARY_SUBSET}|")) is None:
+            return Destination(*called)
+        subset = self._find(cluster)
+        return Destination(*called, is_released=True, version=subset.version if subset else "")
+
+    def _find(self, cluster: str) -> Cluster | None:
+        if cluster in self._subsets or self._packed is None:
+            return self._subsets.get(cluster)
+        return self._packed.cluster(cluster)
+
+
+class _Row(NamedTuple):
+    service: str
+    version: str
+    route: str
+    outcome: str
+
+
+class OutcomeCounter:
+    """The outcomes since the last report."""
+
+    def __init__(self) -> None:
+        self._rows: dict[_Row, Counter[float]] = {}
+        """The calls by the bound of their duration."""
+        self._routes: dict[tuple[bytes, bytes], str] = {}
+        self._open: dict[Exchange, str] = {}
+        """The outcomes with which open calls are already counted."""
+
+    def observe(self, context: ObserverContext) -> Reader:
+        """The observer for one configuration, see ``telemetry/observers.py``."""
+        return Reader(partial(self._count_ended, Destinations(context)))
+
+    def _count_ended(self, destinations: Destinations, exchanges: Iterable[Exchange], _now: float) -> None:
+        for exchange in exchanges:
+            destination = destinations[exchange.cluster]
+            if destination.is_released and self._open.get(exchange) != GOOD:
+                self._count_attempts(destination, exchange)
+
+    def _count_attempts(self, destination: Destination, exchange: Exchange) -> None:
+        route = self._route_of(destination, exchange)
+        outcome = _final_outcome(exchange)
+        version = _version_of(exchange.upstream_peer, destination)
+        failed_versions = {_version_of(each, destination) for each in exchange.get_state(FailedPeers) or ()}
+        for failed in failed_versions:
+            if failed is not None:
+                self._add(_Row(destination.service, failed, route, FAILED))
+        # A request counts once for each version, with its first attempt there.
+        if version is None or version in failed_versions:
+            return
+        if not exchange.upstream_host and outcome != FAILED:
+            return
+        bound = _NO_DURATION
+        if outcome == GOOD and not failed_versions and not _is_stream(exchange):
+            bound = upper_bound((exchange.ended - exchange.started) * 1000.0)
+        self._add(_Row(destination.service, version, route, outcome), bound)
+
+    def count_open(self, context: ObserverContext, now: float) -> None:
+        """Count the streams that work and the requests that hang, each once. ``now`` is trio's time."""
+        counted, self._open = self._open, {}
+        if context.backlog is None or not context.backlog.running:
+            return
+        destinations = Destinations(context)
+        for exchange in context.backlog.running:
+            destination = destinations[exchange.cluster]
+            if exchange in counted:
+                self._open[exchange] = counted[exchange]
+            elif destination.service and (outcome := _open_outcome(exchange, destination, now)):
+                self._open[exchange] = outcome
+                version = _version_of(exchange.upstream_peer, destination)
+                is_compared = destination.is_released and version is not None
+                route = self._route_of(destination, exchange) if is_compared else ""
+                self._add(_Row(destination.service, version or "", route, outcome))
+
+    def take(self) -> tuple[RecordedCalls, ...]:
+        """Return the outcomes since the last report, which are then forgotten."""
+        rows, self._rows = self._rows, {}
+        return tuple(_to_calls(row, durations) for row, durations in rows.items())
+
+    def _add(self, row: _Row, bound: float = _NO_DURATION) -> None:
+        if row not in self._rows:
+            if row.route and len(self._rows) >= MAX_ROWS:
+                row = row._replace(route=ANY_PATH)
+            self._rows.setdefault(row, Counter())
+        self._rows[row][bound] += 1
+
+    def _route_of(self, destination: Destination, exchange: Exchange) -> str:
+        method = exchange.request.method
+        if not method:
+            return f"TCP {destination.port}"
+        path = exchange.request.target.partition(b"?")[0]
+        if len(method) + len(path) >= MAX_NAME_LENGTH:
+            return ANY_PATH
+        route = self._routes.get((method, path))
+        if route is None:
+            route = f"{method.decode('latin-1')} {fold_path(path.decode('latin-1'))}"
+            route = put_or_reset(self._routes, (method, path), route if route.isprintable() else ANY_PATH, MAX_CACHED)
+        return route
+
+
+def _to_calls(row: _Row, durations: Counter[float]) -> RecordedCalls:
+    times = tuple(sorted(durations.keys() - {_NO_DURATION}))
+    counts = tuple(durations[each] for each in times)
+    kind = CallKind(row.service[:MAX_NAME_LENGTH], 0, path=row.route)
+    version = row.version[:MAX_NAME_LENGTH]
+    return RecordedCalls(kind, durations.total(), times=times, counts=counts, version=version, outcome=row.outcome)
+
+
+def _version_of(peer: Peer | None, destination: Destination) -> str | None:
+    """A request that reached no known workload counts for the version of its subset, as in metrics."""
+    if peer is not None and (peer.version or peer.workload):
+        return peer.version
+    return destination.version or None
+
+
+def _final_outcome(exchange: Exchange) -> str:
+    flags = [each.value for each in exchange.flags]
+    if not exchange.request.method:
+        return connection_outcome(flags, has_response=exchange.bytes_sent > 0)
+    outcome = request_outcome(exchange.status, exchange.grpc_status if exchange.grpc else NO_GRPC_STATUS, flags)
+    if outcome != REDIRECTED:
+        return outcome
+    if _response_header(exchange, REASON_HEADER):
+        # A policy of the server's sidecar, such as a login, has kept the request from the application.
+        return REFUSED
+    return FAILED if _is_redirect_loop(exchange) else REDIRECTED
+
+
+def _response_header(exchange: Exchange, name: bytes) -> bytes:
+    if exchange.response_headers is None:
+        return b""
+    return exchange.response_headers.get(name) or b""
+
+
+def _is_redirect_loop(exchange: Exchange) -> bool:
+    """Whether a client that follows the redirect sends the same request again."""
+    request = exchange.request
+    if request.method != b"GET" or _response_header(exchange, b"set-cookie"):
+        return False
+    target = exchange.original_path or request.target
+    scheme = request.headers.get(b"x-forwarded-proto") or b"http"
+    return _response_header(exchange, b"location") in (target, b"%b://%b%b" % (scheme, request.authority, target))
+
+
+def _is_stream(exchange: Exchange) -> bool:
+    """Whether the client decides how long the call takes."""
+    if not exchange.request.method or exchange.status == _SWITCHING_PROTOCOLS:
+        return True
+    return _response_header(exchange, b"content-type").startswith(b"text/event-stream")
+
+
+def _open_outcome(exchange: Exchange, destination: Destination, now: float) -> str:
+    """Return "" while an open call has no outcome to count."""
+    is_long = now - exchange.started >= HANG_TIME
+    if _is_stream(exchange) or (exchange.grpc and exchange.status):
+        has_response = exchange.bytes_sent > 0 or exchange.status == _SWITCHING_PROTOCOLS
+        return GOOD if is_long and has_response and destination.is_released else ""
+    if exchange.uploaded is None or now - exchange.uploaded < HANG_TIME:
+        return ""
+    # A body that has not ended can be a download. Only the comparison with another version tells.
+    return HANGING if destination.is_released or not exchange.status else ""
