@@ -19,6 +19,7 @@ from meshd.protocol.messages.problems import (
     OWN_PROCESS,
     REFUSED_CALLER,
     STALLING_ADAPTER,
+    UNUSED_SETTING,
 )
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
@@ -90,6 +91,7 @@ OUTAGES: Final = {
         "were stalled by a Python filter in the last 10 minutes",
         "set `threaded: true` in the Adapter, so that other requests do not wait for its code",
     ),
+    UNUSED_SETTING: (Check.PROCESSES, WARNING, "ignore a flag or variable", "correct or remove it, and restart them"),
     REFUSED_CALLER: (
         Check.REQUESTS,
         WARNING,
