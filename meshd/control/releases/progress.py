@@ -33,6 +33,7 @@ MAX_INACTIVE_VERSIONS: Final = 100
 DELIVERY_TIME: Final = 2.0
 """Seconds until the callers have a new split."""
 BY_OPERATOR: Final = "operator"
+NO_INSTANCE: Final = "no_instance"
 
 
 @attrs.frozen
@@ -70,7 +71,9 @@ class Progress:
     previous: str | None = None
     """In the phase ``UNJUDGED``, the version whose return continues the release."""
     usual: Sample = Sample()
-    """The calls with which those of a version that has all requests are compared."""
+    """The calls of the service when it last worked. Outside a release, there is nothing else to compare with."""
+    expected: Sample = Sample()
+    """The same for the step to 100 %, from the step before it."""
     substitute: str | None = None
     """An earlier version that is taking the place of the stable instances."""
 
@@ -117,12 +120,14 @@ class Progress:
         """Return the latest ready version to which the control plane may return."""
         return next((each.version for each in reversed(self.inactive) if each.version in ready and each.standby), None)
 
-    def without_traffic(self, version: str | None, reason: str, *, failed: bool = False) -> Progress:
+    def without_traffic(
+        self, version: str | None, reason: str, *, failed: bool = False, standby: bool = True
+    ) -> Progress:
         """Return the state in which a version is not released again by itself."""
         if version is None:
             return self
         others = (each for each in self.inactive if each.version != version)
-        inactive = (*others, InactiveVersion(version, reason, failed, standby=not failed))
+        inactive = (*others, InactiveVersion(version, reason, failed, standby))
         return attrs.evolve(self, inactive=inactive[-MAX_INACTIVE_VERSIONS:])
 
     def with_stable(self, version: str, now: float) -> Progress:
@@ -144,9 +149,9 @@ class Progress:
     def next_step(self, now: float) -> Progress:
         return attrs.evolve(self._after(Event.STEP_PASSED, now), step=self.step + 1)
 
-    def confirm(self, reason: str, usual: Sample, now: float) -> Progress:
+    def confirm(self, reason: str, expected: Sample, now: float) -> Progress:
         """Return the step to 100 %. ``reason``: the result of the comparison."""
-        return attrs.evolve(self._after(Event.LAST_STEP_PASSED, now), percent=100, reason=reason, usual=usual)
+        return attrs.evolve(self._after(Event.LAST_STEP_PASSED, now), percent=100, reason=reason, expected=expected)
 
     def confirmed(self, usual: Sample, now: float) -> Progress:
         assert self.canary is not None
@@ -183,7 +188,7 @@ class Progress:
         progress = self._replaced_by(version)._after(Event.STABLE_GONE, now)
         progress = attrs.evolve(progress, stable=version, capacity=0)
         for each in self.inactive:
-            if each.version == version and each.failed:
+            if each.version == version and each.failed and not each.standby:
                 return attrs.evolve(progress, cause=ERRORS, reason=each.reason)
         # If the old version returns, it is stable again beside an untested one. Beside an earlier one, it is new.
         previous = self.stable if version == self.canary else None
@@ -197,7 +202,9 @@ class Progress:
 
     def fail(self, cause: str, reason: str, now: float) -> Progress:
         event = Event.ABORT if cause == BY_OPERATOR else Event.WORSE
-        progress = self.without_traffic(self.canary, reason, failed=True)._after(event, now)
+        # A version that was only absent has not served badly.
+        progress = self.without_traffic(self.canary, reason, failed=True, standby=cause == NO_INSTANCE)
+        progress = progress._after(event, now)
         return attrs.evolve(progress, percent=0, cause=cause, reason=reason)
 
     def _after(self, event: Event, now: float) -> Progress:
@@ -225,6 +232,7 @@ class Progress:
             percent=0,
             cause="",
             reason="",
+            expected=Sample(),
             is_repair=False,
             overloaded_at=0,
             inactive=tuple(each for each in progress.inactive if each.version != version),

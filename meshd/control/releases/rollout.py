@@ -15,7 +15,7 @@ import attrs
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import OUTAGE_ERROR_RATE, Evidence, Samples
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.shares import bounded_percent, canary_percent, missing_percent
 from meshd.control.releases.states import CONFIRMING
 from meshd.control.releases.verdict import (
@@ -155,12 +155,12 @@ def _watch_stable(rollout: Rollout, progress: Progress, facts: Facts, now: float
     if progress.stable not in facts.ready:
         return progress
     calls = facts.recent.beside(progress.usual)
-    spare = progress.spare_versions(facts.ready)
+    standby = progress.standby_version(facts.ready)
     if progress.phase == UNJUDGED:
         progress = _observe(progress, calls)
-        if progress.cause == ERRORS and spare:
-            return _begin(rollout, progress, facts, spare[-1], now)
-    elif progress.standby_version(facts.ready) is not None:
+        if progress.cause == ERRORS and standby is not None:
+            return _begin(rollout, progress, facts, standby, now)
+    elif standby is not None:
         if progress.is_repair and calls.requests >= MIN_STEP_REQUESTS and calls.successes(progress.usual) < 1:
             return progress.take_back("no request succeeded", facts.ready, now)
         # Everybody can send requests that get a 4xx status, so only failures count.
@@ -168,7 +168,7 @@ def _watch_stable(rollout: Rollout, progress: Progress, facts: Facts, now: float
         comparison = compare_outcomes(progress.usual.beside(progress.usual).failures(), calls.failures(), limits)
         if comparison.verdict is Verdict.WORSE:
             return progress.take_back(comparison.reason, facts.ready, now)
-    return _with_substitute(progress, facts, spare)
+    return _with_substitute(progress, facts)
 
 
 def _observe(progress: Progress, calls: Sample) -> Progress:
@@ -189,9 +189,10 @@ def _observe(progress: Progress, calls: Sample) -> Progress:
     return attrs.evolve(progress, cause=cause, reason=reason)
 
 
-def _with_substitute(progress: Progress, facts: Facts, spare: list[str]) -> Progress:
+def _with_substitute(progress: Progress, facts: Facts) -> Progress:
     """While an earlier version replaces the stable instances one by one, it gets the share of those that have left."""
     stable = facts.capacity(progress.stable)
+    spare = progress.spare_versions(facts.ready)
     grown = [each for each in spare if facts.capacity(each) > facts.settled.get(each, 0)]
     if not grown or stable >= facts.peak:
         return attrs.evolve(progress, substitute=None, percent=0)
@@ -211,7 +212,7 @@ def _judge(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> De
         return Decision(progress.fail("crashes", f"it has lost its last ready instance {facts.crashes} times", now))
     if progress.canary not in facts.ready:
         if facts.now - facts.canary_seen >= MAX_CANARY_ABSENCE:
-            return Decision(progress.fail("no_instance", "it has no ready instance", now))
+            return Decision(progress.fail(NO_INSTANCE, "it has no ready instance", now))
         return Decision(progress, f"waiting for a ready instance of {version_name(progress.canary)}")
     if progress.state == CONFIRMING:
         return _confirm(rollout, progress, facts, now)
@@ -226,7 +227,8 @@ def _compare(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
     evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.all_calls.total
     outcomes = max(compare_outcomes(calls.stable, calls.canary, limits), evidence.compare_routes())
-    if outcomes.verdict is Verdict.WORSE:
+    is_only_server = progress.is_repair and calls.canary.good > 2 * calls.stable.good
+    if outcomes.verdict is Verdict.WORSE and not is_only_server:
         return Decision(progress.fail(ERRORS, outcomes.reason, now))
     if evidence.is_repair(limits):
         progress = attrs.evolve(progress, is_repair=True)
@@ -273,7 +275,7 @@ def _missing_capacity(progress: Progress, facts: Facts) -> str:
 def _confirm(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
     assert progress.canary is not None
     evidence = facts.evidence
-    cause, comparison = _compare_alone(evidence, progress.usual, _limits(rollout))
+    cause, comparison = _compare_alone(evidence, progress.expected, _limits(rollout))
     if comparison.verdict is Verdict.WORSE:
         has_failed_before = facts.capacity(progress.canary) <= progress.overloaded_at and not progress.is_repair
         if has_failed_before or progress.stable not in facts.ready:
@@ -282,9 +284,12 @@ def _confirm(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
     duration = min(max(rollout.stepDuration, MIN_CONFIRMATION), MAX_CONFIRMATION)
     if facts.now - facts.step_start < duration:
         return Decision(progress, f"the last step, which is watched for {duration:g} s")
-    if evidence.is_failing or evidence.step_calls.canary.successes(progress.usual) < MIN_STEP_REQUESTS:
+    if (
+        evidence.is_failing
+        or evidence.step_calls.canary.successes(progress.usual or progress.expected) < MIN_STEP_REQUESTS
+    ):
         return Decision(progress, "waiting for more successful requests")
-    if comparison.verdict is Verdict.SUSPECT and evidence.step_calls.canary.requests < progress.usual.requests:
+    if comparison.verdict is Verdict.SUSPECT and evidence.step_calls.canary.requests < progress.expected.requests:
         return Decision(progress, f"waiting for more requests: {comparison.reason}")
     return Decision(progress.confirmed(evidence.step_calls.canary, now))
 

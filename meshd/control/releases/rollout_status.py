@@ -36,8 +36,8 @@ def rollout_row(
         warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
         hint = f"start {stable} again, or accept another version with {promote}"
     elif (progress.phase, progress.cause) == (UNJUDGED, ERRORS):
-        warning = f"{stable} fails its calls, and no other version runs to return to: {progress.reason}"
-        hint = "start the previous version, or a repaired one"
+        warning = f"{stable} fails its calls, and there is no version to return to: {progress.reason}"
+        hint = "start the previous version or a repaired one, or use `meshd rollout retry`"
     elif document.derived and LABEL_PROBLEM in document.annotations:
         warning = f"{document.annotations[LABEL_PROBLEM]}, so the defaults apply"
         hint = 'write "true", "false", or the duration of a step, such as 30s'

@@ -43,7 +43,7 @@ class InactiveVersion:
     reason: str
     failed: bool = False
     standby: bool = False
-    """Whether it gets requests again if the stable version fails. No verdict or operator has decided against it."""
+    """Whether it gets requests again if the stable version fails. Neither its calls nor an operator speak against it."""
 
 
 @attrs.frozen

@@ -10,7 +10,7 @@ import pytest
 from meshd.config.extensions.rollout import Rollout
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, GOOD, HANGING, REDIRECTED, REJECTED
-from meshd.protocol.messages.rollouts import PROMOTED
+from meshd.protocol.messages.rollouts import PROGRESSING, PROMOTED
 from tests.control.releases.simulation import Calls, Service, balanced, draw, poisson, with_errors
 
 INTERVAL = 5
@@ -30,7 +30,7 @@ class Life:
         """The requests a second that one instance can serve."""
         self.service = Service(Rollout(stepDuration=rng.choice((10, 30))), self.size)
         self.outcomes = {"v1": GOOD}
-        self.succeeded = set()
+        self.succeeded, self.have_failed = set(), set()
         self.excluded = set()
         """The versions against which an operator has decided."""
         self.log = [f"{self.size} instances, {self.rate}/s, each serves {self.capacity:g}"]
@@ -50,6 +50,7 @@ class Life:
                 behaviour = with_errors((Calls(1, self.outcomes[version]),), round(self.overload(version, share), 2))
                 calls[version] = draw(self.rng, behaviour, poisson(self.rng, self.rate * share * INTERVAL))
             self.succeeded |= {each for each in calls if self.outcomes[each] == GOOD}
+            self.have_failed |= {each for each in calls if any(kind[1] != GOOD for kind in calls[each])}
             service.now += INTERVAL
             service.report(calls, INTERVAL)
             if (line := f"  {service.instances} {service.progress.summary}") != self.log[-1]:
@@ -60,8 +61,12 @@ class Life:
             assert worse_time <= VERDICT_TIME, "\n".join(self.log)
 
     def without_rollout(self):
-        instances = self.service.instances
-        allowed = {version: count for version, count in instances.items() if version not in self.excluded}
+        """The share of good outcomes that the guarantee demands, with the two exceptions in the manual."""
+        instances, progress = self.service.instances, self.service.progress
+        if progress.phase == PROGRESSING and GOOD not in map(self.outcomes.get, (progress.stable, progress.canary)):
+            return 0
+        excluded = self.excluded | {each.version for each in progress.inactive if each.failed} & self.have_failed
+        allowed = {version: count for version, count in instances.items() if version not in excluded}
         return min(self.good_share(balanced(instances)), self.good_share(balanced(allowed)))
 
     def new_version(self):
