@@ -92,21 +92,33 @@ class FileGate:
     delay: float = attrs.field(default=0.0, init=False)
     """Seconds until the reading that ``admits`` has refused should be repeated; 0 if there is none."""
     _wait: Wait | None = attrs.field(default=None, init=False)
-    _text: bytes | None = attrs.field(default=None, init=False, repr=False)
+    _version: Hashable = attrs.field(default=None, init=False, repr=False)
 
-    def admits(self, text: bytes, missing: Collection[Hashable], now: float, edit: Delays = EDIT) -> bool:
-        """Whether a text may replace the published one.
+    def admits(
+        self,
+        version: Hashable,
+        missing: Collection[Hashable],
+        now: float,
+        *,
+        edit: Delays = EDIT,
+        age: float = 0,
+        is_growing: bool = False,
+    ) -> bool:
+        """Whether a reading may replace the published one.
 
         Args:
-            text: The present content, which differs from the published one.
-            missing: The entries that only the published content has.
-            now: A monotonic time.
+            version: Its content or its stamp.
+            missing: The parts that only the published reading has.
+            now: The time.
             edit: The delays if nothing is missing.
+            age: Seconds since the file has changed, for a caller that does not read it regularly.
+            is_growing: Whether a writer is adding the missing parts.
         """
-        previous, self._text = self._text, text
-        changes = ["file"] if text != previous else []
-        wait = (self._wait or Wait(now)).after_reading(now, changes, missing)
-        if previous is not None and has_grown(previous, text):
+        previous, self._version = self._version, version
+        changes = ["file"] if version != previous else []
+        changed_at = now - max(age, 0)
+        wait = (self._wait or Wait(changed_at)).after_reading(changed_at, changes, missing)
+        if is_growing:
             wait = wait.with_writer(now + REMOVAL.after_change)
         time = publish_time(wait, REMOVAL if missing else edit)
         if now < time:
@@ -117,9 +129,15 @@ class FileGate:
 
     def reset(self) -> None:
         """End the wait, because the file has the published content again, or cannot be read."""
-        self._wait, self._text, self.delay = None, None, 0.0
+        self._wait, self._version, self.delay = None, None, 0.0
 
 
 def has_grown(before: bytes, after: bytes) -> bool:
     """Whether a writer has appended to a text."""
     return len(after) > len(before) and after.startswith(before)
+
+
+def last_line(text: bytes) -> bytes:
+    """The last line that is not empty. A file that is being written again does not have it yet."""
+    text = text.rstrip(b" \t\r\n\0")
+    return text[max(text.rfind(b"\n"), text.rfind(b"\r")) + 1 :]

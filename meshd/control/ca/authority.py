@@ -39,6 +39,7 @@ from meshd.control.state.files import load_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
+from meshd.readings import NO_DELAY, FileGate
 from meshd.text import NotText, read_text
 
 log = logging.getLogger(__name__)
@@ -67,6 +68,7 @@ class RevocationLists:
     _text: str = attrs.field(default="", init=False, repr=False)
     _due: float = attrs.field(default=math.inf, init=False)
     _last_stamp: tuple[int, ...] = attrs.field(default=(), init=False)
+    _gate: FileGate = attrs.field(factory=FileGate, init=False)
 
     def changed(self) -> bool:
         """Whether the file has changed since it was read last."""
@@ -141,6 +143,12 @@ class RevocationLists:
             )
         ca.check_lists(text)
         lists = read_lists(text)
+        # A file that ends after one of its lists is valid, but lifts the revocations of the others.
+        missing = range(len(lists), len(list_blocks(self._text)))
+        now = self.wall_clock()
+        if not self._gate.admits(text, missing, now, edit=NO_DELAY, age=now - self.path.stat().st_ctime):
+            self._last_stamp = ()
+            return self._text
         revoked = sum(len(each.serials) for each in lists)
         log.info(
             "the revocation lists were read", extra={"file": str(self.path), "lists": len(lists), "revoked": revoked}

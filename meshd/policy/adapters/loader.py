@@ -21,6 +21,7 @@ import trio
 
 from meshd.errors import ConfigError, describe_os_error, first_error
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog
+from meshd.readings import NO_DELAY, FileGate, last_line
 from meshd.text import NotText, read_text
 from meshd.units import SECONDS
 
@@ -73,7 +74,9 @@ class AdapterFile:
         self.has_code = False
         self._on_problem: Callable[[str], None] | None = None
         self._settings = settings
-        self._stamp: tuple[int, int] | None = None
+        self._stamp: tuple[int, ...] | None = None
+        self._source = self._active_source = b""
+        self._gate = FileGate()
         self._has_failed = False
 
     def report_to(self, on_problem: Callable[[str], None] | None) -> None:
@@ -89,22 +92,36 @@ class AdapterFile:
             suffix = "; the previous code remains active" if self.has_code else ""
             self._on_problem(problem and f"cannot load the Python filter{suffix}: {problem}")
 
-    def needs_load(self, *, may_retry: bool) -> bool:
+    def needs_load(self, now: float, *, may_retry: bool) -> bool:
         """Whether the file has changed, or has failed to load: its database may have been down."""
         if not self.origin:
             return False
         try:
             status = Path(self.origin).stat()
+            stamp = (status.st_mtime_ns, status.st_ctime_ns, status.st_size)
+            if stamp == self._stamp:
+                return self._has_failed and may_retry
+            source = self._read() if self.has_code else b""
         except OSError as error:
             self._stamp = None
             self.note_failure(f"{self.origin}: {describe_os_error(error)}")
             return False
-        before, self._stamp = self._stamp, (status.st_mtime_ns, status.st_size)
-        return self._stamp != before or (self._has_failed and may_retry)
+        # The first half of a function is often valid, and allows what its second half denies.
+        active = self._active_source
+        is_cut = len(source) < len(active) and last_line(source) in active and last_line(active) not in source
+        if self.has_code and not self._gate.admits(stamp, ["end"] if is_cut else [], now, edit=NO_DELAY):
+            return False
+        self._stamp = stamp
+        return True
+
+    def _read(self) -> bytes:
+        with Path(self.origin).open("rb") as file:
+            return file.read(MAX_FILE_SIZE + 1)
 
     def note_success(self) -> None:
         log.info("adapter loaded", extra={"file": self.origin, "function": self.name})
         self.has_code, self._has_failed = True, False
+        self._active_source = self._source
         self.set_problem("")
 
     def note_failure(self, problem: str) -> None:
@@ -120,8 +137,7 @@ class AdapterFile:
         if str(path.parent) not in sys.path:
             sys.path.append(str(path.parent))
         try:
-            with path.open("rb") as file:
-                source = file.read(MAX_FILE_SIZE + 1)
+            source = self._source = self._read()
         except OSError as error:
             raise ConfigError(describe_os_error(error), origin=self.origin) from error
         if len(source) > MAX_FILE_SIZE:
@@ -178,7 +194,7 @@ class Source:
         """The code; None if there is none, and then the file has the problem. ``now``: the seconds of any clock."""
         if now >= self._next_check:
             self._next_check = now + CHECK_INTERVAL
-            if self.file.needs_load(may_retry=perf_counter() >= self._next_retry):
+            if self.file.needs_load(now, may_retry=perf_counter() >= self._next_retry):
                 self._reload()
         return self._code
 
@@ -186,7 +202,7 @@ class Source:
         """Follow the file also without requests, so that `meshd check` shows its present state."""
         while True:
             await trio.sleep(CHECK_INTERVAL)
-            if self.file.needs_load(may_retry=False):
+            if self.file.needs_load(trio.current_time(), may_retry=False):
                 self._reload()
 
     def disable(self, reason: str) -> None:

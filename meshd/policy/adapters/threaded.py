@@ -130,7 +130,7 @@ class ThreadedSource:
             # A load that hangs is not repeated, because each attempt would take another thread.
             may_retry = self._failed is None or not self._failed.threads.is_busy
             try:
-                if self.file.needs_load(may_retry=may_retry):
+                if self.file.needs_load(trio.current_time(), may_retry=may_retry):
                     await self._load()
             except RuntimeError as error:
                 # The system refuses another thread.

@@ -30,6 +30,7 @@ from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.policy.copies import SavedCopy
 from meshd.policy.lists.parser import MAX_LIST_SIZE, Reader, SearchableList
 from meshd.policy.lists.urls import FILE, HTPASSWD_FILE
+from meshd.readings import EDIT, NO_DELAY, FileGate, last_line
 from meshd.units import SECONDS
 
 if TYPE_CHECKING:
@@ -41,8 +42,6 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL: Final = 1 * SECONDS
 """The interval for checking files."""
-MAX_REWRITE_CHECKS: Final = 10
-"""How many checks a program has for writing a file again from its start, before a part of it replaces the list."""
 LIMITS: Final = Limits(answer=15 * SECONDS, total=15 * SECONDS, body=MAX_LIST_SIZE, connections=1, tries=1)
 """There are no retries, because the caller repeats the request later."""
 
@@ -81,19 +80,25 @@ class UrlOrigin:
 
 
 class FileOrigin:
-    """Reads a file at the second check after a change, when most writers have finished.
+    """Reads a file when its writer has finished (``readings.py``).
 
-    A file can change for ever, such as a block list during an attack. Then its complete lines are read. While it is
-    shorter than the loaded one, it may be an unfinished download, so it gets more time.
+    A file can change for ever, such as a block list during an attack. Then its complete lines are read. It counts as a
+    removal if it is shorter than the active list, or lacks its last entry, because it may be an unfinished download.
     """
 
     def __init__(self, file: str, folder: str) -> None:
         self.name = file
         self._path = Path(folder) / file if folder and (FILE.fullmatch(file) or HTPASSWD_FILE.fullmatch(file)) else None
         self._loaded_stamp: tuple[int, ...] = ()
-        self._loaded_size = -1
         self._last_size = -1
-        self._checks_since_change = 0
+        self._active_size = 0
+        self._active_end = b""
+        self._gate = FileGate()
+
+    def note_active(self, data: bytes) -> None:
+        """Compare the next readings with this valid list."""
+        end = last_line(data)
+        self._active_size, self._active_end = len(data), b"" if end.startswith(b"#") else end
 
     async def read(self) -> bytes | None:
         """The same as ``UrlOrigin.read``."""
@@ -101,25 +106,28 @@ class FileOrigin:
             raise ConfigError("this proxy has no directory for lists; start it with --lists DIR", origin=self.name)
         try:
             status = self._path.stat()
-            stamp: tuple[int, ...] = (status.st_mtime_ns, status.st_size, status.st_ino)
-            is_complete = self._loaded_size < 0 or status.st_size == self._last_size
-            self._last_size = status.st_size
+            stamp: tuple[int, ...] = (status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino)
             if stamp == self._loaded_stamp:
-                return None
-            self._checks_since_change += 1
-            checks = 2 if is_complete or status.st_size >= self._loaded_size else MAX_REWRITE_CHECKS
-            if self._loaded_size >= 0 and self._checks_since_change < checks:
                 return None
             if not self._path.is_file():
                 raise ConfigError("is not a regular file", origin=self.name)
             with self._path.open("rb") as file:
                 data = file.read(min(status.st_size, MAX_LIST_SIZE + 1))
         except OSError as error:
+            self._gate.reset()
             raise ConfigError(describe_os_error(error), origin=str(self._path)) from error
+        last_size, self._last_size = self._last_size, status.st_size
+        is_shorter, has_end = len(data) < self._active_size, self._active_end in data
+        missing = ["entries"] if is_shorter or not has_end else []
+        is_growing = is_shorter and not has_end and status.st_size > last_size
+        edit = NO_DELAY if last_size < 0 else EDIT
+        if not self._gate.admits(stamp, missing, trio.current_time(), edit=edit, is_growing=is_growing):
+            return None
+        is_complete = last_size in (-1, status.st_size)
         if not is_complete and len(data) <= MAX_LIST_SIZE:
             # Without a stamp, the last line is read later.
             data, stamp = _complete_lines(data), ()
-        self._loaded_stamp, self._loaded_size, self._checks_since_change = stamp, len(data), 0
+        self._loaded_stamp = stamp
         return data
 
 
@@ -234,6 +242,8 @@ class ListRefresher:
                 next(steps)
             except StopIteration as done:
                 members: SearchableList = done.value
+                if isinstance(self.origin, FileOrigin):
+                    self.origin.note_active(data)
                 return members
             # Let other tasks run, such as requests.
             await trio.lowlevel.checkpoint()

@@ -247,6 +247,17 @@ def test_what_cannot_be_used_is_refused_at_start_and_changes_nothing_later(tmp_p
     assert "the last valid ones stay in force" in caplog.text
 
 
+def test_a_file_with_fewer_lists_waits_for_its_writer(tmp_path):
+    signer = open_with(tmp_path, make_crl(ROOT) + make_crl(CA, SOMEBODY)).signer
+    file, age = tmp_path / "ca-crl.pem", 0
+    lists = RevocationLists(file, lambda: file.stat().st_ctime + age)
+    lists.open(signer)
+    file.write_text(make_crl(CA, SOMEBODY))
+    assert lists.read(signer).count("BEGIN") == 2
+    age = 4
+    assert lists.read(signer).count("BEGIN") == 1
+
+
 def test_a_file_that_was_asked_for_must_be_there(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="No such file"):
         open_with(tmp_path, None, needed=True)

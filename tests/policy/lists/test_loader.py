@@ -145,12 +145,17 @@ async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, 
     assert len(done) == 3
 
 
-async def test_a_file_is_read_again_only_when_it_is_complete(tmp_path):
+async def read_later(origin):
+    await trio.sleep(loader.CHECK_INTERVAL)
+    return await origin.read()
+
+
+async def test_a_file_is_read_again_only_when_it_is_complete(tmp_path, autojump_clock):
     origin = loader.FileOrigin("a.txt", str(tmp_path))
     (tmp_path / "a.txt").write_bytes(b"1")
     assert [await origin.read() for _ in range(2)] == [b"1", None]
     (tmp_path / "a.txt").write_bytes(b"22")
-    assert [await origin.read() for _ in range(3)] == [None, b"22", None]
+    assert [await read_later(origin) for _ in range(3)] == [None, b"22", None]
     (tmp_path / "b.txt").mkdir()
     for name, folder in (("../a.txt", tmp_path / "b.txt"), ("a.txt", ""), ("b.txt", tmp_path)):
         with pytest.raises(ConfigError, match=r"no directory for lists|not a regular file"):
@@ -174,7 +179,7 @@ async def test_an_invalid_file_is_reported_until_it_is_corrected(nursery, autoju
 
 
 @pytest.mark.parametrize("writer", ["appends", "rewrites", "renames", "touches"])
-async def test_a_file_that_keeps_changing_takes_effect_in_three_seconds(nursery, autojump_clock, tmp_path, writer):
+async def test_a_file_that_keeps_changing_takes_effect(nursery, autojump_clock, tmp_path, writer):
     path = tmp_path / "a.txt"
     path.write_bytes(b"# empty\n")
     proxy = await RunningProxy.start(nursery, with_lists(blocked(url="", file="a.txt")), lists=str(tmp_path))
@@ -183,7 +188,8 @@ async def test_a_file_that_keeps_changing_takes_effect_in_three_seconds(nursery,
     others = b""
     for own_line, status in ((ME, 403), (b"# none\n", 200), (ME, 403)):
         path.write_bytes(own_line + others)
-        for number in range(10):
+        # An addition takes three seconds at most, and a removal waits ten more for the writer.
+        for number in range(10 if status == 403 else 43):
             line = b"" if writer == "touches" else b"198.51.100.%d\n" % number
             others += line
             written = tmp_path / "new" if writer == "renames" else path
@@ -197,18 +203,22 @@ async def test_a_file_that_keeps_changing_takes_effect_in_three_seconds(nursery,
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-async def test_an_unfinished_line_is_read_when_the_file_stops_growing(tmp_path, encoding, end):
+async def test_an_unfinished_line_is_read_when_the_file_stops_growing(tmp_path, autojump_clock, encoding, end):
     origin, results = loader.FileOrigin("a.txt", str(tmp_path)), []
     lines = f"# list{end}192.0.2.1{end}"
     for text in ("# list", lines, *[f"{lines}10.0.0.0/2"] * 4):
         (tmp_path / "a.txt").write_bytes(text.encode(encoding))
-        results.append(await origin.read())
+        results.append(await read_later(origin))
     assert [each.decode(encoding) for each in results if each] == ["# list", lines, f"{lines}10.0.0.0/2"]
 
 
-async def test_a_slow_download_does_not_shorten_the_list_at_once(tmp_path):
-    origin, results = loader.FileOrigin("a.txt", str(tmp_path)), []
-    for lines in (100, *range(1, 11)):
-        (tmp_path / "a.txt").write_bytes(ME * lines)
-        results.append(await origin.read())
-    assert results == [ME * 100, *[None] * 9, ME * 10]
+@pytest.mark.parametrize("head", [b"", b"# a long comment\n" * 100], ids=["shorter", "longer"])
+async def test_a_slow_download_does_not_shorten_the_list(tmp_path, autojump_clock, head):
+    lines = [b"198.51.100.%d\n" % number for number in range(4 if head else 20)]
+    origin = loader.FileOrigin("a.txt", str(tmp_path))
+    origin.note_active(b"".join(lines))
+    for count in range(len(lines)):
+        text = head + b"".join(lines[:count])
+        (tmp_path / "a.txt").write_bytes(text)
+        assert [await read_later(origin) for _ in range(2)] == [None, None]
+    assert [await read_later(origin) for _ in range(2)] == [None, text]

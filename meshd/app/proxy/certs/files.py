@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +18,7 @@ from meshd.app.pem import read_pem
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.errors import IdentityError, describe_os_error
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, FILE_LISTS, FILE_ROOT
+from meshd.readings import NO_DELAY, FileGate
 
 if TYPE_CHECKING:
     from meshd.certs.tls.contexts import TlsContexts
@@ -26,8 +28,8 @@ logger = logging.getLogger(__name__)
 
 Check = Callable[[SecretMaterial], str]
 """Returns why certificates cannot be used, "" if they can."""
-_Stamp = tuple[tuple[int, int, int], ...]
-"""The modification time, size and inode of each file."""
+_Stamp = tuple[tuple[int, ...], ...]
+"""The change time, modification time, size and inode of each file."""
 
 
 @attrs.frozen
@@ -48,6 +50,8 @@ class FileSecrets(Mapping[str, SecretMaterial]):
 
     others: Mapping[str, SecretMaterial]
     check: Check = lambda _: ""
+    wall_clock: Callable[[], float] = time.time  # noqa: TID251 - file times are those of the system
+    _gates: dict[str, FileGate] = attrs.field(factory=dict, init=False)
     _cache: dict[str, _CachedFiles] = attrs.field(factory=dict, init=False)
     _waiting: set[str] = attrs.field(factory=set, init=False)
     """The secrets whose new files cannot be used yet."""
@@ -70,11 +74,20 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         problem = self.check(material) if cached is not None else ""
         if cached is not None and problem and not self.check(cached.material):
             return self._keep(name, cached.material, stamp, problem)
+        if cached is not None and not self._is_finished(cached.material, material, stamp):
+            return cached.material
         if name in self._waiting:
             self._waiting.discard(name)
             logger.info("the new certificate files are in use", extra={"files": ",".join(paths)})
         self._cache[name] = _CachedFiles(stamp, material)
         return material
+
+    def _is_finished(self, before: SecretMaterial, after: SecretMaterial, stamp: _Stamp) -> bool:
+        """A file that ends after one of its CAs or revocation lists is valid, but its writer may add the others."""
+        old_count, new_count = ((each.ca_pem + each.crl_pem).count("-----END ") for each in (before, after))
+        now = self.wall_clock()
+        gate = self._gates.setdefault(after.name, FileGate())
+        return gate.admits(stamp, range(new_count, old_count), now, edit=NO_DELAY, age=now - stamp[0][0] / 1e9)
 
     def pending(self, name: str) -> str:
         """Try the present files of a secret again. Returns why earlier ones are in use, "" if they are not.
@@ -105,9 +118,9 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         return len(self.others) + len(self._cache)
 
 
-def _stamp(path: str) -> tuple[int, int, int]:
+def _stamp(path: str) -> tuple[int, ...]:
     status = os.stat(path)  # noqa: PTH116 - see ``__getitem__``
-    return status.st_mtime_ns, status.st_size, status.st_ino
+    return status.st_ctime_ns, status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def certificate_problem(contexts: TlsContexts, material: SecretMaterial) -> str:

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import trustme
 
 from meshd.agent.client import IdentityHolder
 from meshd.app.proxy.certs.files import FileSecrets, certificate_problem
@@ -24,6 +25,7 @@ from meshd.errors import IdentityError
 from meshd.protocol.snapshot.root import certificate_files, root_file
 from meshd.proxy.tls.handshakes import TlsKeys
 from tests.support.builders.pki import make_ca
+from tests.support.fakes.process import ManualClock
 
 SCOPE = ProxyAttributes(kind="gateway", namespace="edge")
 
@@ -159,3 +161,13 @@ def test_files_that_are_not_in_use_have_a_reason_and_are_tried_again(tmp_path: P
     assert secrets[name].certificate_pem == old.chain_pem
     now[0] += 60
     assert (secrets.pending(name), secrets[name].certificate_pem) == ("", new.chain_pem)
+
+
+def test_a_file_with_fewer_blocks_waits_for_its_writer(tmp_path):
+    first, second = (trustme.CA().cert_pem.bytes() for _ in range(2))
+    file, clock = tmp_path / "roots.pem", ManualClock()
+    secrets, name = FileSecrets({}, wall_clock=clock), root_file(str(file))
+    for text, age, count in ((first + second, 0, 2), (first, 1, 2), (second + first, 0, 2), (second, 4, 1)):
+        file.write_bytes(text)
+        clock.now = file.stat().st_ctime + age
+        assert secrets[name].ca_pem.count("BEGIN") == count
