@@ -16,6 +16,8 @@ RUNNING = attrs.evolve(OLD, phase="progressing", canary="v2", percent=10, since=
 PROMOTED = attrs.evolve(OLD, stable="v2", since=2.0)
 FAILED = attrs.evolve(OLD, phase="failed", canary="v2", inactive=(InactiveVersion("v2", "it failed", True),))
 REPLACED = attrs.evolve(RUNNING, canary="v3", inactive=(InactiveVersion("v2", "v3 has replaced it"),))
+UNJUDGED = attrs.evolve(OLD, phase="unjudged", stable="v2", message="v2 was not judged")
+HELD = attrs.evolve(OLD, phase="held", canary="v2")
 DOWN = StartError("the control plane does not respond")
 
 
@@ -42,6 +44,9 @@ def wait(states, version=None, timeout=math.inf):
         ([RUNNING, REPLACED], None, "v2 gets no requests: v3 has replaced it"),
         ([FAILED], None, "v2 gets no requests: it failed"),
         ([OLD], None, ""),
+        ([HELD, REPLACED], None, "v2 gets no requests: v3 has replaced it"),
+        ([UNJUDGED, attrs.evolve(UNJUDGED, cause="serving")], "v2", ""),
+        ([UNJUDGED, attrs.evolve(UNJUDGED, cause="errors")], "v2", "v2 was not judged"),
         ([MeshdError("there is no Rollout"), OLD, PROMOTED], "v2", ""),
     ],
 )
@@ -49,7 +54,7 @@ def test_the_verdict(states, version, problem):
     assert wait(states, version) == problem
 
 
-@pytest.mark.parametrize("state", [OLD, RUNNING])
+@pytest.mark.parametrize("state", [OLD, HELD, RUNNING, UNJUDGED])
 def test_the_end_of_the_time_is_no_success(state):
     assert "did not finish within 5 s" in wait([state], "v2", 5)
 

@@ -241,25 +241,18 @@ class Evidence:
         return f"{self.recent.failed:g} of its last {self.recent.requests:g} requests failed"
 
     @property
-    def _is_stable_dead(self) -> bool:
+    def is_stable_dead(self) -> bool:
         return _chance_of(self.stable_streak) < WORSE_CHANCE
 
     def is_repair(self, limits: Limits) -> bool:
         """Whether the stable version is the worse one."""
         calls = self.all_calls.total
-        return self._is_stable_dead or compare_outcomes(calls.canary, calls.stable, limits).verdict is Verdict.WORSE
+        return self.is_stable_dead or compare_outcomes(calls.canary, calls.stable, limits).verdict is Verdict.WORSE
 
     @property
     def serves_more(self) -> bool:
         """Whether the new version has good outcomes, and the stable one is worse."""
         return self.all_calls.total.canary.good > 0 and self.is_repair(Limits())
-
-    @property
-    def replaces_dead_version(self) -> bool:
-        """Whether the new version works, while the stable one fails now, and has done so for most of the release."""
-        calls = self.all_calls.total
-        has_served = calls.canary.good >= max(MIN_PERIOD_REQUESTS, 2 * calls.stable.good)
-        return self._is_stable_dead and has_served
 
     @property
     def usual_calls(self) -> Sample:

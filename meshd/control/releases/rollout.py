@@ -227,12 +227,14 @@ def _compare(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
     evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.all_calls.total
     outcomes = max(compare_outcomes(calls.stable, calls.canary, limits), evidence.compare_routes())
-    is_only_server = progress.is_repair and calls.canary.good > 2 * calls.stable.good
-    if outcomes.verdict is Verdict.WORSE and not is_only_server:
-        return Decision(progress.fail(ERRORS, outcomes.reason, now))
     if evidence.is_repair(limits):
         progress = attrs.evolve(progress, is_repair=True)
-    if evidence.replaces_dead_version and outcomes.verdict < Verdict.SUSPECT and not progress.overloaded_at:
+    is_only_server = progress.is_repair and _serves_much_more(calls.canary, calls.stable)
+    if outcomes.verdict is Verdict.WORSE and not is_only_server:
+        return Decision(progress.fail(ERRORS, outcomes.reason, now))
+    serves_nothing = evidence.is_stable_dead or calls.stable.successes(progress.usual or calls.stable) < 1
+    replaces_dead_version = is_only_server and serves_nothing and calls.canary.good >= MIN_STEP_REQUESTS
+    if replaces_dead_version and outcomes.verdict < Verdict.SUSPECT and not progress.overloaded_at:
         # Each further step would only send requests to a version that fails them.
         return Decision(progress.confirm(_proof(calls), calls.stable, now))
     if facts.now - facts.step_start < rollout.stepDuration:
@@ -241,6 +243,11 @@ def _compare(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
     if latency.verdict is Verdict.WORSE:
         return Decision(progress.fail("latency", latency.reason, now))
     return _end_step(rollout, progress, facts, max(outcomes, latency), now)
+
+
+def _serves_much_more(new: Sample, old: Sample) -> bool:
+    """Whether a rollback would lose most good outcomes, whatever else is wrong with the new version."""
+    return new.scaled(1.0).good > 2 * old.scaled(1.0).good
 
 
 def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float) -> Decision:
@@ -276,7 +283,8 @@ def _confirm(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
     assert progress.canary is not None
     evidence = facts.evidence
     cause, comparison = _compare_alone(evidence, progress.expected, _limits(rollout))
-    if comparison.verdict is Verdict.WORSE:
+    is_only_server = progress.is_repair and _serves_much_more(evidence.step_calls.canary, progress.expected)
+    if comparison.verdict is Verdict.WORSE and not is_only_server:
         has_failed_before = facts.capacity(progress.canary) <= progress.overloaded_at and not progress.is_repair
         if has_failed_before or progress.stable not in facts.ready:
             return Decision(progress.fail(cause, f"with all requests, {comparison.reason}", now))

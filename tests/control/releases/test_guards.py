@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 import attrs
@@ -155,6 +155,38 @@ async def test_a_good_change_stays(mesh: Mesh, open_site: Any) -> None:
         await site.state("0")
     with pytest.raises(ConfigError, match="10 to 1800 seconds"):
         ChangeRequest(guard=1801)
+
+
+async def test_a_policy_is_undone_only_for_the_calls_that_it_denies(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    admin = app_policy("AuthorizationPolicy", "reviews", "action: DENY", "rules: [{to: [{operation: {paths: [/a]}}]}]")
+    strict = resource(
+        "PeerAuthentication", "strict", "{selector: {matchLabels: {app: productpage}}, mtls: {mode: STRICT}}"
+    )
+    guards = [await site.guard(admin, 15), await site.guard(strict, 15)]
+    mesh.services["reviews"].behave(respond(500))
+    await site.serve(25)
+    states = [await site.state(each) for each in guards]
+    assert [state for state, _ in states] == ["uncertain", "uncertain"]
+    assert "no calls to productpage.default.svc.cluster.local could be compared" in states[1][1]
+
+
+async def test_denied_connections_undo_a_policy(mesh: Mesh, open_shop: Open) -> None:
+    site = Site(await open_shop(mesh), mesh.gateway())
+    mesh.service("db", b"rows", protocol="tcp", port=5432)
+    worker = (await mesh.service("worker", binds=["db:5432"])).workload
+
+    async def query(seconds: int) -> None:
+        for _ in range(seconds):
+            with closing(await worker.connect("db:5432")) as connection, suppress(MeshdError):
+                await connection.receive()
+            await trio.sleep(1)
+
+    await query(20)
+    guard = await site.guard(app_policy("AuthorizationPolicy", "db"))
+    await query(25)
+    state, reason = await site.state(guard)
+    assert (state, "connections were refused" in reason) == ("taken_back", True), reason
 
 
 async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from contextlib import closing, suppress
 
 import pytest
 import trio
@@ -12,12 +13,14 @@ from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.rollouts import RolloutRequest
 from meshd.testing import hang, respond
+from meshd.testing.apps import reset_at_once
 from tests.support.builders.resources import (
     app_policy,
     http_gateway,
     ingress_policy,
     resource,
     route_to,
+    subsets,
     virtual_service,
 )
 from tests.support.mesh.control_client import audit_lines
@@ -118,6 +121,8 @@ BAD_VERSIONS = {
     "503": (503, "errors", "requests failed"),
     "404": (404, "errors", "got a 4xx status"),
     "403": (403, "errors", "got a 4xx status"),
+    "redirects": (respond(302, headers={"location": "/setup"}), "errors", "were redirected"),
+    "redirect loop": (respond(301, headers={"location": "/"}), "errors", "requests failed"),
     "hanging": (hang(), "errors", "requests failed"),
     "slow": (respond(200, "v2", delay=0.2), "latency", "latency was"),
 }
@@ -291,6 +296,68 @@ async def test_users_stay_with_their_version(mesh, kind):
     shop.service["v2"].app.behave(500)
     await shop.load(30, headers=users["v2"])
     assert (shop.row.phase, await shop.served(3, headers=users["v2"])) == ("failed", {"v1": 3})
+
+
+@pytest.mark.parametrize("kind", STICKY)
+async def test_a_retry_at_the_other_version_hides_no_error(mesh, kind):
+    retries = virtual_service(
+        "  - {retries: {attempts: 9, retryOn: 5xx}, route: [{destination: {host: shop}}]}", "shop"
+    )
+    shop = await Shop.open(mesh, LONG, STICKY[kind], retries, v2=500)
+    await shop.start("v2")
+    await shop.load(30)
+    assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
+
+
+async def test_a_version_that_hangs_without_a_timeout_is_rolled_back(mesh):
+    shop = await Shop.open(mesh, LONG, v2=hang())
+    await shop.start("v2")
+    with trio.move_on_after(35):
+        await shop.load(timeout=600)
+    assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
+
+
+async def test_testers_try_a_held_version_and_decide_nothing(mesh):
+    rules = (
+        "  - {match: [{uri: {prefix: /beta}}], route: [{destination: {host: shop, subset: v2}}]}\n"
+        "  - {route: [{destination: {host: shop}}]}"
+    )
+    spec = "{steps: [50], manualStart: true}"
+    shop = await Shop.open(mesh, spec, subsets("shop", "v2"), virtual_service(rules, "shop"), v2=500)
+    await shop.start("v2")
+    assert (shop.row.phase, await shop.served()) == ("held", {"v1": 20})
+    shop.send = lambda: mesh.call("front", "GET http://shop/beta")
+    assert await shop.served(1) == {500: 1}
+    await shop.command("start")
+    assert await shop.served() == {500: 20}
+    await mesh.sleep(11)
+    assert (shop.row.phase, shop.row.percent) == ("progressing", 50)
+
+
+@pytest.mark.parametrize(("behaviour", "cause"), [("v2", "serving"), (500, "errors")])
+async def test_a_replacement_is_not_judged(mesh, behaviour, cause):
+    shop = await Shop.open(mesh, v2=behaviour)
+    await shop.service["v1"].proxy.stop()
+    await shop.start("v2")
+    assert shop.row.percent == 100
+    await shop.load()
+    await mesh.sleep(1)
+    assert (shop.row.phase, shop.row.stable, shop.row.cause) == ("unjudged", "v2", cause)
+    assert len(await shop.warnings()) == (cause == "errors")
+
+
+@pytest.mark.parametrize(("behaviour", "phase"), [(b"v2", "promoted"), (reset_at_once, "failed")])
+async def test_connections_are_judged_by_their_response(mesh, behaviour, phase):
+    front = mesh.service("front", binds=["shop:5432"]).workload
+    shop = Shop(mesh, await mesh.service("shop", protocol="tcp", port=5432, v1=b"v1", v2=behaviour))
+    await mesh.apply(resource("Rollout", "shop", "{stable: v1, steps: [50], stepDuration: 1s, maxErrorIncrease: 50}"))
+    await mesh.sleep(2)
+    with trio.fail_after(300):
+        while shop.row.phase == "progressing":
+            with closing(await front.connect("shop:5432")) as connection, suppress(MeshdError):
+                await connection.receive()
+            await mesh.sleep(0.5)
+    assert shop.row.phase == phase
 
 
 async def test_a_response_in_progress_survives_each_change(mesh):

@@ -1,0 +1,43 @@
+"""Which services a guard watches beside the changed one, and whose failures it does not count."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.control.graph.builder import CallReports
+from meshd.control.releases.causes import CallGraph
+from meshd.control.releases.rises import Scope, accounts_by_caller
+from meshd.protocol.messages.graph import CLIENT, Signals, TrafficRow
+from meshd.protocol.messages.operator import GraphNode
+
+CHANGED_AT = 1_000_000
+EDGES = (("door", "front"), ("door", "blog"), ("front", "shop"), ("front", "ads"), ("shop", "db"))
+
+
+def call_graph(after):
+    """``after``: the fields of the rows about some services after the change."""
+    reports = CallReports()
+    for now, fields in ((CHANGED_AT, {}), (CHANGED_AT + 5, after)):
+        for caller, service in EDGES:
+            row = TrafficRow(CLIENT, **{"protocol": "http", **fields.get(service, {})}, service=service, requests=50)
+            reports.add(caller, GraphNode(f"a/{caller}", caller, "a", "sidecar", caller), Signals(5, (row,)), now)
+    return CallGraph(accounts_by_caller(reports.accounts, reports.nodes), reports.nodes)
+
+
+@pytest.mark.parametrize(
+    ("only_denies", "after", "excused"),
+    [
+        (False, {}, set()),
+        (False, {"db": {"errors": 50}, "blog": {"errors": 50}}, set()),
+        (False, {"ads": {"errors": 50}}, {"front"}),
+        (True, {}, {"front", "shop", "db"}),
+        (True, {"shop": {"refused": 50}}, {"front", "shop", "db"}),
+        (True, {"db": {"refused": 50}}, {"db"}),
+        (True, {"db": {"protocol": "tcp"}}, {"db"}),
+    ],
+)
+def test_a_change_of_the_database(only_denies, after, excused):
+    graph = call_graph(after)
+    scope = graph.with_dependents(Scope(hosts=("db",), only_denies=only_denies))
+    assert scope.dependents == ("front", "shop")
+    assert graph.excused_services(scope, {"db", *scope.dependents}, CHANGED_AT, CHANGED_AT + 5, 5) == excused

@@ -1,0 +1,349 @@
+"""Each decision of a Rollout, with exact numbers of calls."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import attrs
+import pytest
+
+from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.evidence import MAX_ROUTES
+from meshd.control.releases.progress import Progress
+from meshd.errors import ConfigError
+from meshd.protocol.messages.outcomes import FAILED, HANGING, REDIRECTED, REJECTED
+from meshd.protocol.snapshot.codec import read_json
+from tests.control.releases.simulation import Calls, Service
+
+QUICK = Rollout(steps=(10, 50), stepDuration=10)
+WORKS = (Calls(),)
+SLOW = (Calls(latency=500),)
+CART = Calls(0.02, route="POST /cart")
+
+
+def always(outcome):
+    return (Calls(outcome=outcome, latency=1),)
+
+
+DEAD = always(FAILED)
+
+
+def failing(share):
+    return Calls(1 - share), Calls(share, FAILED)
+
+
+def serve(service, seconds, requests=1000, **behaviours):
+    """Report this number of requests every 5 s. Return the state, the stable version and the shares."""
+    for _ in range(seconds // 5):
+        calls = {}
+        for version, share in service.shares.items():
+            parts = behaviours.get(version, WORKS)
+            calls[version] = +Counter(
+                {(e.route, e.outcome, e.latency): round(requests * share * e.share) for e in parts}
+            )
+        service.now += 5
+        service.report(calls, 5)
+    return service.progress.state, service.progress.stable, percents(service)
+
+
+def percents(service):
+    return {version: round(100 * share) for version, share in service.shares.items()}
+
+
+def release(old=1, new=1, rollout=QUICK, **options):
+    service = Service(rollout, old, **options)
+    serve(service, 5)
+    service.scale(v2=new)
+    return service
+
+
+def promoted(instances=1):
+    service = release(instances, instances)
+    assert serve(service, 30) == PROMOTED
+    return service
+
+
+PROMOTED = ("promoted", "v2", {"v2": 100})
+CONFIRMING = ("confirming", "v1", {"v2": 100})
+ROLLED_BACK = ("failed", "v1", {"v1": 100})
+FIRST_STEP = ("progressing", "v1", {"v1": 90, "v2": 10})
+HALF = ("progressing", "v1", {"v1": 50, "v2": 50})
+
+
+@pytest.mark.parametrize("has_routes", [True, False])
+def test_a_good_version_passes_each_step(has_routes):
+    service = release(has_routes=has_routes)
+    assert [serve(service, 5) for _ in range(6)] == [FIRST_STEP, HALF, HALF, CONFIRMING, CONFIRMING, PROMOTED]
+    assert (
+        service.progress.reason
+        == "0% of 1200 requests failed, against 0%, so its error rate is at most 0.5 points higher"
+    )
+
+
+@pytest.mark.parametrize("has_routes", [True, False])
+@pytest.mark.parametrize("new", [DEAD, always(REJECTED), always(REDIRECTED), failing(0.1), SLOW])
+def test_a_worse_version_is_rolled_back(new, has_routes):
+    assert serve(release(has_routes=has_routes), 20, v2=new) == ROLLED_BACK
+
+
+@pytest.mark.parametrize("outcome", [FAILED, REJECTED, HANGING])
+def test_a_small_route_decides(outcome):
+    service = release(rollout=attrs.evolve(QUICK, maxErrorIncrease=5))
+    assert serve(service, 20, v1=(*WORKS, CART), v2=(*WORKS, CART._replace(outcome=outcome))) == ROLLED_BACK
+    assert service.progress.reason.startswith("POST /cart: ")
+
+
+REPORT = Calls(0.4, route="GET /report", latency=2000)
+POLL = (REPORT, REPORT._replace(outcome=HANGING))
+NOT_WORSE = {
+    "repairs a route": ((REPORT._replace(outcome=FAILED, latency=1),), (REPORT,)),
+    "adds a slow route": ((REPORT._replace(outcome=REJECTED, latency=1),), (REPORT,)),
+    "adds a very slow route": ((REPORT._replace(outcome=REJECTED, latency=1),), POLL),
+    "redirects a small route": ((CART,), (CART._replace(outcome=REDIRECTED),)),
+    "replaces a 500 with a 404": ((REPORT._replace(outcome=FAILED),), (REPORT._replace(outcome=REJECTED),)),
+    "has long polling": (POLL, POLL),
+}
+
+
+@pytest.mark.parametrize("has_routes", [True, False])
+@pytest.mark.parametrize("name", NOT_WORSE)
+def test_only_like_is_compared_with_like(name, has_routes):
+    old, new = NOT_WORSE[name]
+    assert serve(release(has_routes=has_routes), 30, v1=(*WORKS, *old), v2=(*WORKS, *new)) == PROMOTED
+
+
+def test_redirects_succeed_only_at_a_service_that_has_always_redirected():
+    both = {"v1": always(REDIRECTED), "v2": always(REDIRECTED)}
+    assert serve(release(), 40, **both) == HALF
+    service = Service(QUICK)
+    serve(service, 5, **both)
+    service.scale(v2=1)
+    assert serve(service, 30, **both) == PROMOTED
+
+
+def test_random_paths_push_out_no_working_route():
+    service = release()
+    scan = tuple(Calls(0.001, REJECTED, f"GET /x{number}") for number in range(MAX_ROUTES + 1))
+    serve(service, 5, v1=(*scan, *WORKS))
+    routes = service.facts.evidence.routes
+    assert (len(routes) <= MAX_ROUTES, "GET /" in routes) == (True, True)
+
+
+def test_each_step_of_a_quiet_service_waits():
+    service = release()
+    assert serve(service, 30, 10) == FIRST_STEP
+    assert service.waiting.startswith("waiting for more requests")
+    assert serve(service, 60, 10) == HALF
+    assert serve(service, 5) == CONFIRMING
+    assert serve(service, 30, 1) == CONFIRMING
+
+
+def test_an_outage_of_both_versions_delays_a_step():
+    service = release()
+    serve(service, 5)
+    assert serve(service, 20, v1=DEAD, v2=DEAD) == FIRST_STEP
+
+
+def test_a_late_death_counts_in_spite_of_earlier_successes():
+    service = release()
+    serve(service, 10, 100_000)
+    assert serve(service, 5, 40, v2=failing(0.9)) == ROLLED_BACK
+
+
+@pytest.mark.parametrize("outcome", [FAILED, REJECTED, REDIRECTED, HANGING])
+def test_the_repair_of_a_dead_version_gets_everything(outcome):
+    service = release()
+    assert serve(service, 5, v1=always(outcome), v2=SLOW) == CONFIRMING
+    assert serve(service, 10, v2=failing(0.2)) == PROMOTED
+
+
+def test_a_partial_repair_gets_its_normal_share():
+    assert serve(release(), 5, v1=failing(0.3)) == HALF
+    assert serve(release(), 5, v1=failing(0.7)) == HALF
+
+
+def test_a_third_version_starts_from_the_better_one():
+    for old, stable in ((WORKS, "v1"), (failing(0.3), "v2")):
+        service = release()
+        serve(service, 5, v1=old)
+        service.scale(v9=1, v10=1)
+        assert serve(service, 5) == ("progressing", stable, {stable: 90, "v10": 10})
+
+
+def test_shares_follow_a_rolling_update():
+    service = Service(QUICK, 4)
+    service.scale(v1=3)
+    for new in (1, 2, 3):
+        service.scale(v1=4 - new, v2=new)
+        assert percents(service)["v2"] == serve(service, 30)[2]["v2"] == 25 * new
+    assert service.waiting == "waiting for more instances of v2, because the old ones are being replaced"
+    service.scale(v2=4)
+    service.scale(v1=0)
+    assert serve(service, 10) == PROMOTED
+
+
+def test_an_earlier_scale_down_changes_no_share():
+    service = Service(QUICK, 4)
+    service.scale(v1=1)
+    serve(service, 125)
+    service.scale(v2=1)
+    assert serve(service, 5) == FIRST_STEP
+
+
+def test_shares_follow_a_rolling_undo():
+    service = promoted(4)
+    service.scale(v2=3)
+    assert serve(service, 5) == PROMOTED
+    service.scale(v1=0, v2=4)
+    serve(service, 5)
+    service.scale(v1=1)
+    assert serve(service, 5) == PROMOTED
+    service.scale(v1=3, v2=1)
+    assert percents(service) == {"v1": 75, "v2": 25}
+
+
+@pytest.mark.parametrize("overloaded", [failing(0.3), SLOW, DEAD])
+def test_the_last_step_is_taken_back_until_there_are_more_instances(overloaded):
+    service = release(old=2)
+    assert serve(service, 20) == CONFIRMING
+    assert serve(service, 5, v2=overloaded) == serve(service, 40) == ("progressing", "v1", {"v1": 67, "v2": 33})
+    assert service.waiting.startswith("waiting for more instances of v2")
+    service.scale(v2=2)
+    assert serve(service, 10) == PROMOTED
+
+
+def test_a_version_that_fails_twice_with_all_requests_is_rolled_back():
+    service = release()
+    serve(service, 20)
+    assert serve(service, 5, v2=DEAD) == HALF
+    assert serve(service, 10) == CONFIRMING
+    assert serve(service, 5, v2=DEAD) == ROLLED_BACK
+
+
+def test_a_promotion_is_taken_back_while_the_old_version_runs():
+    service = promoted()
+    assert serve(service, 5, v2=always(REJECTED)) == serve(service, 5, v2=failing(0.05)) == PROMOTED
+    assert serve(service, 5, v2=DEAD) == HALF
+    assert serve(service, 10, v2=DEAD) == ROLLED_BACK
+
+
+@pytest.mark.parametrize(("action", "result"), [("promote", PROMOTED), ("abort", ROLLED_BACK)])
+def test_the_decision_of_an_operator_stands(action, result):
+    service = release()
+    service.command(action)
+    serve(service, 5)
+    service.scale(v3=1)
+    service.command("abort")
+    assert serve(service, 20, v1=DEAD, v2=DEAD)[1:] == result[1:]
+
+
+def test_a_version_that_keeps_crashing_fails():
+    service = release()
+    for _ in range(3):
+        assert serve(service, 5) == FIRST_STEP
+        service.scale(v2=0)
+        serve(service, 5)
+        service.scale(v2=1)
+    assert (serve(service, 5), service.progress.cause) == (ROLLED_BACK, "crashes")
+
+
+def test_a_version_that_was_absent_still_replaces_a_dead_one():
+    service = release()
+    service.scale(v2=0)
+    assert serve(service, 10) == ROLLED_BACK
+    service.scale(v2=1)
+    assert serve(service, 5) == ROLLED_BACK
+    assert serve(service, 20, v1=DEAD)[2] == {"v2": 100}
+
+
+def test_the_time_without_any_instance_counts_against_no_version():
+    service = release()
+    service.scale(v1=0, v2=0)
+    serve(service, 60)
+    service.scale(v2=1)
+    service.scale(v1=1)
+    assert serve(service, 5) == FIRST_STEP
+
+
+@pytest.mark.parametrize("new", [WORKS, failing(0.3), *map(always, (FAILED, REJECTED, REDIRECTED, HANGING))])
+def test_a_replacement_is_not_judged(new):
+    service = release()
+    service.scale(v1=0)
+    assert serve(service, 15, 0) == ("progressing", "v1", {"v2": 100})
+    assert (serve(service, 15, 0), service.progress.cause) == (("unjudged", "v2", {"v2": 100}), "")
+    serve(service, 5, v2=new)
+    assert service.progress.cause == ("serving" if new == WORKS else "errors")
+    service.scale(v3=1)
+    assert percents(service)["v3"] == (10 if new == WORKS else 50)
+
+
+def test_the_release_continues_when_the_old_version_returns():
+    service = release()
+    service.scale(v1=0)
+    serve(service, 30)
+    service.scale(v1=1)
+    assert serve(service, 5) == FIRST_STEP
+
+
+@pytest.mark.parametrize("pause", [0, 30])
+def test_a_release_starts_from_the_version_that_serves(pause):
+    service = promoted()
+    service.scale(v2=0)
+    serve(service, pause)
+    service.scale(v3=1)
+    assert serve(service, 30, v3=DEAD) == ROLLED_BACK
+
+
+def test_a_failed_version_that_serves_remains_failed_until_the_next_one():
+    service = release()
+    serve(service, 5, v2=DEAD)
+    service.scale(v1=0)
+    assert serve(service, 30, 0) == ("failed", "v1", {"v2": 100})
+    service.scale(v3=1)
+    assert serve(service, 5, 0) == ("progressing", "v2", {"v2": 50, "v3": 50})
+
+
+def test_a_held_version_waits_for_an_operator():
+    service = release(rollout=attrs.evolve(QUICK, manualStart=True))
+    service.scale(v2=0)
+    assert serve(service, 10)[0] == "stable"
+    service.scale(v2=1)
+    assert serve(service, 30) == ("held", "v1", {"v1": 100})
+    with pytest.raises(ConfigError, match="no release of v3 is held"):
+        service.command("start", "v3")
+    service.command("start")
+    assert serve(service, 30) == PROMOTED
+
+
+@pytest.mark.parametrize(
+    ("action", "version", "problem"),
+    [
+        ("start", None, "no release is held"),
+        ("abort", "v3", "no release of v3"),
+        ("promote", "v3", "v3 has no ready instance"),
+        ("retry", "v3", "v3 has no ready instance"),
+        ("retry", "v1", "v1 is the stable version"),
+        ("retry", None, "no release has failed"),
+    ],
+)
+def test_a_command_must_fit_the_state(action, version, problem):
+    with pytest.raises(ConfigError, match=problem):
+        release().command(action, version)
+
+
+def test_a_retry_does_not_count_the_reports_from_before_it():
+    service = release()
+    serve(service, 5, v2=DEAD)
+    with pytest.raises(ConfigError, match="no release is in progress"):
+        service.command("abort")
+    service.command("retry")
+    assert serve(service, 5, v2=DEAD) == FIRST_STEP
+
+
+def test_a_stored_release_of_0_4_0_continues_with_the_version_that_serves():
+    stored = b"""{"host": "shop", "namespace": "default", "phase": "progressing", "stable": "v2", "canary": "v3",
+        "step": 2, "percent": 50, "inactive": [{"version": "v1", "reason": "it was stable before v2"}]}"""
+    service = Service(QUICK)
+    service.progress = read_json(stored, Progress)
+    service.scale(v3=1)
+    assert serve(service, 25, v3=DEAD) == ROLLED_BACK
