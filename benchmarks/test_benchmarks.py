@@ -56,7 +56,7 @@ def test_times_of_the_load_generators() -> None:
     assert [_milliseconds(text) for text in ("250us", "1.5ms", "2s", "1m")] == [0.25, 1.5, 2000, 60000]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_what_a_change_costs_runs() -> None:
     command = [sys.executable, "-m", "benchmarks.changes", "3"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
@@ -75,7 +75,7 @@ def test_a_cold_start_and_a_renewal_are_measured(flags: str) -> None:
     assert done.stdout.splitlines()[1].split()[:2] == ["certificates", "3"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_what_hosts_that_change_cost_runs() -> None:
     command = [sys.executable, "-m", "benchmarks.hosts", "20"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
@@ -105,7 +105,7 @@ def test_two_sidecars_are_measured(name: str) -> None:
     assert "\nmeshd " in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_what_policies_cost_is_measured() -> None:
     command = [sys.executable, "-m", "benchmarks", "--only", "policies", "--rounds", "1", "--json"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)

@@ -66,6 +66,9 @@ settings.load_profile(THOROUGH)
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# The Kubernetes API server and other Go programs then need a fifth less CPU time.
+os.environ.setdefault("GOGC", "400")
+
 # meshd, curl and urllib would send the requests of tests to the developer's forward proxy.
 for _variable in [name for name in os.environ if re.fullmatch(r"(https?|all|no|grpc)_proxy", name.lower())]:
     del os.environ[_variable]

@@ -180,6 +180,7 @@ def carrier(request: pytest.FixtureRequest) -> tuple[str, ...]:
     return () if request.param == "meshd" else ("--envoy", envoy_path(), "--workers", "1")
 
 
+@pytest.mark.sample(1)
 def test_a_client_that_knows_nothing_of_the_mesh(machines: Machines, carrier: tuple[str, ...]) -> None:
     machines.client.meshd("capture", "install", "--dns", "--no-ipv6")
     sidecar = machines.sidecar(
@@ -329,6 +330,7 @@ def call(machines: Machines, host: str, *ports: int) -> list[str]:
 
 
 @needs_ipv6
+@pytest.mark.sample(1)
 def test_the_application_is_called_at_its_own_address(machines: Machines, data_plane: tuple[str, ...]) -> None:
     for end, address in ((machines.client, CLIENT_IPV6), (machines.servers, SERVERS_IPV6)):
         end.run("ip", "addr", "add", f"{address}/64", "dev", "mesh0", "nodad")
@@ -345,6 +347,7 @@ def test_the_application_is_called_at_its_own_address(machines: Machines, data_p
 
 @pytest.mark.parametrize("workers", ["1", "2"])
 @needs_ipv6
+@pytest.mark.sample(1)
 def test_with_tproxy_the_application_sees_its_callers(machines: Machines, workers: str) -> None:
     machines.servers.run("ip", "addr", "add", f"{SERVERS_IPV6}/64", "dev", "mesh0", "nodad")
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
@@ -375,6 +378,7 @@ def test_a_running_sidecar_follows_the_interception_mode(machines: Machines) -> 
     assert "ISTIO" not in machines.servers.run("iptables-save")
 
 
+@pytest.mark.sample(1)
 def test_a_default_endpoint_reaches_loopback(machines: Machines, data_plane: tuple[str, ...]) -> None:
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
     machines.servers.meshd("capture", "install", "--no-ipv6")
@@ -384,6 +388,7 @@ def test_a_default_endpoint_reaches_loopback(machines: Machines, data_plane: tup
     assert call(machines, SERVERS, 6002, 7100, 6005) == expected
 
 
+@pytest.mark.sample(1)
 def test_upstream_source(machines: Machines, data_plane: tuple[str, ...]) -> None:
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
     start_sidecar(machines, SERVICE, "--upstream", ":6002", "--upstream-source", "127.0.0.6", *data_plane)
@@ -434,11 +439,13 @@ def test_postgresql_asks_callers_for_the_password(machines: Machines, captured: 
 
 
 @needs_ipv6
+@pytest.mark.sample(1)
 def test_a_client_with_only_ipv6(machines: Machines, data_plane: tuple[str, ...]) -> None:
     call_with_only_ipv6(machines, data_plane, "--captured")
 
 
 @needs_ipv6
+@pytest.mark.long
 def test_a_machine_with_only_ipv6(machines: Machines) -> None:
     call_with_only_ipv6(machines, (), "--upstream", ":8080", "--outbound", ":15001")
 

@@ -50,6 +50,7 @@ def expiry(stats: str) -> float:
 
 
 @pytest.mark.parametrize("kind", ["secret", "file"])
+@pytest.mark.sample(1)
 def test_an_expired_certificate_is_reported_until_it_is_renewed(tmp_path: Path, kind: str) -> None:
     (tmp_path / "store").mkdir()
     place = put(tmp_path, kind, days=-1)

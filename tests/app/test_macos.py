@@ -95,6 +95,7 @@ def test_the_tour_of_the_demo_passes(mac):
     assert demo.wait() == 0
 
 
+@pytest.mark.long
 def test_a_configuration_can_be_analyzed_explained_and_tested(mac):
     assert "IST0173" in mac.run("analyze", STORE, code=1)
     (mac.home / "gateway.yaml").write_text(answering(8080))
@@ -133,6 +134,7 @@ def test_a_local_mesh_serves_requests_and_can_be_inspected(mac):
         assert "got b'hello' 256" in output or sys.platform != "linux"
 
 
+@pytest.mark.long
 def test_a_gateway_survives_resets_reloads_and_hands_over(mac):
     old = mac.gateway("127.0.0.1:0")
     port = gateway_port(old)
@@ -151,6 +153,7 @@ def test_a_gateway_survives_resets_reloads_and_hands_over(mac):
 
 
 @pytest.mark.parametrize(("first", "second"), [("", "127.0.0.1"), ("127.0.0.1", "")])
+@pytest.mark.sample(1)
 def test_a_port_that_another_process_has_at_an_overlapping_address_is_in_use(mac, first, second):
     other = mac.gateway(f"{first}:0")
     port = other.wait_for(r"INFO ready .*0\.0\.0\.0_8080=\S*:(\d+)")[1]
@@ -184,6 +187,7 @@ def test_a_closed_pipe_ends_a_command_quietly(mac):
     ],
     ids=lambda arguments: " ".join(each for each in arguments if each not in SIDECAR[1:] and "/" not in each),
 )
+@pytest.mark.sample(3)
 def test_a_feature_of_linux_says_so(mac, arguments):
     error = mac.run(*arguments, code=78).splitlines()[-1]
     assert error.startswith("meshd: ")

@@ -122,6 +122,7 @@ spec: {host: web, trafficPolicy: {connectionPool: {http: {http1MaxPendingRequest
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 @pytest.mark.parametrize("workers", ["1", "2"])
+@pytest.mark.sample(1)
 def test_daily_commands_with_a_real_sidecar(tmp_path, monkeypatch, workers):
     def meshd(line):
         code, text = finished(tmp_path, *line.split(), forked=True)

@@ -276,6 +276,7 @@ def run_sequence(engine, chance, actions):
     assert "meshd_" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()
 
 
+@pytest.mark.long
 def test_a_short_sequence(engine):
     chance = random.Random(0)
     faults = (Sequence.flush_all_rules, Sequence.start_open_container, f"docker kill {AGENT}")

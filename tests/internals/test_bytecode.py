@@ -72,6 +72,7 @@ def test_a_second_start_compiles_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("damage", [lambda data: b"", lambda data: data[:-9], lambda data: b"old!" + data[4:]])
 @pytest.mark.slow
+@pytest.mark.sample(1)
 def test_what_cannot_be_read_is_made_anew(tmp_path: Path, damage) -> None:
     start(tmp_path)
     file = kept(tmp_path)
@@ -81,7 +82,7 @@ def test_what_cannot_be_read_is_made_anew(tmp_path: Path, damage) -> None:
     assert len(file.read_bytes()) == len(good)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
     shutil.copytree(
         Path(meshd.__file__).parent, tmp_path / "meshd", ignore=shutil.ignore_patterns("*.classes*", "*.so")

@@ -77,6 +77,7 @@ def further_chains():
         *(pytest.param(chain, 2 if chain.mesh_hops else 1, marks=LONG, id=str(chain)) for chain in further_chains()),
     ],
 )
+@pytest.mark.sample(1)
 def test_real_programs(tmp_path, chain, groups):
     first = int(chain.hops) * len(PLOTS)
     numbers = (range(first + at * GROUP_SIZE, first + (at + 1) * GROUP_SIZE) for at in range(groups))

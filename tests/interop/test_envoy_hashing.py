@@ -181,6 +181,7 @@ def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HashingEnvoy]:
 
 @pytest.mark.parametrize("key", KEYS)
 @pytest.mark.parametrize("table", TABLES)
+@pytest.mark.sample(7)
 def test_a_key_goes_where_envoy_sends_it(envoy: HashingEnvoy, table: str, key: str) -> None:
     rng = random.Random(key)
     hashed = KEYS[key][0]

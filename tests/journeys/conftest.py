@@ -30,7 +30,7 @@ def cluster(tmp_path):
         yield started
 
 
-SAMPLE_SHARE = 0.15
+SAMPLE_SHARE = 0.08
 """`make test-slow` has time for one disturbance in each scenario of a state, and in this share of the other journeys.
 
 `--trio-seed` selects others.

@@ -166,6 +166,7 @@ async def counts(mesh: Mesh, source: str) -> dict[str, tuple[int, int, int]]:
     ("state", "route"),
     [("never started", ""), ("stopped", "retries: {attempts: 3}"), ("killed", "timeout: 1s"), ("killed", "")],
 )
+@pytest.mark.sample(2)
 async def test_requests_for_a_dead_version_are_its_errors(mesh: Mesh, state: str, route: str) -> None:
     """They end in different ways: at once, after retries, in a wait for an instance, or at its end."""
     mesh.service("shop", versions={"v1": 200} if state == "never started" else {"v1": 200, "v2": 200})

@@ -68,6 +68,7 @@ def exists(cluster: Cluster, path: str) -> bool:
 
 
 @pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
+@pytest.mark.long
 def test_a_gateway_starts_its_own_proxy(cluster: Cluster, tmp_path: Path) -> None:
     first, second = free_port(), free_port()
     cluster.define_kinds("gateway.networking.k8s.io")

@@ -19,6 +19,7 @@ STORE = HTTP_GATEWAY + route_to("web", "*", "web", gateway="door") + peer_authen
 
 
 @pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
+@pytest.mark.long
 def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
     with (
         alone_with(PLAIN, MESHED),

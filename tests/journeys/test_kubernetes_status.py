@@ -31,6 +31,7 @@ THEN = "2020-01-01T00:00:00Z"
 
 @pytest.mark.corpus
 @pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
+@pytest.mark.long
 def test_the_status_of_a_gateway_and_its_routes(cluster: Cluster, tmp_path: Path) -> None:
     for name in ("gatewayclasses", "gateways", "httproutes"):
         apply_file(cluster, corpus_path(f"gateway-api/config/crd/standard/gateway.networking.k8s.io_{name}.yaml"))

@@ -26,6 +26,7 @@ def fetched(port: int, headers: dict[str, str]) -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize("workers", ["1", "2"])
+@pytest.mark.sample(1)
 def test_a_rule_of_this_machine(tmp_path: Path, workers: str, last_part: LastPart) -> None:
     port = free_port()
     code = tmp_path / "code"

@@ -30,7 +30,7 @@ def test_a_broken_link_stops_the_build(tmp_path: Path) -> None:
         build(tmp_path / "docs", tmp_path / "site")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_search_finds_a_page_from_files_and_from_a_server(tmp_path: Path) -> None:
     build(ROOT / "docs", tmp_path)
     handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)

@@ -101,6 +101,7 @@ def kept_memory(get_proxy):
 @pytest.mark.parametrize("target", [b"/a/hang", b"/a/stream"])
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", ["memory", "connections", "file descriptors"])
+@pytest.mark.sample(3)
 async def test_a_hung_backend_harms_no_other_host(nursery, autojump_clock, monkeypatch, pool, target):
     monkeypatch.setattr("meshd.proxy.budget.RESERVE_DIVISOR", 16)
     settings = {

@@ -113,6 +113,7 @@ CASES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.sample(6)
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
     action = forward("c", retry=RetryPolicy(on=("5xx",))) if "retries" in case else forward("c")

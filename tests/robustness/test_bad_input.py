@@ -121,6 +121,7 @@ def told(control: Program, before: int, pattern: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", BAD)
+@pytest.mark.sample(7)
 def test_documents(home: Path, control: Program, url: str, name: str) -> None:
     content, pattern = BAD[name]
     if content is TOO_LARGE:

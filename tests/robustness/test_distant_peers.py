@@ -115,7 +115,7 @@ async def test_a_body_from_100_ms_away_is_as_fast_as_with_envoy(nursery, autojum
     assert route.budget.taken == 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @both_ways
 async def test_a_long_body_sends_the_largest_window_in_each_round_trip(nursery, autojump_clock, is_upload):
     route = await Route().start(nursery, is_upload)
@@ -124,6 +124,7 @@ async def test_a_long_body_sends_the_largest_window_in_each_round_trip(nursery, 
 
 @pytest.mark.slow
 @both_ways
+@pytest.mark.sample(1)
 async def test_the_window_of_the_connection_does_not_limit_many_short_bodies(nursery, autojump_clock, is_upload):
     route = await Route().start(nursery, is_upload)
     await route.run(Transfer(4 * MIB))
@@ -170,6 +171,7 @@ async def test_a_late_acknowledgement_of_a_near_peer_is_corrected(nursery, autoj
 
 @pytest.mark.slow
 @both_ways
+@pytest.mark.sample(1)
 async def test_bodies_that_pause_at_full_speed_stay_within_the_budget(nursery, autojump_clock, is_upload):
     route = await Route().start(nursery, is_upload, limits=ProxyLimits(h2_window_budget=8 * MIB))
     transfers = [Transfer(32 * MIB, fast=3 * MIB) for _ in range(8)]
@@ -184,6 +186,7 @@ async def test_bodies_that_pause_at_full_speed_stay_within_the_budget(nursery, a
 
 @pytest.mark.slow
 @both_ways
+@pytest.mark.sample(1)
 async def test_the_window_shrinks_for_a_receiver_that_gets_slow(nursery, autojump_clock, is_upload):
     route, transfer = await Route().start(nursery, is_upload), Transfer(64 * MIB, fast=4 * MIB, rate=MIB)
     await route.begin(transfer)

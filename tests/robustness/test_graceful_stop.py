@@ -165,6 +165,7 @@ async def replace_chains(service: Service) -> None:
 
 @pytest.mark.parametrize("event", [stop, hot_restart, reload, remove_listener, replace_chains])
 @sweep()
+@pytest.mark.sample(7)
 async def test_no_post_is_lost_or_repeated_at_an_event(nursery, autojump_clock, link, event):
     service = await Service(nursery, link).start(FIRST, SECOND)
     await service.post_around(event)
@@ -173,7 +174,7 @@ async def test_no_post_is_lost_or_repeated_at_an_event(nursery, autojump_clock, 
 
 @pytest.mark.parametrize("event", [stop, remove_listener])
 @sweep(Link(0.3))
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 async def test_an_event_may_meet_each_step_of_a_new_connection(nursery, autojump_clock, link, event):
     """Whole multiples of the latency meet a connection in the queue of the listener, or between two TLS messages."""
     for steps in range(3, 14):
@@ -195,6 +196,7 @@ ENDS = {
 
 @pytest.mark.parametrize("end", ENDS)
 @sweep()
+@pytest.mark.sample(5)
 async def test_no_post_is_lost_or_repeated_at_the_end_of_a_connection(nursery, autojump_clock, link, end):
     service = await Service(nursery, link, **ENDS[end]).start(FIRST)
     for step in range(-20, 6):

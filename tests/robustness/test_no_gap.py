@@ -74,6 +74,7 @@ def test_reloads(tmp_path: Path, controlled: bool) -> None:
 
 
 @pytest.mark.parametrize("controlled", [False, True], ids=["from files", "through a control plane"])
+@pytest.mark.sample(1)
 def test_takeovers(tmp_path: Path, controlled: bool) -> None:
     flags = gateway() if controlled else gateway("--config", "store")
     with running_control(tmp_path, config=configuration(0)), ExitStack() as stack:

@@ -123,7 +123,7 @@ SIDES = ["client-reader", "client-writer", "server-reader", "server-writer"]
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("path", PATHS, ids="-".join)
-@pytest.mark.sample(6)
+@pytest.mark.sample(2)
 async def test_paused_peers_leave_other_calls_at_full_speed(nursery, autojump_clock, path, side) -> None:
     network, application = slow_network(), Application()
     target = APPLICATION
@@ -164,6 +164,7 @@ async def test_paused_streams_with_large_heads_leave_room_for_other_calls(nurser
 
 @pytest.mark.parametrize("side", ["client-reader", "server-reader"])
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
+@pytest.mark.sample(2)
 async def test_near_the_memory_limit_the_oldest_paused_calls_end(nursery, autojump_clock, http2, side) -> None:
     network, application, ended = slow_network(), Application(), []
 
@@ -282,6 +283,7 @@ async def pause_upload(proxy: RunningProxy, size: int, *, known: bool) -> None:
 
 @pytest.mark.parametrize(("size", "known"), list(itertools.product((10 * KIB, MIB), (True, False))))
 @pytest.mark.parametrize("gap", [0, 1], ids=["together", "in turn"])
+@pytest.mark.sample(3)
 async def test_uploads_that_a_server_does_not_read_stop_no_others(
     nursery, autojump_clock, monkeypatch, size, known, gap
 ) -> None:

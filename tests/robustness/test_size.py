@@ -101,6 +101,7 @@ async def test_a_start_grows_with_the_resources(nursery, monkeypatch, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if "$secret" in case.each])
+@pytest.mark.sample(1)
 def test_the_analysis_of_a_renewal_examines_one_certificate(monkeypatch, name):
     case, now, chains, examine = CASES[name], datetime.now(UTC), set(), served._chain_problems
     monkeypatch.setattr(served, "_chain_problems", lambda chain, each: chains.add(each.chain) or examine(chain, each))

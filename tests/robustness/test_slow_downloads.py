@@ -148,6 +148,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("protocol", "tls", "end"), CASES)
+@pytest.mark.sample(7)
 async def test_a_slow_download_finishes(nursery, mock_clock, protocol, tls, end) -> None:
     proxy, download = await start(nursery, protocol, tls=tls, age=5.0 if end == "connection age" else 0.0)
     with contextlib.closing(download.connection):
@@ -175,6 +176,7 @@ async def test_an_http2_client_may_pause_while_its_socket_has_all_data(nursery, 
 
 
 @pytest.mark.parametrize("protocol", ["http2", "http1", "pipelined", "half-closed tcp"])
+@pytest.mark.sample(2)
 async def test_a_client_that_reads_nothing_delays_the_end_only_for_a_limited_time(nursery, mock_clock, protocol):
     proxy, download = await start(nursery, protocol)
     with contextlib.closing(download.connection):

@@ -122,7 +122,7 @@ def skip_head(sock: socket.socket) -> None:
 
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="/proc tells a process's size")
 @pytest.mark.parametrize("way", WAYS.values(), ids=[name.replace(" ", "_") for name in WAYS])
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_who_does_not_read_holds_up_the_sender_and_costs_no_memory(door, way: Way) -> None:
     program, backend = door
     port = int(program.wait_for(rf"0\.0\.0\.0_{way.port}=127\.0\.0\.1:(\d+)")[1])

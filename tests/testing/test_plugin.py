@@ -134,7 +134,7 @@ def test_misuse_is_explained(tmp_path: Path) -> None:
     assert "test_misused.py:11: mesh.call(..., 'GET http://reviews/')" in message
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_beside_anyio(tmp_path: Path) -> None:
     pytest.importorskip("anyio")
     (tmp_path / "pytest.ini").write_text("[pytest]\nanyio_mode = auto\n")
@@ -145,7 +145,7 @@ def test_beside_anyio(tmp_path: Path) -> None:
     assert "ExceptionGroup" not in message
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_in_parallel(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_mine.py").write_text(TESTS)

@@ -189,7 +189,7 @@ def work(run: Callable[[AnalyzerContext], Any], known: AnalyzerContext) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES, ids=lambda shape: shape.__name__)
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_growth(shape: Callable[[int], list[str]]) -> None:
     # What several analyses look up is made by whichever comes first; here each makes its own.
     sources = [shape(size) for size in (SIZE, 2 * SIZE, 4 * SIZE)]

@@ -25,6 +25,7 @@ def enforce(store: Path, name: str) -> None:
 
 @pytest.mark.corpus
 @pytest.mark.parametrize("policy", ["mixer-rule-deny-label", "mixer-rule-deny-whitelist"])
+@pytest.mark.sample(1)
 def test_version_3_gets_no_ratings(url: str, store: Path, policy: str) -> None:
     """Denials, and white lists by attributes: jason sees version 2 of the reviews, everybody else version 3."""
     apply(store, "virtual-service-reviews-jason-v2-v3")

@@ -62,6 +62,7 @@ def test_versions_take_turns(url: str) -> None:
     ],
     ids=lambda value: "+".join(value) if isinstance(value, list) else None,
 )
+@pytest.mark.sample(4)
 def test_files_of_the_sample_are_live(
     url: str, store: Path, names: list[str], user: str, good: Callable[[ProductPage], bool]
 ) -> None:
@@ -80,6 +81,7 @@ def test_files_of_the_sample_are_live(
         pytest.param("reviews-80-20", "reviews-v2", 20, marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 def test_weights(url: str, store: Path, name: str, version: str, percent: int) -> None:
     apply(store, f"virtual-service-{name}")
     browser = Browser(url)
@@ -133,6 +135,7 @@ def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else None,
 )
+@pytest.mark.sample(1)
 def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: tuple[str, ...], name: str) -> None:
     apply(store, "virtual-service-reviews-v3")
     browser = Browser(url)

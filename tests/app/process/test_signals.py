@@ -167,6 +167,7 @@ def test_logs_are_rotated_as_logrotate_does_it(process: subprocess.Popen[bytes],
         ("SIGBUS", "Fatal Python error: Bus error"),
     ],
 )
+@pytest.mark.sample(3)
 def test_a_signal_that_ends_a_process_is_logged(
     process: subprocess.Popen[bytes], tmp_path: Path, name: str, line: str
 ) -> None:

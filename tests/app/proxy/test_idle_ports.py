@@ -97,6 +97,7 @@ def get(port: int, path: str = "/") -> tuple[int, str, str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["1", "2"])
+@pytest.mark.sample(1)
 def test_a_sidecar_from_its_start_until_its_application_listens(tmp_path: Path, workers: str) -> None:
     outbound, health, application = free_port(), free_port(), free_port()
     ports = ("--outbound", f"127.0.0.1:{outbound}", "--inbound", "127.0.0.1:0", "--health", f"127.0.0.1:{health}")

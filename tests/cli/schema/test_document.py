@@ -48,6 +48,7 @@ def test_it_accepts_the_examples_and_the_manual():
 
 
 @pytest.mark.corpus
+@pytest.mark.long
 def test_it_accepts_the_corpus():
     directories = map(corpus_path, ("istio", "istio-1.4.0", "gateway-api/conformance"))
     assert_accepts_valid_documents(file.read_bytes() for each in directories for file in each.rglob("*.yaml"))

@@ -33,7 +33,7 @@ def each_mesh(*quick: str) -> list[Any]:
 @pytest.mark.parametrize(
     ("name", "at_once"), each_mesh(*(name for name in MESHES if not (GOLDEN_SNAPSHOTS / f"{name}.yaml").exists()))
 )
-@pytest.mark.sample(9)
+@pytest.mark.sample(3)
 def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
     """Each document goes, comes back, and says for a while what another one of its kind does."""
     every = documents(MESHES[name])

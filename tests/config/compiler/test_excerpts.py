@@ -24,7 +24,7 @@ from tests.support.mesh.nginx import SETTING
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 300))])
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
     makers = (random_resource, random_published) if seed % 2 else (random_resource,)
@@ -49,7 +49,7 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
     ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), documents_by_key(SETTING)

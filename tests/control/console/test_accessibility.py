@@ -24,6 +24,7 @@ PAGES = {
 
 
 @pytest.mark.parametrize(("size", "scheme"), [(DESKTOP, "light"), (PHONE, "dark")], ids=["light-desk", "dark-phone"])
+@pytest.mark.sample(1)
 def test_every_page(look: Open, size: tuple[int, int], scheme: str) -> None:
     for place, whole in PAGES.items():
         page = look(place, size, scheme)
@@ -41,6 +42,7 @@ def test_a_page_for_editors(look: Open, control: FakeControl) -> None:
 
 
 @pytest.mark.parametrize("mesh", ["shop", "strange", "empty"])
+@pytest.mark.long
 def test_other_meshes(look: Open, control: FakeControl, mesh: str) -> None:
     control.answers["/debug/graph"] = (200, MESHES[mesh])
     page = look(size=PHONE)

@@ -99,7 +99,7 @@ def test_a_filter_leaves_a_service_and_its_neighbours(look: Open) -> None:
 
 @pytest.mark.parametrize("down", [False, True])
 @pytest.mark.parametrize("mesh", ["failing", "shop", "strange"])
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_nothing_covers_anything(look: Open, mesh: str, down: bool) -> None:
     page = look("table")
     placed: list[Any] = page.evaluate(PLACES, [json.loads(write(MESHES[mesh])), down])

@@ -29,6 +29,7 @@ def evaluated(body: Any) -> TrafficResponse:
 
 
 @pytest.mark.parametrize(("size", "scheme"), [(DESKTOP, "light"), (PHONE, "dark")], ids=["light-desk", "dark-phone"])
+@pytest.mark.sample(1)
 def test_the_effect_of_a_change(look: Open, control: FakeControl, size: tuple[int, int], scheme: str) -> None:
     changed = ObjectChange("created", "AuthorizationPolicy default/reviews")
     control.answers["/debug/apply"] = (200, ChangeResponse("1", (changed,)))

@@ -196,6 +196,7 @@ def without_filters(table: RouteTable) -> RouteTable:
 
 
 @pytest.mark.parametrize("snapshots", [*SOURCES, pytest.param(conformance_snapshots, marks=pytest.mark.corpus)])
+@pytest.mark.sample(1)
 def test_documents(tmp_path: Path, snapshots) -> None:
     """Every route table of every snapshot, asked for what its routes are about."""
     found = dict.fromkeys(without_filters(table) for _, each in snapshots() for table in each.route_tables)
@@ -268,6 +269,7 @@ PORTS = ("", ":80", ":9080", ":8000", ":1234")
 
 
 @pytest.mark.parametrize("snapshots", SOURCES)
+@pytest.mark.sample(1)
 def test_explicit_proxies(tmp_path: Path, snapshots) -> None:
     """Hosts with each port and without one, at the port where a request says itself where it is going."""
     apart = [

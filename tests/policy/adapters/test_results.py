@@ -80,6 +80,7 @@ async def test_exceptions_and_wrong_values(nursery, autojump_clock, start, form,
 
 @table("async function")
 @pytest.mark.usefixtures("_alarm")
+@pytest.mark.sample(9)
 async def test_timeouts(nursery, autojump_clock, start, form, place, mode):
     hangs = ["[time.sleep(0.005) for _ in range(9999)]"]
     if form.startswith("async"):
@@ -93,6 +94,7 @@ async def test_timeouts(nursery, autojump_clock, start, form, place, mode):
 
 
 @table("async response")
+@pytest.mark.sample(9)
 async def test_a_file_that_is_missing_late_or_changes_its_form(
     nursery, autojump_clock, start, tmp_path, form, place, mode
 ):

@@ -39,6 +39,7 @@ def ask(items: list[RateLimiter], which: int, at: float, **of: str) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("by", [(), ("source.ip",)])
 @pytest.mark.parametrize("count", [2, 5])
+@pytest.mark.sample(1)
 def test_n_a_second_and_a_burst_pass_at_ten_times_the_load(by: tuple[str, ...], count: int) -> None:
     requests, burst, seconds = 50, 20, 8
     items = processes(count, attrs.evolve(LIMIT, requests=requests, seconds=1.0, burst=burst, by=by))

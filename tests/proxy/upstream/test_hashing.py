@@ -338,6 +338,7 @@ def test_a_ring_moves_only_the_leavers_keys(hosts: int, leaver: int, points: int
     ("hosts", "leaver", "size"),
     [(10, 3, 16381), *(pytest.param(50, at, 65537, marks=pytest.mark.slow) for at in (0, 24))],
 )
+@pytest.mark.sample(1)
 def test_maglev_moves_little_more(hosts: int, leaver: int, size: int) -> None:
     assert sum(moved(HashTable.MAGLEV, hosts, leaver, size, range(size))) < 1.3 / hosts
 

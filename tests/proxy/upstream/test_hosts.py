@@ -226,6 +226,7 @@ def anything(rng: random.Random, version: int) -> Snapshot:
     "seed",
     [*range(3), *(pytest.param(at, marks=pytest.mark.slow if at < 40 else pytest.mark.long) for at in range(3, 200))],
 )
+@pytest.mark.sample(8)
 async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
     rng = random.Random(seed)
     proxy = await RunningProxy.start(nursery, anything(rng, 0), backends=HOSTS)

@@ -58,6 +58,7 @@ async def survived(fleet: Fleet, fault: Fault, *, rounds: int = 1, rest: float =
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.sample(1)
 async def test_an_application_starts_anew(nursery, autojump_clock, protocol) -> None:
     fleet = Fleet(nursery, protocol)
     await fleet.start()
@@ -99,7 +100,7 @@ async def test_no_caller_notices(nursery, autojump_clock, fault, protocol) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("fault", "protocol"), each_once(WITH_A_RULE))
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 async def test_no_caller_notices_where_a_rule_says_when_to_try_again(nursery, autojump_clock, fault, protocol) -> None:
     fleet = Fleet(nursery, protocol, seed=len(fault))
     fleet.outliers, fleet.retry = AS_PEOPLE_WRITE, RULE

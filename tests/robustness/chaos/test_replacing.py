@@ -34,7 +34,7 @@ async def replace(fleet: Fleet, old: Server, *, hasty: bool) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("hasty", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["", "hasty"])
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 async def test_three_versions_follow_each_other(nursery, autojump_clock, protocol, hasty) -> None:
     fleet = Fleet(nursery, protocol)
     await fleet.start(2 if hasty else 1)

@@ -37,6 +37,7 @@ def test_fixed_seeds():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(8, 168, 40))
+@pytest.mark.sample(1)
 def test_more_fixed_seeds(first):
     check_seeds(first, 40)
 
@@ -62,6 +63,7 @@ def test_new_seeds_on_sockets(part):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 26, 73])
+@pytest.mark.sample(1)
 def test_a_seed_fixes_all_events(seed):
     assert simulate(seed).events == simulate(seed).events != []
 
@@ -110,6 +112,7 @@ def test_a_reset_that_looks_like_an_end_is_found(monkeypatch):
     ],
     ids=["rate limit", "quota", "ejection", "large upload"],
 )
+@pytest.mark.sample(1)
 def test_the_faults_of_a_wait_are_found(monkeypatch, seed, name, replacement, flag):
     assert simulate(seed).violations == []
     monkeypatch.setattr(f"meshd.proxy.http.{name}", replacement)

@@ -71,6 +71,7 @@ def test_each_check_has_its_parts() -> None:
 
 
 @each_fault
+@pytest.mark.sample(1)
 async def test_etcd_and_its_control_planes(fault, tmp_path, monkeypatch, autojump_clock) -> None:
     async with open_failing_mesh(tmp_path) as mesh:
         _, members, settings = start_etcd(mesh, monkeypatch)
@@ -91,6 +92,7 @@ async def test_etcd_and_its_control_planes(fault, tmp_path, monkeypatch, autojum
 
 
 @each_fault
+@pytest.mark.sample(1)
 async def test_control_planes_that_share_nothing_and_their_proxies(fault, tmp_path, autojump_clock) -> None:
     async with open_failing_mesh(tmp_path) as mesh:
         first = await mesh.control("a")
@@ -131,6 +133,7 @@ def write_kubeconfig(mesh, name: str) -> Path:
 
 
 @each_fault
+@pytest.mark.sample(1)
 async def test_the_servers_of_a_control_plane(fault, tmp_path, autojump_clock) -> None:
     async with open_failing_mesh(tmp_path) as mesh:
         network, nomad, vault = mesh.machines.network, Nomad(), FakeVault(mesh.clocks, mesh.ca)
@@ -214,6 +217,7 @@ async def test_the_daemon_set_of_the_nodes(tmp_path, monkeypatch, autojump_clock
 
 
 @each_fault
+@pytest.mark.sample(1)
 async def test_the_services_that_proxies_call(fault, tmp_path, autojump_clock) -> None:
     async with open_failing_mesh(tmp_path) as mesh:
         parts = await start_dependencies(mesh)

@@ -119,7 +119,8 @@ async def check_mesh(nursery, seed):
     "seeds",
     [
         range(8),
-        pytest.param(range(8, 100), marks=pytest.mark.slow),
+        pytest.param(range(8, 30), marks=pytest.mark.slow),
+        pytest.param(range(30, 100), marks=pytest.mark.long),
         *(
             pytest.param(range(each, each + 100), marks=(pytest.mark.slow, pytest.mark.long))
             for each in range(100, 10_100, 100)

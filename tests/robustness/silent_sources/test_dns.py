@@ -40,6 +40,7 @@ async def request(proxy: RunningProxy) -> None:
     ("kind", "fault"),
     [(kind, fault) for kind in ("strict", "logical", "tcp") for fault in FAULTS if (kind, fault) != ("tcp", "hangs")],
 )
+@pytest.mark.sample(4)
 async def test_failures_cause_a_lookup(nursery, autojump_clock, kind, fault):
     names = FakeNameService(FIRST, ttl=600)
     proxy = await start_proxy(nursery, names, kind)

@@ -157,6 +157,7 @@ def test_a_long_type_of_a_filter_is_unknown():
 
 @sizes(60, len(MUTATIONS))
 @pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
+@pytest.mark.sample(1)
 async def test_the_changes_of_the_other_team_arrive(nursery, clock, tmp_path, attributes, count):
     team = await Team().start(nursery, attributes)
     judge = EnvoyJudge(team.envoy_bootstrap(await team.change(DOCUMENTS), tmp_path), tmp_path)

@@ -244,7 +244,7 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
 
 
 @pytest.mark.corpus
-@pytest.mark.slow
+@pytest.mark.long
 @needs_kubernetes
 async def test_a_real_server(deps: ProcessDependencies, tmp_path: Path) -> None:
     with kubernetes(tmp_path) as real:

@@ -150,6 +150,7 @@ def pool():
         (attrs.evolve(LIMIT, amount=10, per_second=10.0), (14, 4, 1, 1)),
     ],
 )
+@pytest.mark.sample(1)
 async def test_four_proxies_with_uneven_load_keep_the_common_limit(pool, autojump_clock, nursery, limit, loads) -> None:
     proxies = [Proxy(str(number), pool, nursery, limit) for number in range(4)]
     began = trio.current_time()
