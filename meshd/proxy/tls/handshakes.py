@@ -27,7 +27,6 @@ from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     certificate_files,
 )
-from meshd.proxy.tls.provider import has_operator_trust
 
 if TYPE_CHECKING:
     from meshd.certs.tls.trust import TrustMaterial
@@ -227,7 +226,9 @@ def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
     try:
         if tls.certificate != WORKLOAD:
             problems = [keys.contexts.fault_of(keys.credential(each)) for each in (tls.certificate, *tls.certificates)]
-        if has_operator_trust(tls) and (roots := keys.trust(tls).roots):
+        if tls.of_the_mesh and not tls.revocations:
+            return ""
+        if not tls.trust_anyone and (roots := keys.trust(tls).roots):
             problems.append(keys.contexts.fault_of_roots(roots))
     except IdentityError as error:
         return str(error)
