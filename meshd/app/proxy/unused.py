@@ -93,10 +93,10 @@ def _unused_for_identity(settings: ProxySettings, environ: Mapping[str, str]) ->
         yield "--control", "--acme, --mesh-config and --mesh-networks make a gateway with --config standalone"
     if "BEGIN X509 CRL" in control.trust_bundle:
         yield "the revocation list in --trust-bundle", "the mesh's lists come from `meshd control --ca-crl`"
-    if environ.get(AGENT_VARIABLE) and not find_agent(environ):
+    endpoint = environ.get(AGENT_VARIABLE, "")
+    # Port 0 is no address. It only keeps a proxy from using the agent at the default path.
+    if endpoint and not endpoint.endswith(":0") and not find_agent(environ):
         yield AGENT_VARIABLE, "it does not have the form unix:///PATH"
-    elif environ.get(AGENT_VARIABLE) and control.token:
-        yield AGENT_VARIABLE, "the proxy gets its identity with its token"
     if settings.is_standalone and not find_agent(environ):
         variables = {
             OUTPUT_CERTS: scraping.certificate_directory,
