@@ -47,6 +47,10 @@ class Wait:
     progressed_at: float = -math.inf
     writer_until: float = -math.inf
     """The time until which a writer counts as running."""
+    returned_at: float = -math.inf
+    """The last time at which something that was missing has returned."""
+    has_slow_writer: bool = False
+    """Whether something has returned after more than ``WRITER_DELAY``. Such a writer may pause again."""
     changes: frozenset[Hashable] = frozenset()
     missing_since: Mapping[Hashable, float] = attrs.field(factory=dict)
 
@@ -61,6 +65,9 @@ class Wait:
         missing_since = {each: self.missing_since.get(each, now) for each in missing}
         returned = self.missing_since.keys() - missing_since.keys()
         wait = attrs.evolve(self, changes=self.changes.union(changes, returned), missing_since=missing_since)
+        if returned:
+            is_slow = now - min(self.missing_since[each] for each in returned) > WRITER_DELAY
+            wait = attrs.evolve(wait, returned_at=now, has_slow_writer=self.has_slow_writer or is_slow)
         if changes:
             wait = attrs.evolve(wait, changed_at=now)
         if len(wait.changes) > len(self.changes):
@@ -75,10 +82,14 @@ class Wait:
 def publish_time(wait: Wait, delays: Delays) -> float:
     """The latest reading may be published if it began at this time or later."""
     last_removal = max(wait.missing_since.values(), default=-math.inf)
+    started_at = wait.started_at
+    if delays is not REMOVAL:
+        # The time in which something was missing does not count, because the writer may not have begun its edits.
+        started_at = max(started_at, wait.returned_at)
     time = min(
         max(wait.changed_at, last_removal) + delays.after_change,
         max(wait.progressed_at, last_removal) + delays.after_progress,
-        wait.started_at + delays.total,
+        started_at + delays.total,
     )
     if delays is REMOVAL:
         time = max(time, min(wait.writer_until, wait.started_at + MAX_WRITER_WAIT))

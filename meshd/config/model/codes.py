@@ -131,15 +131,16 @@ CONFIG_CODES: Final = (
         "MD0007",
         "CannotBeRead",
         Level.ERROR,
-        "A file or directory cannot be read.",
-        "Correct the path or its permissions.",
+        "A file or directory cannot be read, or a source has lost its content.",
+        "Correct the path or its permissions. Restore lost content, or run `meshd accept-loss`.",
     ),
     Code(
         "MD0008",
         "LastGoodInForce",
         Level.INFO,
-        "A resource is invalid. Its last valid version stays in effect.",
-        "Correct the resource.",
+        "A resource is invalid. Its last valid version stays in effect. It is a warning if the resource "
+        "vanished in a change that made a document invalid, or if a change of files waits for Git.",
+        "Correct the resource, or finish the Git operation.",
     ),
     Code(
         "MD0067",

@@ -61,6 +61,8 @@ class ReaderRecord:
     volumes: tuple[tuple[str, Volume], ...] = ()
     defects: tuple[Defect, ...] = ()
     kept: tuple[KeptResource, ...] = ()
+    inode: str = attrs.field(default="", eq=False)
+    """That of the directory in which it was saved."""
 
 
 class _Index:
@@ -230,7 +232,7 @@ class LastValidResourceStore:
             versions = {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
             path = self._directory / RECORD
             if (data := files.read(path, limit=MAX_INDEX_SIZE)) is not None:
-                self._saved_record = read_json(data, ReaderRecord)
+                self._saved_record = self._parse_record(data)
         except (OSError, ValueError, TypeError, RecursionError, ConfigError) as error:
             if not self._problem:
                 log.warning(
@@ -241,6 +243,13 @@ class LastValidResourceStore:
         else:
             self._problem = ""
         return versions
+
+    def _parse_record(self, data: bytes) -> ReaderRecord:
+        record = read_json(data, ReaderRecord)
+        if record.inode == str(self._directory.stat().st_ino):
+            return record
+        # The state was restored or copied, perhaps to a machine with other mount points.
+        return attrs.evolve(record, volumes=tuple((path, Volume()) for path, _ in record.volumes))
 
     def _set_aside(self, wanted: Iterable[str]) -> None:
         """Move an unreadable index away, with the copies that it may name."""
@@ -268,7 +277,8 @@ class LastValidResourceStore:
             files.write_all(self._directory, fresh)
             if self.record != self._saved_record:
                 # After a crash, an older record would not say why the index has a missing resource.
-                files.write(self._directory / RECORD, json.dumps(attrs.asdict(self.record)).encode())
+                record = attrs.evolve(self.record, inode=str(self._directory.stat().st_ino))
+                files.write(self._directory / RECORD, json.dumps(attrs.asdict(record)).encode())
                 self._saved_record = self.record
             files.write(self._directory / INDEX, index.to_json())
             for name in stored - wanted:

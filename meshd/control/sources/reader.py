@@ -316,14 +316,16 @@ class FileReader:
             return REMOVAL
         has_writer = wait.writer_until > -math.inf
         if self._result is None:
-            if not self._published.kept and (has_writer or len(wait.changes) > 1):
-                # Without a record, it is unknown what is missing.
+            # Without a record, it is unknown what is missing.
+            if wait.has_slow_writer or (not self._published.kept and (has_writer or len(wait.changes) > 1)):
                 return REMOVAL
             return POLICY_EDIT if wait.changes or has_writer else NO_DELAY
         published, tree = self._published.tree, change.reading.tree
         edited_files = changed_keys(published.texts, tree.texts)
         if not edited_files and change.reading.sources.findings == self._published.sources.findings:
             return NO_DELAY
+        if wait.has_slow_writer:
+            return REMOVAL
         if self._wait is None and len(edited_files) == 1 and not has_writer:
             old, new = ([each.document for each in side] for side in (change.old_entries, change.new_entries))
             if old and changes_only_endpoints(old, new):

@@ -115,6 +115,18 @@ def test_a_rule_moves_between_files(process):
     assert (len(process.seen), process.always_denied) == (2, {"/p", "/q", "/admin"})
 
 
+def test_a_slow_writer_may_pause_after_the_missing_file_has_returned(process):
+    process.write(".git/index.lock")
+    process.delete("p.yaml")
+    process.after(12)
+    process.write("p.yaml", policy("p", "/admin"))
+    process.after(5)
+    process.write("q.yaml", policy("q", "/p", "/q"))
+    process.delete(".git/index.lock")
+    process.after(4)
+    assert (process.always_denied, process.sources.pending) == ({"/p", "/q", "/admin"}, None)
+
+
 @pytest.mark.parametrize("name", ["p.yaml", "renamed.yaml"])
 def test_a_slow_upload(process, name):
     lines = ["# release 2\n", *policy("p", "/p", "/admin").splitlines(keepends=True)]
@@ -122,6 +134,8 @@ def test_a_slow_upload(process, name):
     for count in range(len(lines) + 1):
         process.write(name, "".join(lines[:count]))
         process.after(2)
+    process.after(2)
+    assert process.sources.pending is None
     assert (process.always_denied, process.messages) == ({"/p", "/q", "/admin"}, "")
 
 
@@ -296,9 +310,15 @@ def test_an_old_copy_under_a_mount_point_is_ignored(process, monkeypatch):
     mounts.write_text("")
     process.root.rename(process.home / "away")
     process.write("p.yaml", policy("p", "/old"))
+    process.restart()
     process.after(10)
     assert "no longer mounted" in process.messages
     assert process.always_denied == {"/p", "/q", "/admin"}
+    # A restored state directory expects no mount point.
+    state = process.home / "state"
+    shutil.copytree(state.rename(process.home / "backup"), state)
+    process.start()
+    assert (process.after(4), process.messages) == ("p", "")
 
 
 def test_an_empty_store_is_lost_with_the_state_of_an_older_release(process):
