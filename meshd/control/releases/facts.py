@@ -20,6 +20,8 @@ from meshd.protocol.messages.rollouts import UNJUDGED
 
 SETTLE_TIME: Final = 120.0
 """Seconds without a change of the instances after which a rolling update counts as over."""
+MAX_OVERLAP: Final = 5.0
+"""Seconds for which an instance and its replacement may both be ready. That is no capacity that the service needs."""
 RECENT_CALLS: Final = 50.0
 """The weight of all earlier calls beside those of a new report."""
 
@@ -31,7 +33,7 @@ class Facts:
     ready: Mapping[str, int] = attrs.field(factory=dict)
     """The capacity of each version with a ready instance: the sum of their weights."""
     settled: Mapping[str, int] = attrs.field(factory=dict)
-    """The same before the latest changes."""
+    """The lowest capacities since the instances were last settled."""
     peak: int = 0
     """The highest capacity of the stable version since then."""
     evidence: Evidence = Evidence()
@@ -83,8 +85,10 @@ class Facts:
 
     def _with_instances(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
         if ready != self.ready:
-            facts = attrs.evolve(self, ready=ready, settled=self.settled or ready, scaled_at=now)
-            return attrs.evolve(facts, peak=max(self.peak, facts.capacity(progress.stable)))
+            peak = self.peak
+            if now - self.scaled_at >= MAX_OVERLAP:
+                peak = max(peak, self.capacity(progress.stable))
+            return attrs.evolve(self, ready=ready, settled=self.settled or ready, peak=peak, scaled_at=now)
         if self.is_settled:
             return attrs.evolve(self, settled=ready, peak=self.capacity(progress.stable))
         # A version that leaves and starts again has grown.

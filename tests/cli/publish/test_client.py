@@ -7,8 +7,10 @@ import json
 import pytest
 
 from meshd.cli.publish.client import Change
+from meshd.cli.publish.plan import Plan
 from meshd.errors import StartError
-from tests.support.fakes.console import Console
+from meshd.protocol.messages.operator import ObjectName
+from tests.support.fakes.console import Console, ConsoleHandler
 
 
 @pytest.mark.parametrize(
@@ -20,3 +22,25 @@ def test_an_unknown_kind_means_an_older_control_plane(console: Console, message:
     with pytest.raises(StartError, match=shown) as raised:
         Change.read(console.url, dry_run=False, force=False)
     assert raised.value.exit_code == code
+
+
+def test_each_write_names_the_version_that_it_is_based_on(console: Console) -> None:
+    """The control plane then refuses it if somebody has changed the configuration in the meantime."""
+    writes = []
+
+    class BusyConsole(ConsoleHandler):
+        version = 0
+
+        def do_POST(self) -> None:
+            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            BusyConsole.version += 1
+            if self.path == "/debug/objects":
+                self.reply(200, b'{"version": "read %d"}' % self.version)
+            else:
+                writes.append((self.path, request.get("since")))
+                self.reply(200, b'{"version": "written"}')
+
+    console.RequestHandlerClass = BusyConsole
+    change = Change.read(console.url, dry_run=False, force=True)
+    change.send(Plan(({"kind": "Gateway", "metadata": {"name": "a"}},), (ObjectName("Password", "a"),)))
+    assert writes == [("/debug/apply", "read 1"), ("/debug/delete", "written")]

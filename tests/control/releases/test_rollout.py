@@ -182,6 +182,15 @@ def test_shares_follow_a_rolling_update():
     assert serve(service, 10) == PROMOTED
 
 
+@pytest.mark.parametrize(("seconds", "result"), [(0, FIRST_STEP), (5, HALF)])
+def test_the_overlap_of_a_restart_is_no_capacity(seconds, result):
+    service = Service(QUICK)
+    service.scale(v1=2)
+    serve(service, seconds)
+    service.scale(v1=1, v2=1)
+    assert serve(service, 5) == result
+
+
 def test_an_earlier_scale_down_changes_no_share():
     service = Service(QUICK, 4)
     service.scale(v1=1)

@@ -1,0 +1,93 @@
+"""What a control plane does when it cannot store its decision about a Rollout, or somebody else was faster."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+import trio
+
+from meshd.control.releases.progress import BY_OPERATOR, Progress
+from meshd.control.releases.rollout_files import ProgressFiles
+from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.control.releases.verdict import Sample
+from meshd.protocol.messages.graph import OutcomeRow, Signals
+from tests.support.builders.analysis import configuration
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service, resource, workload_entry
+
+KEY = ("shop.default.svc.cluster.local", "default")
+RUNNING = attrs.evolve(Progress(*KEY).with_stable("v1", 0).begin("v2", 0), percent=10, capacity=1)
+ABORTED = RUNNING.fail(BY_OPERATOR, "anna has aborted the release", 1)
+
+
+class ControlPlane:
+    """It is its own ``Agreement``, and calls ``before_write`` between each decision and its write."""
+
+    def __init__(self, directory, progress=RUNNING):
+        entries = (workload_entry(f"v{n}", f"10.0.0.{n}", f"app: shop, version: v{n}") for n in (1, 2))
+        mesh = configuration(app_service("shop", "{name: http, port: 80}"), *entries).mesh
+        self.files, self.published, self.writes = ProgressFiles(directory), [], 0
+        self.files.write(progress)
+        self.before_write = lambda: None
+        deps = RolloutDependencies(
+            files=self.files,
+            agreement=self,
+            audit=lambda *_, **__: None,
+            wall_clock=lambda: 1 + trio.current_time(),
+            mesh=lambda: mesh,
+            publish=lambda: self.published.append(self.rollouts.rows()[0].percent),
+            may_decide=lambda: True,
+        )
+        self.rollouts = Rollouts(deps)
+        self.rollouts.with_status(documents(resource("Rollout", "shop", "{stepDuration: 1s}")))
+        self.rollouts.refresh()
+
+    async def settle(self, action):
+        self.writes += 1
+        self.before_write()
+        return action()
+
+    async def decide(self, outcome):
+        rows = (OutcomeRow(KEY[0], "v1", "GET /", "good", 50), OutcomeRow(KEY[0], "v2", "GET /", outcome, 50))
+        self.rollouts.add_report(Signals(0, (), rows), 1)
+        with trio.move_on_after(4):
+            await self.rollouts.run()
+        return self.rollouts.rows()[0]
+
+
+def full_disk():
+    raise OSError("No space left on device")
+
+
+async def test_a_decision_is_stored_once(tmp_path, autojump_clock):
+    control = ControlPlane(tmp_path)
+    row = await control.decide("good")
+    assert (control.files.read(KEY).percent, control.published, control.writes, row.warning) == (25, [25], 1, "")
+
+
+@pytest.mark.parametrize(("outcome", "is_full"), [("good", False), ("failed", False), ("failed", True)])
+async def test_a_decision_does_not_overwrite_an_abort(tmp_path, autojump_clock, outcome, is_full):
+    control = ControlPlane(tmp_path)
+
+    def abort():
+        control.files.write(ABORTED)
+        if is_full:
+            control.rollouts.refresh()
+            full_disk()
+
+    control.before_write = abort
+    row = await control.decide(outcome)
+    assert (control.files.read(KEY), row.cause) == (ABORTED, BY_OPERATOR)
+
+
+@pytest.mark.parametrize(
+    ("progress", "outcome", "published"),
+    [(RUNNING, "good", []), (RUNNING, "failed", [0]), (RUNNING.confirm("", Sample(50), 0), "failed", [50])],
+)
+async def test_with_a_full_disk_a_new_version_only_loses_requests(
+    tmp_path, autojump_clock, progress, outcome, published
+):
+    control = ControlPlane(tmp_path, progress)
+    control.before_write = full_disk
+    row = await control.decide(outcome)
+    assert (control.published, "No space left" in row.warning) == (published, True)
