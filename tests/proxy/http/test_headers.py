@@ -307,3 +307,19 @@ def test_inside_the_mesh_the_first_scheme_counts():
 
 def test_the_first_forwarded_scheme_counts_also_on_a_secure_connection():
     assert [_scheme(each, b"https") for each in (b"HTTP, https", b"ftp")] == [b"http", b"https"]
+
+
+@pytest.mark.parametrize("http", [INBOUND, attrs.evolve(GATEWAY, trusted_hops=1)], ids=["sidecar", "gateway"])
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        (b"192.0.2.1:50123", "192.0.2.1"),
+        (b"[2001:db8::1]:50123", "2001:db8::1"),
+        (b"[2001:db8::1]", "2001:db8::1"),
+        (b"2001:db8::1:80", "2001:db8::1:80"),
+        (b"192.0.2.1:http", ""),
+        (b"unknown:80", ""),
+    ],
+)
+def test_a_forwarded_address_can_have_a_port(http, entry, expected):
+    assert introduced(http, [(b"x-forwarded-for", b"10.0.0.1, " + entry)]).remote_host == expected
