@@ -55,7 +55,9 @@ def encode_json(kind: type[T], value: T, reader: int | None = None) -> bytes:
     return json.dumps(cached_codec(cast("Hashable", kind), reader).write(value)).encode()
 
 
-async def save_on_change(changed: Callable[[], trio.Event], prepare: Callable[[], Write], what: str) -> None:
+async def save_on_change(
+    changed: Callable[[], trio.Event], prepare: Callable[[], Write], what: str, interval: float = SAVE_INTERVAL
+) -> None:
     """Write a file shortly after every change, until cancelled.
 
     A pending change is written immediately on cancellation.
@@ -67,6 +69,7 @@ async def save_on_change(changed: Callable[[], trio.Event], prepare: Callable[[]
         prepare: Copies the state, and returns the function that writes this copy in a thread. It must be quick. Both
             raise ``OSError`` when the disk rejects the write.
         what: The name of the content for the log, in the plural.
+        interval: See ``SAVE_INTERVAL``.
     """
     event, problem, save_duration, bugs = changed(), "", 0.0, 0
     name = f"saving the {what}"
@@ -75,7 +78,7 @@ async def save_on_change(changed: Callable[[], trio.Event], prepare: Callable[[]
             retry_delay = RETRY_INTERVAL if problem else math.inf
             with trio.move_on_after(plan_restart(name, bugs) if bugs else retry_delay):
                 await event.wait()
-            await trio.sleep(max(SAVE_INTERVAL, SAVE_PAUSE_FACTOR * save_duration))
+            await trio.sleep(max(interval, SAVE_PAUSE_FACTOR * save_duration))
             started = trio.current_time()
             with Contained(Owner.JOB, name) as contained:
                 try:

@@ -45,7 +45,6 @@ from meshd.app.control.stores import etcd_of, is_etcd, open_store
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.process.systemd import Service
-from meshd.app.state import state_home
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.documents.files import as_typed
 from meshd.config.documents.source import Source
@@ -139,7 +138,7 @@ class ControlPlane:
     async def run(self, deps: ProcessDependencies) -> None:
         """Start, and serve until cancelled."""
         settings, self._deps = self.settings, deps
-        state = settings.state or state_home(os.environ) / "control"
+        state = settings.state_directory
         with usable_directories(settings, state, reads_store=self.source is None):
             try:
                 cluster = await prepare_cluster_state(settings, state, deps)

@@ -22,6 +22,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.source import Source
 from meshd.control.sources.consul import ConsulSource
 from meshd.control.sources.nomad import NomadSource
+from meshd.control.state.files import source_file
 from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Limits, Service, Trust
 
@@ -61,14 +62,23 @@ def _kubernetes_source(url: RegistryUrl, settings: ControlSettings, deps: Proces
     return create_registry_source(url, settings, deps)
 
 
-def _consul_source(url: RegistryUrl, _settings: ControlSettings, deps: ProcessDependencies) -> Source:
+def _consul_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source:
     agent = _parse_agent(url, parse_consul)
-    return ConsulSource(str(url), partial(read_service, agent), client_context(deps), agent.datacenter)
+    file = _registry_file(url, settings, agent)
+    return ConsulSource(str(url), partial(read_service, agent), client_context(deps), agent.datacenter, file=file)
 
 
-def _nomad_source(url: RegistryUrl, _settings: ControlSettings, deps: ProcessDependencies) -> Source:
+def _nomad_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source:
     agent = _parse_agent(url, parse_nomad)
-    return NomadSource(str(url), partial(read_service, agent), client_context(deps), agent.namespace, agent.region)
+    file = _registry_file(url, settings, agent)
+    return NomadSource(
+        str(url), partial(read_service, agent), client_context(deps), agent.namespace, agent.region, file=file
+    )
+
+
+def _registry_file(url: RegistryUrl, settings: ControlSettings, agent: RegistryAgent) -> Path:
+    """The address may come from the environment. Another address is another registry, which has lost nothing."""
+    return source_file(settings.state_directory / "registries", f"{url} {agent.url}")
 
 
 SOURCE_FACTORIES: Final[Mapping[str, SourceFactory]] = {

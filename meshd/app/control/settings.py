@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import attrs
 
 from meshd.app.settings import AcmeSettings, ListenAddress, Logging, MeshFiles
+from meshd.app.state import state_home
 from meshd.config.kinds.problems import Level
 from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -128,6 +130,11 @@ class ControlSettings:
     """Orders the certificates of the mesh's gateways; None: their servers need certificates."""
     advertise_locally: bool = True
     logging: Logging = Logging(access_log="off")
+
+    @property
+    def state_directory(self) -> Path:
+        """``state``, or its default."""
+        return self.state or state_home(os.environ) / "control"
 
     @property
     def shares_state(self) -> bool:

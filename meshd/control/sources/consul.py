@@ -15,10 +15,10 @@ has the service ``consul``, so responses are incomplete if it was visible before
 
 from __future__ import annotations
 
-import math
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -26,9 +26,6 @@ import attrs
 import trio
 
 from meshd.config.documents.source import GeneratedEntries, SourceSet
-from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import CANNOT_BE_READ, Finding
-from meshd.config.yaml.document import Origin
 from meshd.control.sources.consul_catalog import (
     CONSISTENT,
     CONSUL_SERVICE,
@@ -40,8 +37,11 @@ from meshd.control.sources.consul_catalog import (
     read_checks,
     read_instances,
     read_names,
+    read_node_ids,
 )
 from meshd.control.sources.instances import Instance
+from meshd.control.sources.known_instances import RegistryVersion, Services, removes_instances
+from meshd.control.sources.registry_memory import MAX_LISTED_SERVICES, RegistryMemory
 from meshd.errors import ConfigError
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
@@ -69,14 +69,12 @@ RESYNC_INTERVAL: Final = 60 * SECONDS
 """Everything is read after this time even without a reported change, because Consul does not guarantee a report of
 every change."""
 HIDDEN_RECHECK_INTERVAL: Final = 10 * SECONDS
-"""The time between two readings while the token cannot read known services. Consul does not report changed rights."""
+"""The time between two readings while known instances are hidden or lost. Consul does not report changed rights."""
 CREDENTIAL_CHECK_INTERVAL: Final = 2 * SECONDS
 """The time between two checks for a new credential."""
 ABSENCE_TIMEOUT: Final = 120 * SECONDS
 """A service that an incomplete catalog leaves out is removed if its own complete responses are empty for this time.
 Servers before Consul 1.11 do not mark incomplete responses, and a datacenter may have servers of several releases."""
-MAX_LISTED_SERVICES: Final = 5
-"""The maximum number of services in a message."""
 ANTI_ENTROPY_PERIOD: Final = 120 * SECONDS
 """Within a minute, agents report their local services to the servers again (Consul's anti-entropy; larger clusters take
 longer)."""
@@ -89,8 +87,9 @@ class Catalog:
     """The names of all services. ``filtered``: some are missing, because the token has no right to read them."""
 
     names: tuple[str, ...]
-    index: Index
+    version: RegistryVersion
     filtered: bool = False
+    servers_filtered: bool = False
 
 
 @attrs.frozen
@@ -159,7 +158,12 @@ class Agent:
                     hint="give the token the permissions service:read and node:read",
                     temporary=True,
                 )
-            return Catalog(names, Index().after(_header_value(response, INDEX)), _is_filtered(response))
+            index = Index().after(_header_value(response, INDEX)).seen
+            if CONSUL_SERVICE not in names:
+                return Catalog(names, RegistryVersion(index), _is_filtered(response))
+            servers = await self._request(f"health/service/{CONSUL_SERVICE}")
+            version = RegistryVersion(index, self._parse(read_node_ids, servers))
+            return Catalog(names, version, _is_filtered(response), _is_filtered(servers))
 
         return await self._retry(send)
 
@@ -251,23 +255,35 @@ class ConsulSource:
         service: Returns the agent with its present credential.
         context: The network, resolver and clocks for requests.
         datacenter: "" for the agent's own.
+        file: Keeps the instances over restarts.
     """
 
-    def __init__(self, name: str, service: Callable[[], Service], context: ClientContext, datacenter: str = "") -> None:
+    def __init__(
+        self,
+        name: str,
+        service: Callable[[], Service],
+        context: ClientContext,
+        datacenter: str = "",
+        *,
+        file: Path | None = None,
+    ) -> None:
         self.name = name
         self._make_agent = partial(Agent, service, context, datacenter)
-        # These fields are kept between runs, so that a restart of Consul is noticed.
-        self._indexes = dict.fromkeys(WATCHED_PATHS, Index())
-        self._uncertain_until = -math.inf
-        self._instances: dict[str, tuple[Instance, ...]] = {}
-        self._entries = GeneratedEntries(partial(documents_of, name))
-        self._has_seen_servers = False
+        # These fields are kept between runs.
+        entries = GeneratedEntries(partial(documents_of, name))
+        self._memory = RegistryMemory(name, file, entries, context.wall_clock, ANTI_ENTROPY_PERIOD)
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        await self._memory.run(self._follow, publish)
+
+    async def accept_loss(self) -> bool:
+        """See ``LosableSource``."""
+        return self._memory.accept_loss(self._hidden)
+
+    async def _follow(self, publish: Callable[[SourceSet], None]) -> None:
         changes = _Changes()
-        self._indexes = {path: index.reset() for path, index in self._indexes.items()}
         with closing(self._make_agent()) as agent:
             async with trio.open_nursery() as nursery:
                 for path in WATCHED_PATHS:
@@ -278,13 +294,12 @@ class ConsulSource:
     async def _watch_path(self, agent: Agent, path: str, changes: _Changes) -> None:
         pace = Buckets(QUERY_RATE)
         critical: frozenset[Check] | None = None
+        now = Index()
         while True:
-            before, last = self._indexes[path], critical
+            before, last = now, critical
             now, body = await agent.wait(path, before)
             if path == CRITICAL and now != before:
                 critical = _try_read_checks(body)
-            self._detect_data_loss(before, now)
-            self._indexes[path] = now
             if now != before:
                 changes.set(() if last is None or critical is None else {check.service for check in last ^ critical})
             await trio.sleep(pace.wait_for(path, trio.current_time()))
@@ -292,57 +307,67 @@ class ConsulSource:
             pace.take(path, trio.current_time() + DEBOUNCE_DELAY)
 
     async def _keep_reading(self, agent: Agent, changes: _Changes, publish: Callable[[SourceSet], None]) -> None:
-        due = trio.current_time() + min(RESYNC_INTERVAL, self._uncertain_for())
+        due = trio.current_time() + RESYNC_INTERVAL
         while True:
             named = await changes.wait(max(0.0, due - trio.current_time()))
-            if named and trio.current_time() < due and await self._read_health(agent, named):
-                publish(self._source_set())
+            if named and trio.current_time() < due and (services := await self._read_health(agent, named)):
+                publish(self._memory.update(services, self._memory.known.version, ""))
                 await trio.sleep(len(named) / SERVICES_PER_SECOND)
                 continue
-            before = self._indexes[SERVICES]
             catalog = await agent.catalog()
-            self._detect_data_loss(before, catalog.index)
-            consul_servers = (
-                await agent.instances(CONSUL_SERVICE) if CONSUL_SERVICE in catalog.names else ServiceInstances(())
-            )
-            self._has_seen_servers = self._has_seen_servers or bool(consul_servers.instances)
-            unmarked = self._has_seen_servers and not (
-                consul_servers.instances or consul_servers.filtered or catalog.filtered
-            )
-            # An incomplete catalog does not show whether a known service still exists. Its own response does.
-            names = {*catalog.names, *(self._instances if catalog.filtered or unmarked else ())} - {CONSUL_SERVICE}
-            read: dict[str, tuple[Instance, ...]] = {}
-            self._hidden = set()
-            async with trio.open_nursery() as services_nursery:
-                for name in names:
-                    missing = name not in catalog.names
-                    services_nursery.start_soon(
-                        partial(self._read_service, agent, name, read, missing=missing, unmarked=unmarked)
-                    )
-            self._instances = read
-            self._absent = {name: since for name, since in self._absent.items() if name in read}
-            publish(self._source_set())
-            await trio.sleep(len(names) / SERVICES_PER_SECOND)
-            due = trio.current_time() + min(
-                HIDDEN_RECHECK_INTERVAL if self._hidden else RESYNC_INTERVAL, self._uncertain_for()
-            )
+            services = await self._read_all(agent, catalog)
+            if services is None:
+                changes.set()
+                continue
+            publish(self._memory.update(services, catalog.version, self._hidden_problem()))
+            await trio.sleep(len(services) / SERVICES_PER_SECOND)
+            due = trio.current_time() + (RESYNC_INTERVAL if self._is_complete else HIDDEN_RECHECK_INTERVAL)
 
-    async def _read_health(self, agent: Agent, names: Collection[str]) -> bool:
-        """Read services whose checks have changed. Return False if more has changed, so that everything must be read."""
-        if self._hidden or self._uncertain_for() < math.inf or any(name not in self._instances for name in names):
-            return False
+    @property
+    def _is_complete(self) -> bool:
+        return not (self._hidden or self._memory.known.lost)
+
+    async def _read_all(self, agent: Agent, catalog: Catalog) -> Services | None:
+        """Return the instances of all services; None if the servers have lost data in the meantime."""
+        known = self._memory.known.at_version(catalog.version)
+        has_seen_servers = bool(known.version.ids)
+        unmarked = has_seen_servers and not (catalog.version.ids or catalog.servers_filtered or catalog.filtered)
+        names = set(catalog.names) - {CONSUL_SERVICE}
+        if catalog.filtered or unmarked:
+            # An incomplete catalog does not show whether a known service still exists. Its own response does.
+            names.update(known.registered)
+        read = {name: known.registered.get(name, ()) for name in names}
+        async with trio.open_nursery() as services_nursery:
+            for name in names:
+                missing = name not in catalog.names
+                services_nursery.start_soon(
+                    partial(self._read_service, agent, name, read, missing=missing, unmarked=unmarked)
+                )
+        self._hidden.intersection_update(read)
+        self._absent = {name: since for name, since in self._absent.items() if name in read}
+        if removes_instances(known.registered, read) and not (await agent.catalog()).version.follows(catalog.version):
+            return None
+        return read
+
+    async def _read_health(self, agent: Agent, names: Collection[str]) -> Services | None:
+        """Read services whose checks have changed, and return all. None: more has changed, so everything must be read."""
+        services = dict(self._memory.known.registered)
+        if not self._is_complete or any(name not in services for name in names):
+            return None
         for name in names:
             found = await agent.instances(name)
-            now, known = ([(each.node, each.id) for each in some] for some in (found.instances, self._instances[name]))
+            now, known = ([(each.node, each.id) for each in some] for some in (found.instances, services[name]))
             if found.filtered or now != known:
-                return False
-            self._instances = {**self._instances, name: found.instances}
-        return True
+                return None
+            services[name] = found.instances
+        return services
 
     async def _read_service(
         self, agent: Agent, name: str, read: dict[str, tuple[Instance, ...]], *, missing: bool, unmarked: bool
     ) -> None:
-        response, previous = await agent.instances(name), self._instances.get(name, ())
+        """Replace the known instances of a service in ``read``."""
+        response, previous = await agent.instances(name), read.pop(name)
+        self._hidden.discard(name)
         instances = response.instances
         if response.filtered or unmarked or (missing and not instances and self._may_exist(name)):
             instances = add_hidden(instances, previous)
@@ -359,36 +384,12 @@ class ConsulSource:
         now = trio.current_time()
         return now - self._absent.setdefault(name, now) < ABSENCE_TIMEOUT
 
-    def _detect_data_loss(self, before: Index, now: Index) -> None:
-        if before.older(now):
-            self._uncertain_until = trio.current_time() + ANTI_ENTROPY_PERIOD
-
-    def _uncertain_for(self) -> float:
-        left = self._uncertain_until - trio.current_time()
-        return left if left > 0 else math.inf
-
-    def _source_set(self) -> SourceSet:
-        whole = SourceSet(self.name, self._entries.of(self._instances))
-        findings = tuple(
-            Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
-        )
-        uncertain = (f"{self.name}/",) if self._uncertain_for() < math.inf else ()
-        return attrs.evolve(whole, findings=findings, uncertain=uncertain) if findings else whole
-
-    def _problems(self) -> Iterator[str]:
-        """Return the reasons why missing services may still exist."""
-        if self._hidden:
-            names = ", ".join(sorted(self._hidden)[:MAX_LISTED_SERVICES])
-            yield (
-                f"the token has no permission to read all instances of {names}"
-                f"{' and others' if len(self._hidden) > MAX_LISTED_SERVICES else ''}: give it service:read and node:read. The "
-                "last instances stay in force"
-            )
-        if self._uncertain_for() < math.inf:
-            yield (
-                "Consul's servers have lost data, for example after a restart. The missing services stay in force for "
-                f"{ANTI_ENTROPY_PERIOD:.0f} s, until the agents have registered them again"
-            )
+    def _hidden_problem(self) -> str:
+        if not self._hidden:
+            return ""
+        names = ", ".join(sorted(self._hidden)[:MAX_LISTED_SERVICES])
+        more = " and others" if len(self._hidden) > MAX_LISTED_SERVICES else ""
+        return f"the token has no permission to read all instances of {names}{more}: give it service:read and node:read"
 
 
 async def _wait_credential(agent: Agent, changes: _Changes) -> None:

@@ -64,6 +64,19 @@ def read_instances(body: bytes) -> tuple[Instance, ...]:
     return tuple(sorted(instances, key=lambda each: (each.node, each.id)))
 
 
+def read_node_ids(body: bytes) -> tuple[str, ...]:
+    """Return the IDs of the nodes with the instances of a service. A node with a new data directory has a new ID.
+
+    Raises:
+        ConfigError: the response is not a list of instances.
+    """
+    ids = set()
+    for entry in expect_type(list, parse_json(body), "a list of instances"):
+        node = get_member(expect_type(dict, entry, "an instance"), "Node", dict)
+        ids.add(get_member(node, "ID", str) or get_member(node, "Node", str))
+    return tuple(sorted(ids))
+
+
 class Check(NamedTuple):
     """A health check. ``service`` is "" for a check of a node."""
 
@@ -136,8 +149,7 @@ def documents_of(place: str, instances: tuple[Instance, ...]) -> tuple[Document,
 class Index:
     """The index state of one query.
 
-    ``next_index`` is the index for the next request: 0 does not wait. ``seen`` is the highest index so far: a response with
-    a lower index contains an older state.
+    ``next_index`` is the index for the next request: 0 does not wait. ``seen`` is that of the last response.
     """
 
     next_index: int = 0
@@ -160,7 +172,3 @@ class Index:
         The next server may have older data, and would otherwise wait until it has reached the index.
         """
         return Index(0, self.seen)
-
-    def older(self, following: Index) -> bool:
-        """Whether the next response contains an older state."""
-        return following.seen < self.seen

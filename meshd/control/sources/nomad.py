@@ -9,10 +9,11 @@ only after its own response was empty.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -20,10 +21,8 @@ import attrs
 import trio
 
 from meshd.config.documents.source import GeneratedEntries, SourceSet
-from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import CANNOT_BE_READ, Finding
-from meshd.config.yaml.document import Origin
-from meshd.control.sources.instances import NOMAD, Instance, service_documents
+from meshd.control.sources.instances import NOMAD, service_documents
+from meshd.control.sources.known_instances import RegistryVersion, removes_instances
 from meshd.control.sources.nomad_services import (
     DEFAULT_NAMESPACE,
     Allocation,
@@ -31,10 +30,12 @@ from meshd.control.sources.nomad_services import (
     ServiceName,
     ServiceRegistration,
     read_checks,
+    read_key_ids,
     read_names,
     read_registrations,
     with_health,
 )
+from meshd.control.sources.registry_memory import MAX_LISTED_SERVICES, RegistryMemory
 from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.liveness import PROBE_INTERVAL, PROBE_TIMEOUT
@@ -57,7 +58,8 @@ CHECK_TIMEOUT: Final = 3 * SECONDS
 """The server forwards the request to the allocation's client, which may be unreachable."""
 MAX_CONCURRENT_CHECKS: Final = 4
 """Half of a client's connections, so that unreachable clients do not delay the services."""
-MAX_LISTED_SERVICES: Final = 5
+KEYS: Final = ".well-known/jwks.json"
+"""A new cluster creates its own keys. Unlike the IDs of the servers, they need no permission."""
 CAPABILITIES_HINT: Final = "give the token the capability read-job, with NOMAD_TOKEN or token-file"
 
 
@@ -94,7 +96,7 @@ class NomadApi:
         assert self._client is not None
         name, region = self._client.name, {"region": self._region} if self._region else {}
         try:
-            response = await self._client.request("GET", f"v1/{path}?{urlencode(query | region)}")
+            response = await self._client.request("GET", f"{path}?{urlencode(query | region)}")
         except ServiceError as error:
             if error.status == HTTPStatus.FORBIDDEN:
                 raise ServiceError(name, "denies the request", hint=CAPABILITIES_HINT, status=error.status) from error
@@ -116,10 +118,18 @@ class NomadSource:
         context: The network, resolver and clocks for requests.
         namespace: "" for all that the token may read.
         region: "" for the agent's own.
+        file: Keeps the instances over restarts.
     """
 
     def __init__(
-        self, name: str, service: Callable[[], Service], context: ClientContext, namespace: str = "", region: str = ""
+        self,
+        name: str,
+        service: Callable[[], Service],
+        context: ClientContext,
+        namespace: str = "",
+        region: str = "",
+        *,
+        file: Path | None = None,
     ) -> None:
         self.name = name
         self._make_api = partial(NomadApi, service, context, region)
@@ -128,10 +138,22 @@ class NomadSource:
         self._services: Mapping[ServiceName, tuple[ServiceRegistration, ...]] = {}
         self._checks: dict[Allocation, Checks] = {}
         self._hidden: frozenset[ServiceName] = frozenset()
-        self._instances: dict[ServiceName, tuple[Instance, ...]] = {}
-        self._entries = GeneratedEntries(partial(service_documents, NOMAD, name))
+        self._version = RegistryVersion()
+        entries = GeneratedEntries(partial(service_documents, NOMAD, name))
+        # Clients never register a service again. A job that is run again has new allocations instead of the lost ones.
+        self._memory = RegistryMemory(name, file, entries, context.wall_clock, grace_period=0.0)
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        await self._memory.run(self._follow, publish)
+
+    async def accept_loss(self) -> bool:
+        """See ``LosableSource``."""
+        if not self._memory.accept_loss(each.key for each in self._hidden):
+            return False
+        self._services = {name: each for name, each in self._services.items() if name not in self._hidden}
+        return True
+
+    async def _follow(self, publish: Callable[[SourceSet], None]) -> None:
         with closing(self._make_api()) as api:
             index = await self._read_services(api, 0)
             # The first set must be complete. Otherwise each start would remove all instances for a moment.
@@ -153,18 +175,34 @@ class NomadSource:
         while True:
             api.renew()
             started = trio.current_time()
-            names, index = await api.get("services", read_names, namespace=self._namespace, **wait)
+            names, index = await api.get("v1/services", read_names, namespace=self._namespace, **wait)
             if max(1, index) != before or trio.current_time() >= due:
                 break
             await trio.sleep_until(started + MIN_READ_INTERVAL)
         if not names and not index:
             # This is the response without any rights. A request for one namespace fails with the reason.
-            await api.get("services", read_names, namespace=DEFAULT_NAMESPACE)
+            await api.get("v1/services", read_names, namespace=DEFAULT_NAMESPACE)
+        await self._read_registrations(api, names, RegistryVersion(index, await self._read_key_ids(api)))
+        # A query with the index 1 always waits.
+        return max(1, index)
+
+    async def _read_key_ids(self, api: NomadApi) -> tuple[str, ...]:
+        try:
+            ids, _ = await api.get(KEYS, read_key_ids)
+        except ServiceError as error:
+            if error.temporary and self._memory.known.version.ids:
+                raise
+            # Older releases do not publish their keys, and a reverse proxy may forward only /v1.
+            return ()
+        return ids
+
+    async def _read_registrations(self, api: NomadApi, names: frozenset[ServiceName], version: RegistryVersion) -> None:
+        known = self._memory.known.registered
         services: dict[ServiceName, tuple[ServiceRegistration, ...]] = {}
         hidden: set[ServiceName] = set()
 
         async def read(service: ServiceName) -> None:
-            path = f"service/{quote(service.name, safe='')}"
+            path = f"v1/service/{quote(service.name, safe='')}"
             try:
                 instances, _ = await api.get(path, partial(read_registrations, service), namespace=service.namespace)
             except ServiceError as error:
@@ -176,11 +214,14 @@ class NomadSource:
                 services[service] = instances
 
         async with trio.open_nursery() as services_nursery:
-            for service in names.union(self._services):
+            for service in names.union(map(ServiceName.of_key, known)):
                 services_nursery.start_soon(read, service)
-        self._services, self._hidden = services, frozenset(hidden)
-        # A query with the index 1 always waits.
-        return max(1, index)
+        found = {name.key: tuple(each.instance for each in group) for name, group in services.items()}
+        if removes_instances(known, found):
+            _, index = await api.get("v1/services", read_names, namespace=self._namespace)
+            if not RegistryVersion(index, await self._read_key_ids(api)).follows(version):
+                raise ServiceError("Nomad", "has lost data while its services were read", temporary=True)
+        self._services, self._hidden, self._version = services, frozenset(hidden), version
 
     async def _follow_checks(self, api: NomadApi, publish: Callable[[SourceSet], None]) -> None:
         while True:
@@ -200,7 +241,7 @@ class NomadSource:
             for allocation in waiting:
                 # Without a response, the last results stay. Releases before 1.4 have no checks, and respond with 404.
                 checks = self._checks.get(allocation, {})
-                path = f"client/allocation/{quote(allocation.id, safe='')}/checks"
+                path = f"v1/client/allocation/{quote(allocation.id, safe='')}/checks"
                 with trio.move_on_after(CHECK_TIMEOUT), suppress(ServiceError):
                     checks, _ = await api.get(path, read_checks, namespace=allocation.namespace)
                 self._checks[allocation] = checks
@@ -210,16 +251,18 @@ class NomadSource:
                 checks_nursery.start_soon(work)
 
     def _source_set(self) -> SourceSet:
-        before, self._instances = self._instances, {}
+        before = self._memory.known.registered
+        # After a restart, only the saved instances of a hidden service are known.
+        services = {each.key: before[each.key] for each in self._hidden if each.key in before}
         for service, registrations in self._services.items():
             instances = tuple(with_health(each, self._checks.get(each.allocation)) for each in registrations)
             # Keep the same object for unchanged services, so that their resources are not created again.
-            self._instances[service] = before[service] if before.get(service) == instances else instances
-        return SourceSet(self.name, self._entries.of(self._instances), tuple(self._findings()))
+            services[service.key] = before[service.key] if before.get(service.key) == instances else instances
+        return self._memory.update(services, self._version, self._hidden_problem())
 
-    def _findings(self) -> Iterator[Finding]:
-        if self._hidden:
-            names = ", ".join(map(str, sorted(self._hidden)[:MAX_LISTED_SERVICES]))
-            more = " and others" if len(self._hidden) > MAX_LISTED_SERVICES else ""
-            message = f"the token has no permission to read {names}{more}: {CAPABILITIES_HINT}. The last instances stay in force"
-            yield Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(self.name))
+    def _hidden_problem(self) -> str:
+        if not self._hidden:
+            return ""
+        names = ", ".join(map(str, sorted(self._hidden)[:MAX_LISTED_SERVICES]))
+        more = " and others" if len(self._hidden) > MAX_LISTED_SERVICES else ""
+        return f"the token has no permission to read {names}{more}: {CAPABILITIES_HINT}"

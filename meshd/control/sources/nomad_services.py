@@ -37,6 +37,16 @@ class ServiceName:
     namespace: str
     name: str
 
+    @property
+    def key(self) -> str:
+        """An unambiguous text. The name of a namespace has no slash."""
+        return f"{self.namespace}/{self.name}"
+
+    @classmethod
+    def of_key(cls, key: str) -> ServiceName:
+        namespace, _, name = key.partition("/")
+        return cls(namespace, name)
+
     def __str__(self) -> str:
         return self.name if self.namespace == DEFAULT_NAMESPACE else f"{self.name}.{self.namespace}"
 
@@ -76,6 +86,16 @@ def read_names(body: bytes) -> frozenset[ServiceName]:
     if len(names) > MAX_SERVICES:
         raise ConfigError(f"the registry has {len(names)} services; the limit is {MAX_SERVICES}")
     return names
+
+
+def read_key_ids(body: bytes) -> tuple[str, ...]:
+    """Return the IDs of the keys with which a cluster signs workload identities.
+
+    Raises:
+        ConfigError: the response is not a JSON Web Key Set.
+    """
+    keys = expect_type(dict, parse_json(body), "a key set").get("keys")
+    return tuple(sorted(get_member(each, "kid", str) for each in _expect_objects(keys, "keys")))
 
 
 def read_registrations(service: ServiceName, body: bytes) -> tuple[ServiceRegistration, ...]:

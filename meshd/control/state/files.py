@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import fnmatch
+import hashlib
 import logging
 import os
 from collections.abc import Callable
@@ -39,6 +40,11 @@ class UnreadableState(OSError):
 
 class CorruptState(UnreadableState):
     """The file was read, but cannot be parsed. Another attempt has the same result."""
+
+
+def source_file(directory: Path, source: str) -> Path:
+    """Return the file for a source, whose name may be a URL."""
+    return directory / f"{hashlib.sha256(source.encode()).hexdigest()[:16]}.json"
 
 
 def read_state(path: Path, parse: Callable[[bytes], T], limit: int = files.MAX_FILE_SIZE) -> T | None:

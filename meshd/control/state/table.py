@@ -35,7 +35,8 @@ from meshd.control.registry.proxies import SavedNode
 from meshd.control.registry.silent import SilentProxy
 from meshd.control.releases.guards import MAX_GUARD_SIZE, Guard
 from meshd.control.releases.progress import Progress
-from meshd.control.sources import last_valid, tombstone_file
+from meshd.control.sources import last_valid, registry_memory, tombstone_file
+from meshd.control.sources.known_instances import KnownInstances
 from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.history import SavedHistory
 from meshd.control.sources.tombstones import KnownService
@@ -186,6 +187,10 @@ STATE_FILES: Final = (
               "deleted Kubernetes Services may need `meshd forget`", limit=tombstone_file.MAX_FILE_SIZE),
     StateFile("sidecars.json", _json(SavedHistory, lenient=False), COPIED, RESTORED, WAIT,
               "callers may bypass stopped sidecars", limit=tombstone_file.MAX_FILE_SIZE),
+    StateFile("registries/*.json", _json(KnownInstances), COPIED, RESTORED, SET_ASIDE, limit=registry_memory.MAX_FILE_SIZE),
+    # A backup may be restored into a new cluster.
+    StateFile("cluster-ids/*.json", parse_object, COPIED, NOT_RESTORED, SKIP,
+              "what a new cluster lacks counts as deleted", limit=64 * MIB),
     StateFile("clusters/*", parse_object, COPIED_IN_KUBERNETES, RESTORED, SET_ASIDE, limit=256 * MIB),
     StateFile("nodes.json", _json(tuple[SavedNode, ...], lenient=False), COPIED_IN_KUBERNETES, RESTORED, SET_ASIDE,
               limit=proxies.MAX_FILE_SIZE),

@@ -107,7 +107,7 @@ async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_ret
     source.consul.put("ratings", 1)
     await trio.sleep(5)
     assert source.called == {"reviews-1", "reviews-2", "ratings-1"}
-    await trio.sleep(sources_consul.ANTI_ENTROPY_PERIOD)
+    await trio.sleep(sources_consul.ANTI_ENTROPY_PERIOD + sources_consul.HIDDEN_RECHECK_INTERVAL)
     assert source.called == {"reviews-2", "ratings-1"}
     assert source.state == (State.WORKING, "")
 

@@ -52,9 +52,11 @@ Follow = Callable[[str], Following]
 
 
 @pytest.fixture
-def follow(nursery: trio.Nursery, deps: ProcessDependencies) -> Follow:
+def follow(nursery: trio.Nursery, deps: ProcessDependencies, tmp_path: Path) -> Follow:
     def begin(url: str) -> Following:
-        following = Following(*create_sources(ControlSettings(store=Path(), registries=(parse(url),)), deps), nursery)
+        following = Following(
+            *create_sources(ControlSettings(store=Path(), state=tmp_path, registries=(parse(url),)), deps), nursery
+        )
         nursery.start_soon(following.start)
         return following
 
@@ -116,6 +118,13 @@ async def test_servers_that_have_lost_everything(agent: ConsulAgent, follow: Fol
     state, problem = following.state
     assert state is State.WORKING
     assert "servers have lost data" in problem
+    await following.stop()
+    restarted = follow(agent.url)
+    await restarted.wait(*every, "ratings-9000")
+    await restarted.accept_loss()
+    await restarted.wait("ratings-9000")
+    agent.deregister("ratings", 9000)
+    await restarted.wait()
 
 
 async def test_a_token_and_none(tmp_path: Path, follow: Follow, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -64,6 +64,8 @@ class ApiServer:
         self.objects: dict[str, dict[str, Any]] = {path: {} for path in PATHS.values()}
         self.history: list[tuple[int, str, dict[str, Any]]] = []
         self.version = 100
+        self.uid = "first"
+        """That of the Namespace kube-system."""
         self.oldest = 0
         self.page = 2
         self.refuse: dict[str, int] = {}
@@ -80,7 +82,9 @@ class ApiServer:
         await self._nursery.start(self.upstream.run, self._network, ADDRESS)
 
     def asked(self, part: str) -> list[str]:
-        return [each.target.decode() for each in self.upstream.requests if part in each.target.decode()]
+        """The matching requests, without the regular checks of the cluster's identity."""
+        targets = (each.target.decode() for each in self.upstream.requests)
+        return [each for each in targets if part in each and "kube-system" not in each]
 
     def put(self, kind: str, name: str, **fields: Any) -> None:
         known = name in self.objects[PATHS[kind]]
@@ -131,6 +135,9 @@ class ApiServer:
     def _answer(self, path: str, query: dict[str, str]) -> object:
         if path == "readyz":
             return "ok"
+        if query.get("fieldSelector") == "metadata.name=kube-system":
+            namespace = {"metadata": {"name": "kube-system", "uid": self.uid}}
+            return {"metadata": {"resourceVersion": str(self.version)}, "items": [namespace]}
         if path == "apis":
             groups = {each.split("/")[1]: each.split("/")[2] for each in self.objects if each.startswith("apis/")}
             return {"groups": [{"name": name, "versions": [{"version": each}]} for name, each in groups.items()]}

@@ -10,6 +10,7 @@ from typing import Any, Self
 from urllib.parse import parse_qs, parse_qsl, urlsplit
 
 import trio
+import trio.testing
 
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source, SourceSet
@@ -43,6 +44,13 @@ class SupervisedSource:
         await trio.sleep(seconds)
         return self
 
+    async def stop(self) -> None:
+        self._supervisor.remove(self.source.name)
+        await trio.testing.wait_all_tasks_blocked()
+
+    async def accept_loss(self) -> None:
+        await self._supervisor.accept_loss(self.source.name)
+
     @property
     def status(self) -> SourceStatus:
         return self._supervisor.status[self.source.name]
@@ -58,10 +66,10 @@ class SupervisedSource:
         return {each.name.partition(".")[0] for each in documents if each.kind == "WorkloadEntry" and not each.status}
 
 
-def entry(service: str, number: int, status: str = "passing") -> dict[str, Any]:
+def entry(service: str, number: int, status: str = "passing", node_id: str = "") -> dict[str, Any]:
     """An instance, as ``health/service`` tells it."""
     return {
-        "Node": {"Node": "here", "Address": "10.0.0.7", "Datacenter": "dc1"},
+        "Node": {"ID": node_id, "Node": "here", "Address": "10.0.0.7", "Datacenter": "dc1"},
         "Service": {"ID": f"{service}-{number}", "Service": service, "Tags": [], "Meta": None, "Port": 9000 + number},
         "Checks": [{"CheckID": "c", "Name": "alive", "Status": status, "ServiceName": service}],
     }
@@ -81,6 +89,7 @@ class Consul:
         """The hidden services for a token; None: all."""
         self.hidden_instances: set[str] = set()
         self.marks = True
+        self.node_id = "first"
         self.upstream = FakeUpstream()
         self._changed = trio.Event()
         self._network = network
@@ -173,7 +182,7 @@ class Consul:
                 if status == "critical"
             ]
         name = path.removeprefix("health/service/")
-        return [entry(name, number, status) for number, status in self.services.get(name, {}).items()]
+        return [entry(name, number, status, self.node_id) for number, status in self.services.get(name, {}).items()]
 
 
 def registration(allocation: str, port: int = 23621, tags: list[str] | None = None) -> dict[str, Any]:
@@ -191,6 +200,7 @@ class Nomad:
         self.checks = {"a": "success", "b": "success"}
         """The status of each allocation's check; "unreachable" gives no response, and "old" gives 404."""
         self.index, self.allowed, self.broken = 10, True, False
+        self.keys = ["first"]
         self.changed = trio.Event()
         self.upstream = FakeUpstream(behaviour=self._behave)
         self.sets: list[SourceSet] = []
@@ -212,6 +222,10 @@ class Nomad:
     async def _behave(self, stream: ServerStream, received: Received) -> None:
         url = urlsplit(received.target.decode())
         query, path = dict(parse_qsl(url.query)), url.path.split("/")[2:]
+        if path == ["jwks.json"]:
+            keys = json.dumps({"keys": [{"kid": each} for each in self.keys]})
+            await answer(200 if self.keys else 404, keys.encode())(stream, received)
+            return
         if int(query.get("index", 0)) >= self.index:
             with trio.move_on_after(float(query["wait"].removesuffix("s"))):
                 await self.changed.wait()

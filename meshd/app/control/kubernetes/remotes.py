@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -22,6 +21,7 @@ from meshd.control.sources.gateway_dns import GatewayNames
 from meshd.control.sources.kubernetes.kinds import REMOTE_CLUSTER_KINDS
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
+from meshd.control.state.files import source_file
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import difference
 from meshd.net.abc import Work
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
     from meshd.net.clients.service import Service
 
 logger = logging.getLogger(__name__)
+
+CLUSTER_IDS = "cluster-ids"
+"""The directory for the files of ``ClusterIdentity``."""
 
 SOURCE_KINDS: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
 """Kinds that may name a cluster, or a gateway whose name must be resolved."""
@@ -239,7 +242,6 @@ def create_remote_clusters(
     def make(name: str, access: Callable[[], KubeAccess]) -> Source:
         from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
 
-        file = directory / f"{hashlib.sha256(name.encode()).hexdigest()[:16]}.json"
         return KubernetesSource(
             lambda: service(access()),
             context,
@@ -248,7 +250,8 @@ def create_remote_clusters(
             rank=REGISTRY_RANK,
             mark=name,
             cluster=name,
-            memory=ClusterObjectCache(file, context.wall_clock, work),
+            memory=ClusterObjectCache(source_file(directory, name), context.wall_clock, work),
+            identity_file=source_file(directory.with_name(CLUSTER_IDS), source_name(name)),
         )
 
     return RemoteClusters(home, make, GatewayNames(context.resolver))

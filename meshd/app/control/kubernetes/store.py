@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshd.app.control.kubernetes.remotes import RemoteClusters, create_remote_clusters
+from meshd.app.control.kubernetes.remotes import CLUSTER_IDS, RemoteClusters, create_remote_clusters
 from meshd.app.control.settings import ControlSettings, RegistryUrl
 from meshd.app.kubeconfig import KubeAccess, api_server, read_kubeconfig
 from meshd.app.mesh_config import with_settings_of
@@ -19,6 +19,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import REGISTRY_RANK, Source
 from meshd.config.model.discovery.networks import DEFAULT_CLUSTER_NAME
 from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS
+from meshd.control.state.files import source_file
 from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Limits, Service
 
@@ -61,7 +62,12 @@ def create_store_source(
     service = _service_factory(str(settings.store).removeprefix(SCHEME), "--store kubernetes://")
     context = client_context(deps)
     source = KubernetesSource(
-        service, context, lambda store: with_settings_of(store, settings.mesh), last_good=memory, work=deps.work
+        service,
+        context,
+        lambda store: with_settings_of(store, settings.mesh),
+        identity_file=source_file(settings.state_directory / CLUSTER_IDS, "store"),
+        last_good=memory,
+        work=deps.work,
     )
     return ClusterStore(source, lambda: ApiServer(service, context), history, memory)
 
@@ -72,7 +78,7 @@ def create_registry_source(url: RegistryUrl, settings: ControlSettings, deps: Pr
     Raises:
         StartError: as ``create_store_source``.
     """
-    from meshd.control.sources.kubernetes.source import KubernetesSource
+    from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
 
     service = _service_factory(url.place, f"--registry {url}")
     if is_kubernetes(settings.store):
@@ -91,6 +97,10 @@ def create_registry_source(url: RegistryUrl, settings: ControlSettings, deps: Pr
         rank=REGISTRY_RANK,
         mark=mark,
         cluster=cluster,
+        memory=ClusterObjectCache(
+            source_file(settings.state_directory / "clusters", str(url)), deps.wall_clock, deps.work
+        ),
+        identity_file=source_file(settings.state_directory / CLUSTER_IDS, str(url)),
     )
 
 

@@ -143,6 +143,8 @@ class Objects:
     """The cluster's name, if it is not the control plane's own."""
     _last_good: LastGoodStore | None = None
     """Stores the last valid version of mesh resources; None: they are not stored."""
+    _keeps_texts: bool = False
+    """Whether ``texts`` is used."""
     _loader: ObjectLoader = attrs.field(factory=lambda: ObjectLoader(on_bug=report_resource_bug), init=False)
     _objects: dict[Family, dict[str, ObjectVersion]] = attrs.field(factory=dict, init=False)
     _frozen: dict[Family, dict[str, ObjectVersion]] = attrs.field(factory=dict, init=False)
@@ -216,7 +218,7 @@ class Objects:
         if cached is not None and cached.text == text:
             return location, attrs.evolve(cached, version=version)
         entries = self._read_entries(resource.group, text, location)
-        kept_text = text if self._cluster or resource.kind in TRIMMERS else ""
+        kept_text = text if self._keeps_texts or resource.kind in TRIMMERS else ""
         written = text_of(whole) if self._last_good is not None and is_of_mesh(resource.group) else b""
         is_of_chart = holds_settings(str(metadata.get("name"))) and CHART_ANNOTATION in (
             metadata.get("annotations") or {}
@@ -261,7 +263,7 @@ class Objects:
         return entries
 
     def texts(self) -> list[tuple[str, str, str]]:
-        """Return the group, kind and text of each object for storage. This works only for other clusters."""
+        """Return the group, kind and text of each object for storage. This needs ``keeps_texts``."""
         return [
             (*family, each.text) for family, objects in self._objects.items() for each in objects.values() if each.text
         ]
@@ -273,14 +275,29 @@ class Objects:
             if (group, kind) not in self._objects:
                 location = f"{group} {kind} {len(restored.get((group, kind), ()))}"
                 object_version = ObjectVersion(
-                    "", self._read_entries(group, text, f"kubernetes://{kind} of {self._cluster}"), text
+                    "", self._read_entries(group, text, f"kubernetes://{kind}{self._suffix}"), text
                 )
                 restored.setdefault((group, kind), {})[location] = object_version
         self._objects |= restored
         self._changed.update((family, location) for family, objects in restored.items() for location in objects)
 
+    def addresses(self, family: Family) -> list[str]:
+        """Return the ``address`` of each object of a kind that the server has sent."""
+        suffix = self._suffix
+        return [
+            location.removesuffix(suffix) for location, each in self._objects.get(family, {}).items() if each.version
+        ]
+
+    def would_remove(self, family: Family, listed: Mapping[str, ObjectVersion]) -> bool:
+        """Whether a list lacks a known object."""
+        return not self._objects.get(family, {}).keys() <= listed.keys()
+
+    @property
+    def _suffix(self) -> str:
+        return f" of {self._cluster}" if self._cluster else ""
+
     def _address(self, resource: Resource, metadata: Mapping[str, Any]) -> str:
-        return f"{address(resource, metadata)}{f' of {self._cluster}' if self._cluster else ''}"
+        return f"{address(resource, metadata)}{self._suffix}"
 
     def replace(self, resource: Resource, objects: dict[str, ObjectVersion]) -> None:
         """Replace all objects of a type after a list."""
@@ -344,6 +361,6 @@ class Objects:
         before = self._problems.pop(resource.family, None)
         if not problem:
             return before is not None
-        origin = Origin(f"kubernetes://{resource}{f' of {self._cluster}' if self._cluster else ''}")
+        origin = Origin(f"kubernetes://{resource}{self._suffix}")
         latest = self._problems[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, problem, origin=origin)
         return latest != before

@@ -20,7 +20,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeGuard, TypeVar
@@ -369,6 +369,8 @@ class ResourceWatcher:
     objects: Objects
     on_change: Callable[[], None]
     rng: Random
+    confirm_cluster: Callable[[], Awaitable[None]]
+    """Raises an error if the known objects come from another cluster."""
     _version: str = attrs.field(default="", init=False)
     _verb: str = attrs.field(default="list", init=False)
     _silent_since: float | None = attrs.field(default=None, init=False)
@@ -430,6 +432,8 @@ class ResourceWatcher:
                 # Objects may have 1.5 MB each. A server accepts a ``continue`` token only with the same parameters, so
                 # the list begins again.
                 self._page_size = max(1, self._page_size // 10)
+        if self.objects.would_remove(self.resource.family, objects):
+            await self.confirm_cluster()
         self._version = version
         self.objects.replace(self.resource, objects)
         self.known.set()

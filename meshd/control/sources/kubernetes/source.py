@@ -6,7 +6,6 @@ the copy, all proxies would lose the cluster's endpoints, although these work.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -26,10 +25,11 @@ from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import CORE, Kind
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
-from meshd.control.autosave import save_json
+from meshd.control.autosave import Write, save_json, save_on_change
 from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
 from meshd.control.sources.kubernetes.cache import NAME, Objects
 from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
+from meshd.control.sources.kubernetes.identity import ClusterIdentity
 from meshd.control.sources.kubernetes.kinds import (
     WATCHED_KINDS,
     ApiResourceList,
@@ -41,14 +41,10 @@ from meshd.control.sources.kubernetes.kinds import (
     versions_to_discover,
 )
 from meshd.control.state.files import load_or_set_aside
-from meshd.errors import ConfigError
 from meshd.net.abc import Work
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
 from meshd.units import SECONDS
-
-log = logging.getLogger(__name__)
-
 
 RESTORE_DELAY: Final = 15 * SECONDS
 """Time after the start. ``control/sources/merger.py`` waits twice as long for a source."""
@@ -88,8 +84,14 @@ class ClusterObjectCache:
     wall_clock: Callable[[], float]
     work: Work
     _since: float | None = attrs.field(default=None, init=False)
+    _is_read: bool = attrs.field(default=False, init=False)
     _responded: bool = attrs.field(default=False, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether ``recall`` does not wait any more."""
+        return self._since is not None and trio.current_time() >= self._since + RESTORE_DELAY
 
     def mark_responded(self) -> None:
         """Record that the cluster has responded."""
@@ -98,18 +100,12 @@ class ClusterObjectCache:
 
     async def keep(self, objects: Objects) -> None:
         """Write the objects after every change, until cancelled."""
-        while True:
-            await self._changed.wait()
-            await trio.sleep(SAVE_DELAY)
+
+        def prepare() -> Write:
             self._changed = trio.Event()
-            stored = _SavedObjects(self.wall_clock(), tuple(objects.texts()))
-            try:
-                await self.work(partial(self._write, stored))
-            except (OSError, ConfigError) as error:
-                log.warning(
-                    "the objects of a cluster cannot be stored for a restart",
-                    extra={"file": str(self.file), "error": str(error)},
-                )
+            return partial(self._write, _SavedObjects(self.wall_clock(), tuple(objects.texts())))
+
+        await save_on_change(lambda: self._changed, prepare, "objects of a cluster", SAVE_DELAY)
 
     async def recall(self, objects: Objects, publish: Callable[[SourceSet], None]) -> None:
         """Publish the stored objects if the cluster does not respond in time."""
@@ -129,10 +125,14 @@ class ClusterObjectCache:
         publish(attrs.evolve(sources, findings=(finding, *sources.findings)))
 
     def _write(self, stored: _SavedObjects) -> None:
-        files.ensure_directory(self.file.parent)
+        if not self._is_read:
+            # This sets an unreadable file aside.
+            self._read()
+        files.make_directory(self.file.parent)
         save_json(self.file, _SavedObjects, stored)
 
     def _read(self) -> _SavedObjects | None:
+        self._is_read = True
         return load_or_set_aside(self.file, _SavedObjects, MAX_CACHE_SIZE)
 
 
@@ -153,6 +153,7 @@ class KubernetesSource:
         watched: The kinds to read.
         rank, mark, cluster: See ``Objects``.
         memory: Stores the cluster's objects; None: they are not stored.
+        identity_file: See ``ClusterIdentity``.
         last_good: See ``Objects``. The source tells it when to save.
         work: Saves in a thread.
     """
@@ -169,6 +170,7 @@ class KubernetesSource:
         mark: str = "",
         cluster: str = "",
         memory: ClusterObjectCache | None = None,
+        identity_file: Path | None = None,
         last_good: LastGoodStore | None = None,
         work: Work = inline,
     ) -> None:
@@ -177,7 +179,10 @@ class KubernetesSource:
         self._watched = watched
         self._memory = memory
         # The known objects are kept between runs, so that unchanged ones are not parsed again.
-        self.objects = Objects(name, rank=rank, mark=mark, cluster=cluster, last_good=last_good)
+        self.objects = Objects(
+            name, rank=rank, mark=mark, cluster=cluster, last_good=last_good, keeps_texts=memory is not None
+        )
+        self._identity = ClusterIdentity(self.objects, identity_file)
         self._changes = _Changes()
         self._save = None if last_good is None else last_good.save
         self._work = work
@@ -191,19 +196,27 @@ class KubernetesSource:
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Nothing is published before every resource type was listed."""
         memory = self._memory
-        if memory is None:
-            await self._follow(publish)
-            return
 
         def take(sources: SourceSet) -> None:
-            memory.mark_responded()
+            self._identity.note_published()
+            if memory is not None:
+                memory.mark_responded()
             publish(sources)
 
+        if memory is not None and memory.is_due:
+            # A refused connection may end this run before its tasks begin.
+            await memory.recall(self.objects, publish)
         # An error of the server ends all tasks, and the next run starts them again.
         async with trio.open_nursery() as memory_nursery:
-            memory_nursery.start_soon(memory.keep, self.objects)
-            memory_nursery.start_soon(memory.recall, self.objects, publish)
+            memory_nursery.start_soon(self._identity.keep)
+            if memory is not None:
+                memory_nursery.start_soon(memory.keep, self.objects)
+                memory_nursery.start_soon(memory.recall, self.objects, publish)
             await self._follow(take)
+
+    async def accept_loss(self) -> bool:
+        """See ``LosableSource``."""
+        return self._identity.accept_loss()
 
     @property
     def refreshing(self) -> bool:
@@ -253,8 +266,11 @@ class KubernetesSource:
                     self._changes.changed,
                     self._context.rng,
                     resources_nursery,
+                    self._identity,
                 )
-                await watchers.discover()
+                resources = await discover_resources(server, self._watched)
+                await self._identity.admit(server, resources)
+                await watchers.follow_types(resources)
                 await watchers.wait_known()
                 resources_nursery.start_soon(watchers.keep_discovering)
                 self._watchers = watchers
@@ -274,16 +290,22 @@ class _Watchers:
     on_change: Callable[[], None]
     rng: Random
     nursery: trio.Nursery
+    identity: ClusterIdentity
     _followed: dict[Family, ResourceWatcher] = attrs.field(factory=dict, init=False)
     _missing: dict[Family, float] = attrs.field(factory=dict, init=False)
 
-    async def discover(self) -> None:
+    async def follow_types(self, resources: tuple[Resource, ...]) -> None:
         """Follow new types, and remove deleted ones."""
-        served = {resource.family: resource for resource in await discover_resources(self.server, self.watched)}
+        served = {resource.family: resource for resource in resources}
         for family, resource in served.items():
             if family not in self._followed:
                 watcher = self._followed[family] = ResourceWatcher(
-                    resource, self.server, self.objects, self.on_change, self.rng
+                    resource,
+                    self.server,
+                    self.objects,
+                    self.on_change,
+                    self.rng,
+                    partial(self.identity.confirm, self.server),
                 )
                 self.nursery.start_soon(self._follow, watcher)
         now = trio.current_time()
@@ -294,6 +316,7 @@ class _Watchers:
         if gone:
             # A server without all of its definitions does not know all types.
             await self.server.wait_ready()
+            await self.identity.confirm(self.server)
         for family in gone:
             self.objects.forget(family)
             self.on_change()
@@ -306,7 +329,9 @@ class _Watchers:
                 self.on_change()
             # If the server does not respond, the tasks that follow the types report this after some time.
             with suppress(ServiceError):
-                await self.discover()
+                # A watch may continue at a new cluster without an error.
+                await self.identity.confirm(self.server, before_removal=False)
+                await self.follow_types(await discover_resources(self.server, self.watched))
 
     async def wait_known(self) -> None:
         """Wait until all readable types have been listed."""
