@@ -139,7 +139,8 @@ class Nodes:
     def endpoints(self) -> tuple[Workload, ...]:
         """The workloads for callers: the registered ones, those of other control planes, and the silent ones."""
         silent = self.silent.endpoints
-        remote = (node.workload for node in self._only_remote() if node.workload.serves and node.key not in silent)
+        others = (node.workload for node in self._only_remote() if node.key not in silent)
+        remote = (workload for workload in others if workload.affects_endpoints)
         return (*self.workloads, *remote, *map(self._with_home, silent.values()))
 
     @property

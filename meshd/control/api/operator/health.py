@@ -26,6 +26,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.context import ApiContext
 from meshd.control.api.handshakes import RootMismatches
 from meshd.control.api.operator.capture import CaptureCheck
+from meshd.control.api.operator.exposure import check_exposure
 from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.served_certs import automatic_statuses, merge_statuses
 from meshd.control.audit import AuditLog
@@ -342,6 +343,7 @@ class Health:
                 *label(Check.PROXIES, self._check_proxies()),
                 *label(Check.NODE_CAPTURE, self.capture.check()),
                 *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
+                *label(Check.PROXIES, check_exposure(context, list(self._connected()))),
                 *check_outages(self._connected()),
                 *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
                 *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
