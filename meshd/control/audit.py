@@ -21,6 +21,7 @@ from pathlib import Path
 import attrs
 
 from meshd.certs.files import ensure_directory
+from meshd.control.state.files import UnreadableState, list_state
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.disk import DISKS
 
@@ -178,13 +179,14 @@ def certificate_expiry(line: bytes) -> float:
 
 
 def latest_expiry(path: Path) -> float:
-    """Return when the last certificate in an audit log expires, or 0 if the log has no certificate."""
-    latest = 0.0
-    with contextlib.suppress(OSError), path.open("rb") as file:
-        for line in file:
-            if b'"certificate_issued"' in line:
-                latest = max(latest, certificate_expiry(line))
-    return latest
+    """Return when the last certificate in an audit log expires, or 0 if the log has no certificate. Raises UnreadableState."""
+    try:
+        with path.open("rb") as file:
+            return max((certificate_expiry(line) for line in file if b'"certificate_issued"' in line), default=0.0)
+    except FileNotFoundError:
+        return 0.0
+    except OSError as error:
+        raise UnreadableState(path, error.strerror or str(error)) from error
 
 
 @attrs.frozen
@@ -212,7 +214,7 @@ def unexpired_lines(log: Path, now: float) -> Iterator[tuple[bytes, float]]:
 
 
 def _read_unexpired(log: Path, now: float) -> Iterator[tuple[bytes, IssuedCertificate]]:
-    for path in sorted(log.parent.glob(f"{log.name}*")):
+    for path in list_state(log.parent, f"{log.name}*"):
         for line in _read_lines(path):
             if b'"certificate_issued"' not in line and b'"certificate_used"' not in line:
                 continue

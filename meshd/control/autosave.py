@@ -12,10 +12,9 @@ from typing import TypeVar, cast
 import trio
 
 from meshd.certs import files
-from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, plan_restart
 from meshd.net.writes import run_write
-from meshd.protocol.snapshot.codec import cached_codec, read_json
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -32,26 +31,13 @@ MAX_SAVE_DURATION = 0.5 * SECONDS
 """A longer write has waited for the disk, which is no reason for a longer pause."""
 
 
-def load_json(
-    path: Path, kind: type[T], limit: int = files.MAX_FILE_SIZE, warning: str = "", *, lenient: bool = True
-) -> T | None:
-    """Read a saved value. Return None if the file is missing or unreadable. The second case logs the warning."""
-    try:
-        data = files.read(path, limit=limit)
-        return None if data is None else read_json(data, kind, lenient=lenient)
-    except (OSError, ConfigError) as error:
-        if warning:
-            log.warning(warning, extra={"file": str(path), "error": str(error)})
-        return None
-
-
 def save_json(path: Path, kind: type[T], value: T) -> None:
-    """Write a value for ``load_json``. Raises OSError."""
+    """Write a value for ``load_state``. Raises OSError."""
     files.write(path, encode_json(kind, value))
 
 
 def encode_json(kind: type[T], value: T, reader: int | None = None) -> bytes:
-    """Return the content of a file for ``load_json``. With a format as ``reader``, optional fields are marked."""
+    """Return the content of a file for ``load_state``. With a format as ``reader``, optional fields are marked."""
     return json.dumps(cached_codec(cast("Hashable", kind), reader).write(value)).encode()
 
 

@@ -5,8 +5,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from meshd.control.autosave import RETRY_INTERVAL, SAVE_INTERVAL, load_json, save_json, save_on_change
+from meshd.control.autosave import RETRY_INTERVAL, SAVE_INTERVAL, save_json, save_on_change
 from meshd.control.replicas.changes import Step
+from meshd.control.state.files import UnreadableState, load_state
 
 
 @pytest.mark.parametrize(("failures", "seconds"), [(0, SAVE_INTERVAL / 2), (2, 10 * RETRY_INTERVAL)])
@@ -18,12 +19,14 @@ async def test_a_change_is_written_until_that_succeeds(autojump_clock, failures,
     assert save.call_count == failures + 1
 
 
-def test_a_missing_or_invalid_file_is_no_value(tmp_path):
-    assert load_json(tmp_path / "a", int, 9, "") is None
+def test_only_a_missing_file_is_no_value(tmp_path):
+    assert load_state(tmp_path / "a", int) is None
     save_json(tmp_path / "a", int, 1)
-    assert [load_json(tmp_path / "a", kind, 9, "") for kind in (int, str)] == [1, None]
+    assert load_state(tmp_path / "a", int) == 1
+    with pytest.raises(UnreadableState, match="corrupt"):
+        load_state(tmp_path / "a", str)
     (tmp_path / "a").write_text('{"number": 1, "of_a_later_release": 2}')
-    assert load_json(tmp_path / "a", Step) == Step(1)
+    assert load_state(tmp_path / "a", Step) == Step(1)
 
 
 async def test_a_bug_and_a_change_during_the_write_cause_another_write(autojump_clock, nursery, expected_bugs):

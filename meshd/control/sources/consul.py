@@ -271,7 +271,7 @@ class ConsulSource:
         self._make_agent = partial(Agent, service, context, datacenter)
         # These fields are kept between runs.
         entries = GeneratedEntries(partial(documents_of, name))
-        self._memory = RegistryMemory(name, file, entries, context.wall_clock, ANTI_ENTROPY_PERIOD)
+        self._memory = RegistryMemory(name, file, entries, ANTI_ENTROPY_PERIOD)
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
 

@@ -36,7 +36,7 @@ class LostService:
 
     instances: tuple[Instance, ...]
     returned_at: float | None = None
-    """When the service had an instance again, in seconds since the epoch."""
+    """When the service had an instance again, on the monotonic clock of this process."""
 
 
 @attrs.frozen
@@ -57,6 +57,10 @@ class KnownInstances:
             services[name] = (*services.get(name, ()), *lost.instances)
         return services
 
+    def after_restart(self) -> KnownInstances:
+        """Return the same without the times of the previous process."""
+        return attrs.evolve(self, lost={name: LostService(each.instances) for name, each in self.lost.items()})
+
     def at_version(self, version: RegistryVersion) -> KnownInstances:
         """Return what is known before the services of this version are read."""
         if version.follows(self.version):
@@ -74,8 +78,7 @@ class KnownInstances:
             returned_at = lost.returned_at
             if returned_at is None and name in registered:
                 returned_at = now
-            # The clock may have been set back.
-            if returned_at is not None and abs(now - returned_at) >= grace_period:
+            if returned_at is not None and now - returned_at >= grace_period:
                 continue
             if missing := _missing_instances(lost.instances, registered.get(name, ())):
                 still_lost[name] = LostService(missing, returned_at)

@@ -141,7 +141,7 @@ class NomadSource:
         self._version = RegistryVersion()
         entries = GeneratedEntries(partial(service_documents, NOMAD, name))
         # Clients never register a service again. A job that is run again has new allocations instead of the lost ones.
-        self._memory = RegistryMemory(name, file, entries, context.wall_clock, grace_period=0.0)
+        self._memory = RegistryMemory(name, file, entries, grace_period=0.0)
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         await self._memory.run(self._follow, publish)

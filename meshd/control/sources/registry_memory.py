@@ -40,7 +40,6 @@ class RegistryMemory:
     file: Path | None
     """None: they are only in memory."""
     entries: GeneratedEntries[tuple[Instance, ...]]
-    wall_clock: Callable[[], float]
     grace_period: float
     """See ``KnownInstances.with_services``."""
     known: KnownInstances = attrs.field(factory=lambda: KnownInstances(RegistryVersion(), {}, {}), init=False)
@@ -53,8 +52,8 @@ class RegistryMemory:
         """Run the function that follows the registry, until it fails."""
         if self._restore_at is None:
             self._restore_at = trio.current_time() + RESTORE_DELAY
-            if self.file is not None:
-                self.known = load_or_set_aside(self.file, KnownInstances, MAX_FILE_SIZE) or self.known
+            if self.file is not None and (saved := load_or_set_aside(self.file, KnownInstances, MAX_FILE_SIZE)):
+                self.known = saved.after_restart()
         elif trio.current_time() >= self._restore_at:
             # A refused connection may end this run before its tasks begin.
             self._publish_saved(publish)
@@ -68,7 +67,8 @@ class RegistryMemory:
 
     def update(self, services: Services, version: RegistryVersion, hidden_problem: str) -> SourceSet:
         """Return the set for a reading. ``hidden_problem``: why it has instances that the token cannot see."""
-        self._set_known(self.known.at_version(version).with_services(services, self.wall_clock(), self.grace_period))
+        known = self.known.at_version(version)
+        self._set_known(known.with_services(services, trio.current_time(), self.grace_period))
         if not hidden_problem:
             return self._source_set()
         command = f"`meshd accept-loss {shlex.quote(self.name)}`"

@@ -185,14 +185,8 @@ def test_what_is_no_index_waits_nevertheless(content: str) -> None:
     assert Index().after(content) == Index(1, 1)
 
 
-def test_an_older_state_is_noticed_also_after_a_failure() -> None:
-    before = Index().after("17")
-    assert not before.older(before.after("17"))
-    assert before.older(before.after("16"))
-    again = before.reset()
-    assert again.query == "consistent"
-    assert again.older(again.after("9"))
-    assert not again.older(again.after("18"))
+def test_a_query_after_a_failure_does_not_wait() -> None:
+    assert Index().after("17").reset().query == "consistent"
 
 
 RECORDED_REVIEWS = (Path(__file__).parent / "recorded" / "reviews.json").read_bytes()

@@ -178,15 +178,15 @@ async def test_a_loss_ends_when_the_services_return(registry, autojump_clock):
 @only(InConsul, InNomad)
 async def test_a_loss_in_the_middle_of_a_reading(registry, autojump_clock):
     upstream = registry.server.upstream
-    behave = upstream.behaviour
+    behave = upstream.default
 
     async def wipe_first(stream, received):
         if b"service/web" in received.target:
-            upstream.behaviour = behave
+            upstream.default = behave
             registry.wipe(is_ahead=True)
         await behave(stream, received)
 
-    upstream.behaviour = wipe_first
+    upstream.default = wipe_first
     registry.register()
     await trio.sleep(5)
     assert all(each.entries for each in registry.running.sets)

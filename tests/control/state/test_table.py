@@ -249,7 +249,7 @@ def mesh_cases():
             marks = [pytest.mark.slow, pytest.mark.long]
             if damage == "read error" and row.name in ("bans", "rollouts", "services.json"):
                 marks = []
-            elif damage == ("cut" if row.parse else "read error"):
+            elif damage == ("cut" if row.parse else "read error") and row.unreadable is not Unreadable.SKIP:
                 marks = [pytest.mark.slow]
             yield pytest.param(row, damage, marks=marks, id=f"{row.pattern[:24]}-{damage}")
 
@@ -260,7 +260,12 @@ async def test_a_mesh_stays_protected_and_recovers(mesh, row, damage):
     if row not in KEPT_FILES:
         await control.stop()
     path = example_path(control.state, row)
+    if row.name == "control-planes":
+        # A control plane writes its own report again.
+        path = path.with_name("other.json")
     with damaged(path, damage, row.limit) as present_name:
+        # A report counts by the time of its file.
+        os.utime(path, (mesh.wall_clock(),) * 2, follow_symlinks=False)
         if control.running:
             control.program.reload()
             await stays_protected(3)

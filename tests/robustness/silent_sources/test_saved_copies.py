@@ -1,4 +1,4 @@
-"""Copies on disk that are damaged: each is ignored, and replaced when its source responds."""
+"""Copies on disk that are damaged: each is ignored or set aside, and replaced when its source responds."""
 
 from __future__ import annotations
 
@@ -70,6 +70,7 @@ async def test_each_file_of_a_proxy(sources, tmp_path, autojump_clock):
 
 
 @every_damage
+@pytest.mark.sample(2)
 async def test_the_intermediate_from_vault(sources, damage, autojump_clock):
     copy = await start_copy(VaultIntermediate, sources)
     file = sources.directory / "upstream-ca.json"
@@ -79,6 +80,7 @@ async def test_the_intermediate_from_vault(sources, damage, autojump_clock):
 
 
 @every_damage
+@pytest.mark.sample(2)
 async def test_the_roots_of_another_trust_domain(sources, damage, autojump_clock):
     copy = await start_copy(FederatedBundle, sources)
     (file,) = (each for each in (sources.directory / "domains").iterdir() if each.name != "trust.json")
@@ -88,6 +90,7 @@ async def test_the_roots_of_another_trust_domain(sources, damage, autojump_clock
     assert await copy.read_version() == 0
     assert await holds_within(1, copy.is_current)
     assert file.read_bytes() == intact
+    assert [each.read_bytes() for each in file.parent.glob(".*.unreadable")] == [damage(intact)]
 
 
 @pytest.mark.parametrize("damage", [*DAMAGES, "none", "other objects"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import attrs
 
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
+from meshd.certs import files
 from meshd.config.documents.source import REGISTRY_RANK, Entry, ListedClusters, Source, SourceSet
 from meshd.config.kinds.problems import MissingKind, MissingTarget
 from meshd.config.model.discovery.clusters import RemoteCluster, remote_clusters
@@ -127,6 +129,8 @@ class RemoteClusters:
     names: GatewayNames
     store: str = ""
     """The source whose Secrets are used."""
+    forget: Callable[[str], None] = lambda _name: None
+    """Called for a cluster that has left, so that a new one may join with its name."""
     _joined: dict[str, RemoteCluster] = attrs.field(factory=dict, init=False)
     _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
     """The last set of each source."""
@@ -198,6 +202,7 @@ class RemoteClusters:
         self._joined = {each.name: each for each in remote_clusters(documents, self.home)}
         for name in before.keys() - self._joined.keys():
             self._remove(source_name(name))
+            self.forget(name)
             logger.info("a cluster has left the mesh", extra={"cluster": name})
         for name, cluster in self._joined.items():
             extra = {"cluster": name, "by": cluster.secret}
@@ -239,6 +244,14 @@ def create_remote_clusters(
         work: Runs blocking functions.
     """
 
+    def identity_file(name: str) -> Path:
+        return source_file(directory.with_name(CLUSTER_IDS), source_name(name))
+
+    def forget(name: str) -> None:
+        # If the file stays, the next cluster needs `meshd accept-loss`.
+        with suppress(OSError):
+            files.remove(identity_file(name))
+
     def make(name: str, access: Callable[[], KubeAccess]) -> Source:
         from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
 
@@ -251,7 +264,7 @@ def create_remote_clusters(
             mark=name,
             cluster=name,
             memory=ClusterObjectCache(source_file(directory, name), context.wall_clock, work),
-            identity_file=source_file(directory.with_name(CLUSTER_IDS), source_name(name)),
+            identity_file=identity_file(name),
         )
 
-    return RemoteClusters(home, make, GatewayNames(context.resolver))
+    return RemoteClusters(home, make, GatewayNames(context.resolver), forget=forget)

@@ -45,15 +45,17 @@ class _KnownCluster:
 async def _fetch_uid(server: ApiServer) -> str:
     """Return "" if the server does not show it. Raises ServiceError."""
     try:
-        items, _, _ = await server.page(SYSTEM_NAMESPACE, "")
+        # With `server.page`, this would count as proof that the server sends the watched types.
+        page = await server.exchange("GET", SYSTEM_NAMESPACE.list_path("", 1))
     except ServiceError as error:
         if error.status in (FORBIDDEN, MISSING):
             return ""
         raise
-    for item in items:
-        if item["metadata"].get("name") == "kube-system":
-            return str(item["metadata"].get("uid", ""))
-    return ""
+    match page.get("items"):
+        case [{"metadata": {"name": "kube-system", "uid": str(uid)}}]:
+            return uid
+        case _:
+            return ""
 
 
 def _is_expected(family: Family) -> bool:
