@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.builders import resources
 from tests.support.builders.scopes import USERS, resource, to
 from tests.support.builders.tokens import basic
 from tests.support.servers.envoy import envoy_path
-from tests.support.system.http import fetch
+from tests.support.system.http import Handler, ThreadedServer, fetch
 from tests.support.system.programs import answering, running_gateway
 
 pytestmark = pytest.mark.slow
@@ -45,3 +46,40 @@ def test_scopes(tmp_path, envoy):
             gateway.wait_for("Password istio-system/password .all traffic in its scope is denied")
         else:
             assert 429 in [status("/password", **basic(f"ann:{each}")) for each in range(18)]
+
+
+def route(prefix, rewrite):
+    match = f"matches: [{{path: {{type: PathPrefix, value: {prefix}}}}}]"
+    backend = "{group: networking.istio.io, kind: Hostname, name: app.test, port: 80}"
+    return f"{{{match}, filters: [{{type: URLRewrite, urlRewrite: {{{rewrite}}}}}], backendRefs: [{backend}]}}"
+
+
+class Application(Handler):
+    def do_GET(self):
+        self.reply(200, self.path.encode())
+
+
+@pytest.mark.parametrize("envoy", [False, True])
+def test_the_rewrites_of_an_http_route(tmp_path, envoy):
+    rules = (
+        route("/v1", "path: {type: ReplacePrefixMatch, replacePrefixMatch: /}"),
+        route("/v2", "path: {type: ReplacePrefixMatch, replacePrefixMatch: /a}"),
+        route("/full", "path: {type: ReplaceFullPath, replaceFullPath: /a/x}"),
+        route("/private", "hostname: private.test"),
+        route("/public", "hostname: public.test"),
+    )
+    gateway = "{gatewayClassName: istio, listeners: [{name: http, port: 8080, protocol: HTTP}]}"
+    config = resources.resource("Gateway", "a", gateway, api="gateway.networking.k8s.io/v1")
+    config += resources.resource("HTTPRoute", "a", f"{{parentRefs: [{{name: a}}], rules: [{', '.join(rules)}]}}")
+    metadata = {"namespace": "istio-system", "annotations": "{meshd.dev/all-spellings: 'true'}"}
+    config += resources.resource("AuthorizationPolicy", "a", f"{{rules: [{{{to('notPaths: [/b]')}}}]}}", **metadata)
+    for name, scope in (("a", "paths: [/a/*], notPaths: [/a/open]"), ("b", "notHosts: [127.0.0.1, public.test]")):
+        config += resource("AccessList", f"entries: [127.0.0.0/8], {to(scope)}", name, "istio-system")
+    flags = ("--workers", "1", *(("--envoy", envoy_path()) if envoy else ()))
+    with ThreadedServer(Application) as app:
+        config += "---\n" + resources.static_service("app.test", target=app.server_port)
+        with running_gateway(tmp_path, *flags, config=config) as (_, address, _):
+            for path in ("/v1", "/v1/c?/a", "/v1/a/open?x", "/v2/open", "/public"):
+                assert fetch(f"http://{address}{path}").status == 200, path
+            for path in ("/v1/a", "/v1/b?x", "/v2", "/v2/x", "/full/x", "/private", f"/v1{'/' * 9000}a"):
+                assert fetch(f"http://{address}{path}").status == 403, path

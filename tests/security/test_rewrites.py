@@ -9,6 +9,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.config.model.discovery.split import Split
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.codec import Codecs
@@ -17,10 +18,18 @@ from meshd.protocol.snapshot.listener import Listener
 from tests.support.builders import scopes
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import http_gateway, ingress_policy, mesh_config, resource
+from tests.support.builders.resources import (
+    app_service,
+    http_gateway,
+    ingress_policy,
+    mesh_config,
+    resource,
+    static_service,
+    workload_entry,
+)
 from tests.support.builders.scopes import HASH, to
 from tests.support.builders.tokens import basic
-from tests.support.fakes.backends import answer
+from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.mesh.nginx import ingress
 from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, SERVICES, SIDECAR, UNDECLARED, start_proxy
 
@@ -164,6 +173,41 @@ async def test_a_mirror_gets_only_allowed_requests(proxy, protection):
     await proxy.status("/v1/a", KEY)
     await trio.sleep(1)
     assert [each.target for each in proxy.login.requests] == [b"/a"]
+
+
+@pytest.mark.parametrize("protection", PROTECTIONS)
+async def test_both_versions_of_a_rollout_are_protected(nursery, proxy, protection):
+    text = REWRITES["route"] + PROTECTIONS[protection](to("paths: [/a]")) + resource("Rollout", "web", "{}")
+    text += app_service("web", "{name: http, port: 80}") + static_service("login.test", "10.0.0.9")
+    for version, address in (("v1", "10.0.1.1"), ("v2", "10.0.1.2")):
+        text += workload_entry(version, address, f"app: web, version: {version}")
+    split = Split("v1", "v2", 50).to_status()
+    mesh = tuple(attrs.evolve(each, status=split) if each.kind == "Rollout" else each for each in documents(text))
+    versions = [FakeUpstream(), FakeUpstream()]
+    for app, address in zip(versions, ("10.0.1.1", "10.0.1.2"), strict=True):
+        await nursery.start(app.run, proxy.running.network.network.machine(address), Address(address, 80))
+    proxy.running.apply(compiled(mesh, GATEWAY))
+    key = [(name.encode(), value.encode()) for name, value in KEY.items()]
+    for _ in range(25):
+        await proxy.client.request(proxy.address(80), "GET", "/v1/a?denied")
+        await proxy.client.request(proxy.address(80), "GET", "/v1/a", headers=key)
+    assert [{each.target for each in app.requests} for app in versions] == [{b"/a"}, {b"/a"}]
+
+
+async def test_only_a_preflight_that_the_proxy_answers_needs_no_password(proxy):
+    cors = "corsPolicy: {allowOrigins: [{exact: 'https://b.test'}], allowHeaders: [authorization]}"
+    rules = (f"match: [{{uri: {{exact: {each}}}}}], {cors}, {WEB}" for each in ("/a", "/v1/b"))
+    proxy.load(routes(*rules) + header_policy(STRIP) + password(to("hosts: [a.test]")))
+    preflight = {"origin": "https://b.test", "access-control-request-method": "GET"}
+    headers = [(name.encode(), value.encode()) for name, value in preflight.items()]
+    response = await proxy.client.request(proxy.address(80), "OPTIONS", "/v1/a", headers=headers, host="a.test")
+    assert (response.status, proxy.app.requests) == (200, [])
+    assert response.headers.get(b"access-control-allow-origin") == b"https://b.test"
+    assert response.headers.get(b"access-control-allow-headers") == b"authorization"
+    assert await proxy.status("/a", preflight) == 401
+    assert await proxy.status("/v1/b", preflight, method="OPTIONS") == 401
+    for other in (preflight | {"origin": "https://c.test"}, {"origin": "https://b.test"}):
+        assert await proxy.status("/a", other, method="OPTIONS") == 401
 
 
 def protected_port(kind="Password", spec="secret: a"):

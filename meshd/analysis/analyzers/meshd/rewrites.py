@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
+from meshd.analysis.analyzers.index import destinations
 from meshd.config.compiler.policies.authz import path_match, string_match
 from meshd.config.compiler.routes.matches import route_match
 from meshd.config.extensions.access_list import AccessList
@@ -281,9 +282,7 @@ def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
         routes = [each for each in routes if any(rule.rewrite for rule in each.resource.http)]
     if not routes and not policy_rules:
         return
-    sidecars = {
-        each.host: _Proxy(each.namespace, dict(each.selector)) for each in context.mesh.services if each.selector
-    }
+    sidecars = _sidecars(context, routes)
     for document in routes:
         rules = [_rule(document, each) for each in document.resource.http]
         for reference in document.resource.gateways:
@@ -296,6 +295,20 @@ def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
         site = _Site(context, host, _NO_GATEWAY, [direct], policy_rules, sidecars)
         if any(site.selects(each.document, sidecars[host]) for each in policy_rules):
             yield site
+
+
+def _sidecars(context: AnalyzerContext, routes: Iterable[Document]) -> dict[str, _Proxy]:
+    """By service. A sidecar that registers itself needs no Service, and has the service's name as its label ``app``."""
+    selectors = {each.host: dict(each.selector) for each in context.mesh.services}
+    for document in routes:
+        for _, destination in destinations(document.resource):
+            selectors.setdefault(resolve(destination.host, document.namespace), {})
+    sidecars = {}
+    for host, selector in selectors.items():
+        if ".svc." in host:
+            name, namespace = host.split(".")[:2]
+            sidecars[host] = _Proxy(namespace, {"app": name, **selector})
+    return sidecars
 
 
 def _rule(document: Document, rule: HTTPRoute | HeaderRule) -> _Rule:

@@ -11,7 +11,8 @@ from tests.support.builders.scopes import USERS, to
 
 STRIP = "match: [{uri: {prefix: /v1/}}], rewrite: {uri: /}"
 WEB, API = (f"route: [{{destination: {{host: {each}}}}}]" for each in ("web", "api"))
-SERVICES = "".join(app_service(each, "{port: 80, name: http}") for each in ("web", "api")) + http_gateway("a")
+SERVICES = app_service("api", "{port: 80, name: http}") + http_gateway("a")
+"""The sidecar of ``web`` registers itself."""
 
 
 def routes(*rules):
