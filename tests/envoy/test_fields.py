@@ -86,6 +86,7 @@ IGNORED = {
         ChallengeResponses.responses Snapshot.trust_domain
     """,
     "It moves the listeners of services, which robustness/right_service checks.": "Listener.kept_addresses",
+    "No proxy gets it: it reports a gap of older ones.": "Listener.needs_aliases Listener.needs_first_line",
     "Envoy's retries cannot depend on who has sent a response.": "Cluster.opaque",
     "It only explains a decision or an error of meshd's own proxy.": """
         FilterChain.strict TcpProxy.missing Forward.missing Cluster.tls_reason Cluster.health_problem Cluster.rules

@@ -20,6 +20,7 @@ from meshd.envoy.filters.rbac import (
 )
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import AccessList, AccessLists, AuthorizationRule, Condition, Operation, Source
+from meshd.protocol.snapshot.spellings import with_all_spellings, without_other_spellings
 from tests.support.builders.ambient import source, to
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
@@ -58,6 +59,10 @@ def matches(matcher, value):
             result = value[name] == given
         case "direct_remote_ip" | "remote_ip" | "destination_ip":
             result = ip_address(value[name]) in ip_network((given["address_prefix"], given["prefix_len"]))
+        case "sourced_metadata" if "metadata_source" in given:
+            ((kind, expected),) = given["metadata_matcher"]["value"].items()
+            found = value.get(given["metadata_matcher"]["path"][0]["key"])
+            result = matches(expected, found) if kind == "string_match" else bool(found) == expected
         case "sourced_metadata":
             claim = reduce(dict.get, (each["key"] for each in given["metadata_matcher"]["path"]), value)
             result = matches(given["metadata_matcher"]["value"]["or_match"]["value_matchers"][0]["string_match"], claim)
@@ -224,3 +229,19 @@ def test_an_invalid_port_does_not_reach_envoy(port):
 @pytest.mark.parametrize("name", [":authority", "host"])
 def test_both_names_of_the_host_header_are_compared_as_hosts(name):
     assert rbac_matchers.header(name) is rbac_matchers.hosts
+
+
+@pytest.mark.parametrize("action", ["DENY", "ALLOW"])
+def test_the_path_that_a_route_forwards(action):
+    paths = exact("/b")
+    if action == "DENY":
+        rule = with_all_spellings(AuthorizationRule(operations=(Operation(paths=paths),)))
+    else:
+        rule = without_other_spellings(AuthorizationRule(operations=(Operation(not_paths=paths),)))
+    policy = RuleWriter(ConnectionOrigin(rewrites=True), denies=action == "DENY").policy(rule)
+    filters = [{"typed_config": {"rules": {"action": action, "policies": {"a": policy}}}}]
+    rewritten = {"changes_path": True, "new_path": "/c"}
+    assert is_allowed(filters)
+    assert is_allowed(filters, rewritten)
+    for change in ({":path": "/b"}, {"new_path": "/B/"}, {"new_path": None}):
+        assert not is_allowed(filters, rewritten | change), change
