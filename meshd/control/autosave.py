@@ -42,7 +42,7 @@ def encode_json(kind: type[T], value: T, reader: int | None = None) -> bytes:
 
 
 async def save_on_change(
-    changed: Callable[[], trio.Event], prepare: Callable[[], Write], what: str, interval: float = SAVE_INTERVAL
+    changed: Callable[[], trio.Event], prepare: Callable[[], Write], what: str, *, interval: float = SAVE_INTERVAL
 ) -> None:
     """Write a file shortly after every change, until cancelled.
 

@@ -169,7 +169,7 @@ class Reports:
 
     def _is_alive(self, path: Path) -> bool:
         with contextlib.suppress(FileNotFoundError):
-            return -MAX_BACKDATE < self._wall_clock() - path.stat().st_mtime < REPORT_TTL
+            return -MAX_BACKDATE < self._wall_clock() - path.lstat().st_mtime < REPORT_TTL
         return False
 
 

@@ -105,7 +105,7 @@ class ClusterObjectCache:
             self._changed = trio.Event()
             return partial(self._write, _SavedObjects(self.wall_clock(), tuple(objects.texts())))
 
-        await save_on_change(lambda: self._changed, prepare, "objects of a cluster", SAVE_DELAY)
+        await save_on_change(lambda: self._changed, prepare, "objects of a cluster", interval=SAVE_DELAY)
 
     async def recall(self, objects: Objects, publish: Callable[[SourceSet], None]) -> None:
         """Publish the stored objects if the cluster does not respond in time."""
