@@ -171,7 +171,7 @@ def test_what_may_not_be_read(home: Path, control: Program, url: str) -> None:
 def test_a_store_that_goes_away(home: Path, control: Program, url: str) -> None:
     before = len(control.text)
     (home / "store").rename(home / "away")
-    told(control, before, r"store: error MD0007: cannot be read: there is no such file or directory")
+    told(control, before, r"store: error MD0007: this directory is gone")
     time.sleep(1.0)
     assert get(url) == "good", "what cannot be seen was not deleted"
     # In this order, because the control plane reads a new store at once, and could see the file empty.

@@ -35,7 +35,7 @@ from meshd.control.ca.new_root import ExistingMesh, check_new_ca
 from meshd.control.ca.signing.roots import OwnCa, Roots, root_id, valid_roots
 from meshd.control.ca.signing.source import Source
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
-from meshd.control.state.files import load_state
+from meshd.control.state.files import load_state, read_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
@@ -68,11 +68,12 @@ class RevocationLists:
     _text: str = attrs.field(default="", init=False, repr=False)
     _due: float = attrs.field(default=math.inf, init=False)
     _last_stamp: tuple[int, ...] = attrs.field(default=(), init=False)
+    _has_read_error: bool = attrs.field(default=False, init=False)
     _gate: FileGate = attrs.field(factory=FileGate, init=False)
 
     def changed(self) -> bool:
-        """Whether the file has changed since it was read last."""
-        return files.stamp(self.path) != self._last_stamp
+        """Whether the file has changed since it was read last, or could not be read."""
+        return self._has_read_error or files.stamp(self.path) != self._last_stamp
 
     @property
     def overdue(self) -> str:
@@ -96,8 +97,7 @@ class RevocationLists:
             IdentityError: its content cannot be used.
         """
         self._last_stamp = files.stamp(self.path)
-        size = self._last_stamp[1] if self._last_stamp else 0
-        if self.needed or size:
+        if self.needed or read_state(self.path, len):
             try:
                 self._text = self._read(ca)
             except IdentityError as error:
@@ -109,10 +109,15 @@ class RevocationLists:
             return self._text
         # The file may be missing or incomplete for a moment while it is replaced.
         self._last_stamp = files.stamp(self.path)
+        is_retry, self._has_read_error = self._has_read_error, False
         try:
             self._text, self.problem = self._read(ca), ""
         except (OSError, IdentityError) as error:
             self.problem = f"{self.path}: {error}"
+            # The end of a read error does not change the stamp, unlike the return of a missing file.
+            self._has_read_error = isinstance(error, OSError) and bool(self._last_stamp)
+            if is_retry and self._has_read_error:
+                return self._text
             log.error(  # noqa: TRY400 - no bug of ours
                 "the revocation lists cannot be used; the last valid ones stay in force",
                 extra={"file": str(self.path), "error": str(error)},

@@ -16,7 +16,7 @@ from random import Random
 import attrs
 import trio
 
-from meshd.config.documents.source import Entry, LosableSource, Source, SourceSet
+from meshd.config.documents.source import Entry, LosableSource, Source, SourceLost, SourceSet
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
@@ -181,7 +181,9 @@ class Supervisor:
             expected = _expected_error(error)
             if expected is None:
                 report_bug(error, Owner.JOB, f"source {source.name}")
-            self._record_failure(source, str(expected) if expected is not None else BUG)
+            self._record_failure(
+                source, str(expected) if expected is not None else BUG, is_lost=isinstance(expected, SourceLost)
+            )
         else:
             if scope.cancelled_caught:
                 return True
@@ -208,13 +210,14 @@ class Supervisor:
             problem=str(incoming.findings[0]) if incoming.findings else "",
         )
 
-    def _record_failure(self, source: Source, problem: str) -> None:
+    def _record_failure(self, source: Source, problem: str, *, is_lost: bool = False) -> None:
         if not self._has(source):
             return
         name = source.name
         status = self.status[name]
         is_new = status.state is not State.FAILING
-        if is_new:
+        # A server may be down at first, and then return without its data.
+        if is_new or (is_lost and problem != status.problem):
             log.error(
                 "a source failed and is being retried; %s",
                 status.failure_effect,

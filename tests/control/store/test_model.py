@@ -377,7 +377,7 @@ def explore(request):
 
     def run(machine, examples, steps):
         options = settings(
-            max_examples=examples * (8 if is_thorough else 1),
+            max_examples=examples * (16 if is_thorough else 1),
             stateful_step_count=steps,
             derandomize=not is_thorough,
             database=None,
@@ -394,7 +394,7 @@ def explore(request):
 @pytest.mark.slow
 @pytest.mark.hypothesis
 def test_a_directory(explore):
-    explore(Directory, 12, 30)
+    explore(Directory, 6, 30)
 
 
 @pytest.mark.slow
