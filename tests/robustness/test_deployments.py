@@ -14,6 +14,7 @@ from tests.support.system.programs import answering, gateway_port, output_of, ru
 
 pytestmark = pytest.mark.slow
 
+LONG = (pytest.mark.long, pytest.mark.timeout(3600))
 GIT = "git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false"
 WRITERS = {
     "pull": "git -C store pull -q --ff-only",
@@ -95,8 +96,8 @@ def mesh(tmp_path):
     "writers",
     [
         pytest.param(["pull"] * 3 + ["rsync"] * 3, id="sample"),
-        *(pytest.param([each] * 200, id=each, marks=pytest.mark.long) for each in ("pull", "rsync")),
-        pytest.param(["reset", "tar", "copy", "move"] * 5, id="others", marks=pytest.mark.long),
+        *(pytest.param([each] * 200, id=each, marks=LONG) for each in ("pull", "rsync")),
+        pytest.param(["reset", "tar", "copy", "move"] * 5, id="others", marks=LONG),
     ],
 )
 def test_a_deployment_with_renames(tmp_path, mesh, writers):

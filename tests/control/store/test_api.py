@@ -22,6 +22,7 @@ from meshd.protocol.messages.operator import (
     ChangeRequest,
     ChangeResponse,
     HistoryRequest,
+    LostSource,
     ObjectName,
     ObjectsRequest,
     RollbackRequest,
@@ -308,3 +309,25 @@ async def test_a_change_that_was_not_read_back_has_a_warning(mesh: Mesh, open_sh
         output = " ".join("".join(capsys.readouterr()).split())
         assert "may not be in force yet" in output
         assert response.version not in output
+
+
+async def test_commands_during_a_held_removal(mesh, open_shop):
+    shop = await open_shop(mesh)
+    file = shop.store / "route.yaml"
+    file.write_text(ROUTE)
+    await shop.ask("wait", WaitRequest(seconds=10))
+    file.unlink()
+    started = trio.current_time()
+    await shop.apply("{apiVersion: v1, kind: Namespace, metadata: {name: a}}")
+    await shop.ask("delete", ChangeRequest(objects=(ObjectName("Namespace", "a"),)))
+    assert trio.current_time() - started < 2
+    assert not (await shop.ask("objects", ObjectsRequest("Namespace", name="a"))).get("objects")
+    assert await shop.said() == "hello"
+    # A rollback takes back the removal, and not the change before it.
+    await shop.ask("rollback", RollbackRequest())
+    assert file.read_text() == ROUTE
+    file.unlink()
+    await shop.ask("wait", WaitRequest(seconds=10))
+    assert await shop.said() == ""
+    with pytest.raises(Refusal, match="editor"):
+        await shop.ask("accept-loss", LostSource("files"), EVA)

@@ -41,6 +41,12 @@ def error_of(path):
     return str(raised.value)
 
 
+def test_a_link_to_a_missing_directory_prevents_the_start(tmp_path):
+    (tmp_path / "gateway.yaml").write_text(MINIMAL_GATEWAY)
+    (tmp_path / "policies").symlink_to("../unmounted")
+    assert "the target of this link is missing" in error_of(tmp_path)
+
+
 @pytest.mark.parametrize(("proxy", "text"), FILES)
 def test_another_proxy_is_named(tmp_path, proxy, text):
     (tmp_path / "gw.yaml").write_text(text)
