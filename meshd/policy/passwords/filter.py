@@ -10,7 +10,9 @@ import attrs
 import trio
 
 from meshd.htpasswd import read_hashes
+from meshd.policy.authz.aliases import current_route
 from meshd.policy.context import FilterContext, filter_step
+from meshd.policy.cors import preflight_reply
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import local_counter, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
@@ -40,14 +42,15 @@ def _https_redirect(exchange: Exchange) -> Reply | None:
     """The redirect of a plaintext request to the same page with HTTPS. A browser would answer a 401 in plaintext."""
     if exchange.request.scheme == b"https":
         return None
-    if exchange.route is None:
+    route = current_route(exchange)
+    if route is None:
         # Only the exchange of a proxy has this attribute.
         reply: Reply | None = getattr(exchange, "no_route", None)
         return reply if reply is not None and reply.status == 301 else None
-    action = exchange.route.action
+    action = route.action
     if not isinstance(action, Redirect) or action.scheme != "https" or action.host or action.path or action.prefix:
         return None
-    return redirector(exchange.route.match, action)(exchange)
+    return redirector(route.match, action)(exchange)
 
 
 class PasswordFilter:
@@ -74,8 +77,8 @@ class PasswordFilter:
 
     async def check(self, exchange: Exchange) -> Reply | None:
         """None if the request may pass."""
-        if (redirect := _https_redirect(exchange)) is not None:
-            return redirect
+        if (own_reply := _https_redirect(exchange) or preflight_reply(exchange)) is not None:
+            return own_reply
         verifier = self._verifier
         if self._file is None:
             hashes = verifier.hashes_of_secret()
@@ -140,8 +143,8 @@ class PasswordFilter:
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Explanations have no hashes, so they assume that a password is correct."""
-        if (redirect := _https_redirect(exchange)) is not None:
-            return redirect
+        if (own_reply := _https_redirect(exchange) or preflight_reply(exchange)) is not None:
+            return own_reply
         is_missing = self._take_credentials(exchange) is None
         reason = (
             "the request has no password" if is_missing else "a proxy checks the password; `meshd explain` does not"
