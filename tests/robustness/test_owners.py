@@ -181,7 +181,7 @@ def test_a_policy_arrives_although_its_first_delivery_fails(monkeypatch, expecte
     with pytest.RaisesGroup(Injected, flatten_subgroups=True):
         run_mesh(story, patience=240.0)
     assert statuses == [403]
-    assert "SourceMerger.run" in expected_bugs()
+    assert "_merge_sources" in expected_bugs()
 
 
 async def test_check_names_a_node_agent_whose_job_keeps_failing(tmp_path, monkeypatch, autojump_clock, expected_bugs):
