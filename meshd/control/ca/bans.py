@@ -184,13 +184,16 @@ class Bans:
                 if ban is not None:
                     bans[name] = ban
             self._files, self._read_stamp = bans, stamp
-            self._known = tuple(sorted(bans.values(), key=lambda ban: ban.since))
-            self._by_key = {(SERIAL, serial): ban for ban in self._known for serial in ban.serials}
-            self._by_key |= {(_PREFIX, machine_prefix(ban.name)): ban for ban in self._known if ban.kind == NODE}
-            self._by_key |= {ban.key: ban for ban in self._known}
+            self._index(bans.values())
         is_settled = abs(time.time() - directory[0] / 1e9) > MAX_CLOCK_TICK  # noqa: TID251 - the clock of files
         self._directory_version = directory if stamp is found and is_settled and not unwritten else UNKNOWN_VERSION
         return self._known
+
+    def _index(self, bans: Iterable[Ban]) -> None:
+        self._known = tuple(sorted(bans, key=lambda ban: ban.since))
+        self._by_key = {(SERIAL, serial): ban for ban in self._known for serial in ban.serials}
+        self._by_key |= {(_PREFIX, machine_prefix(ban.name)): ban for ban in self._known if ban.kind == NODE}
+        self._by_key |= {ban.key: ban for ban in self._known}
 
     def _note_error(self, error: UnreadableState, before: UnreadableState | None) -> None:
         self.error = error

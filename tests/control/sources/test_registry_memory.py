@@ -120,6 +120,7 @@ def only(*kinds):
     return pytest.mark.parametrize("registry", kinds, indirect=True)
 
 
+@pytest.mark.slow
 async def test_a_start_without_the_registry_has_its_services(registry, autojump_clock):
     await registry.running.stop()
     registry.server.upstream.stop()
@@ -127,7 +128,7 @@ async def test_a_start_without_the_registry_has_its_services(registry, autojump_
     assert (registry.has_service, registry.running.status.state) == (True, State.FAILING)
 
 
-@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize("is_stopped", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_the_last_service_can_be_deregistered(registry, autojump_clock, is_stopped):
     if is_stopped:
         await registry.running.stop()
@@ -141,7 +142,7 @@ async def test_the_last_service_can_be_deregistered(registry, autojump_clock, is
 
 
 @pytest.mark.parametrize("is_ahead", [False, True])
-@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize("is_stopped", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_lost_services_stay_until_the_loss_is_accepted(registry, autojump_clock, is_ahead, is_stopped):
     if not is_stopped:
         registry.wipe(is_ahead)
@@ -204,6 +205,7 @@ async def test_a_hidden_service_stays_after_a_restart_until_this_is_accepted(reg
     assert (registry.has_service, registry.running.state) == (False, (State.WORKING, ""))
 
 
+@pytest.mark.slow
 async def test_a_corrupt_copy_is_set_aside(registry, autojump_clock, tmp_path):
     await registry.running.stop()
     registry.file.write_text("{")
