@@ -25,6 +25,7 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
+from meshd.agent.origin import DataOrigin
 from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.certs.spiffe.id import peer_spiffe_id
 from meshd.certs.spiffe.svid import Identity
@@ -51,6 +52,8 @@ from meshd.protocol.messages.proxy import (
     CONTROL_PATH,
     MAX_MESSAGE_SIZE,
     NODE_HEADER,
+    STALE_HEADER,
+    STALE_REGISTRY,
     ErrorBody,
     PartsRequest,
     read,
@@ -67,12 +70,15 @@ MAX_RETRY_AFTER: Final = 300.0
 """The longest pause in seconds that a control plane can ask for."""
 FAILBACK_DELAY: Final = 600.0
 """Seconds until a failed control plane is tried again. Otherwise a restarted control plane would have no proxies."""
+STALENESS: Final = {None: 0, STALE_REGISTRY: 1}
+"""The order of preference among the values of ``STALE_HEADER``. All other values come last."""
 
 
 class ControlPlaneFailover:
     """All control planes are equivalent.
 
-    If one fails, all channels of the agent use the next one together, and return later.
+    If one fails, all channels of the agent use the next one together, and return later. The same holds if one is
+    stale while another one is not.
     """
 
     def __init__(self, addresses: Sequence[Address], node: str = "", *, back_after: float = FAILBACK_DELAY) -> None:
@@ -83,6 +89,8 @@ class ControlPlaneFailover:
         self._failback_delay = back_after
         self._index = self._preferred
         self._failback_at = math.inf
+        self._staleness: dict[Address, int] = {}
+        """What each control plane has said in its last response, unless a request has failed since then."""
 
     @property
     def current(self) -> Address:
@@ -95,7 +103,21 @@ class ControlPlaneFailover:
         """Change to the next control plane, unless another channel has already done so."""
         if address != self.current or len(self.addresses) == 1:
             return
-        self._index = (self._index + 1) % len(self.addresses)
+        self._change_to((self._index + 1) % len(self.addresses))
+
+    def note_response(self, address: Address, stale: bytes | None) -> None:
+        """Record the ``STALE_HEADER`` of a successful request, and leave a stale control plane for a better one."""
+        self._staleness[address] = STALENESS.get(stale, len(STALENESS))
+        best = min(self._staleness, key=self._staleness.__getitem__)
+        if self._staleness[best] < self._staleness.get(self.current, 0):
+            self._change_to(self.addresses.index(best))
+
+    def note_failure(self, address: Address) -> None:
+        """Record a failed request, so that no channel changes to this control plane because it was current."""
+        self._staleness.pop(address, None)
+
+    def _change_to(self, index: int) -> None:
+        address, self._index = self.current, index
         self._failback_at = trio.current_time() + self._failback_delay
         log.warning(
             "the agent now uses another control plane", extra={"left": str(address), "control": str(self.current)}
@@ -231,6 +253,7 @@ class ControlClient:
         self.config = config
         self.deps = deps
         self.holder = IdentityHolder()
+        self.origin = DataOrigin()
         self.contexts = TlsContexts(self.holder, wall_clock=deps.wall_clock)
         self.failover = failover or ControlPlaneFailover((config.control, *config.others), config.node)
         self.contact = ControlPlaneConnectionStatus(config, deps, self.failover)
@@ -257,6 +280,7 @@ class Channel:
             failover: Other addresses than those of ``control``; a host may be a DNS name.
         """
         self._failover = failover or control.failover
+        self._shared_failover = control.failover
         self._deps = control.deps
         self._contexts = control.contexts
         self.limits = control.config.limits
@@ -290,14 +314,17 @@ class Channel:
         Cancellation: the connection is closed.
         """
         try:
-            return await self._send_request(request)
+            reply = await self._send_request(request)
         except MeshdError as error:
             if not isinstance(error, ControlError) or error.status >= 500:
+                self._shared_failover.note_failure(self._address)
                 self._failover.leave(self._address)
             if isinstance(error, Unreachable):
                 # A name may have the addresses of several control planes.
                 self._deps.resolver.report_failure(self._address.host, self._peer)
             raise
+        self._shared_failover.note_response(self._address, reply.headers.get(STALE_HEADER))
+        return reply
 
     async def download(self, method: bytes, path: str, body: bytes = b"") -> bytes:
         """Request a piece of a configuration, and return the body of the response. Raises as ``request``.

@@ -82,8 +82,6 @@ class Enrolment:
         self._pending_key: KeyAndRequest | None = None
         self._obtained = False
         self.bundle_version = ""
-        self.needs_confirmation = False
-        """Whether the last bundle had unconfirmed roots other than ours, so that its version must be fetched again."""
         self.problem = ""
         """Why the present certificate has not been renewed; "" if no renewal has failed."""
         self._logged_freshness: Freshness | None = None
@@ -268,7 +266,9 @@ class Enrolment:
         self._control.contact.worked(REJOIN_ACTIVITY)
         return True
 
-    async def _obtain(self, channel: Channel, keys: Keys, *, bearer: str = "", replace: bool = False) -> Identity:
+    async def _obtain(
+        self, channel: Channel, keys: Keys, *, bearer: str = "", replace: bool = False, is_renewal: bool = False
+    ) -> Identity:
         """Get a certificate for a new key, check it, store it and use it.
 
         Args:
@@ -276,6 +276,7 @@ class Enrolment:
             keys: Creates the key and checks the response.
             bearer: A token, or "" to use the present certificate.
             replace: Whether the new identity may differ from the present one.
+            is_renewal: Whether the present roots and bans stay, because polls keep them current.
 
         Raises:
             Unreachable: there is no valid response.
@@ -314,7 +315,11 @@ class Enrolment:
             raise IdentityError(
                 f"the new certificate is for {identity.spiffe_id}, but this proxy is {present.spiffe_id}"
             )
-        identity = _with_bundle(identity, self._accept_bundle(bundle))
+        if is_renewal and present is not None and bundle.roots[0] in present.bundle_pem:
+            # Only a poll proves that a bundle is not older than ours.
+            identity = with_trust_of(identity, present)
+        else:
+            identity = _with_bundle(identity, self._accept_bundle(bundle))
         self._replace_identity(identity)
         self._obtained, self.problem = True, ""
         log.info(
@@ -356,9 +361,12 @@ class Enrolment:
             IdentityError: the roots cannot be used. The present roots stay.
         """
         identity = self._holder.current
-        if identity is None or (version == self.bundle_version and not self.needs_confirmation):
+        if identity is None or (version == self.bundle_version and not self._control.origin.is_unconfirmed):
             return
         bundle = await _fetch_bundle(channel)
+        if version not in (bundle.version, bundle.roots_only.version):
+            # The request may have reached another control plane, which has older bans. The next poll decides.
+            return
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
         if bundle.trust_domain != domain:
             raise IdentityError(
@@ -392,10 +400,14 @@ class Enrolment:
 
     def _accept_bundle(self, bundle: TrustBundle) -> TrustBundle:
         """Remember the version of a bundle, and return the part to use."""
-        present = self._holder.current
-        accepted = bundle.without_unconfirmed(present.bundle_pem, present.foreign_pem) if present else bundle
+        present, origin = self._holder.current, self._control.origin
+        if bundle.is_confirmed or present is None:
+            accepted = bundle
+            origin.take_extra_roots(bundle.extra)
+        else:
+            accepted = bundle.without_unconfirmed(present.bundle_pem, present.foreign_pem, origin.extra_roots)
         # With another version, a control plane without a store would send the same bundle after each poll.
-        self.bundle_version, self.needs_confirmation = bundle.version, accepted != bundle
+        self.bundle_version, origin.is_unconfirmed = bundle.version, accepted != bundle
         return accepted
 
     async def _replace_rootless(self, channel: Channel, keys: Keys, identity: Identity) -> bool:
@@ -466,7 +478,8 @@ class Enrolment:
         async with self._deps.key_maker.session() as keys:
             if not usable:
                 self._trust = await self._establish_trust(keys)
-            await self._obtain(channel, keys, bearer="" if usable else await self._get_token(channel))
+            bearer = "" if usable else await self._get_token(channel)
+            await self._obtain(channel, keys, bearer=bearer, is_renewal=usable)
 
     def _renewal_time(self) -> float:
         identity, rotation = self._holder.current, self._config.rotation
@@ -550,7 +563,8 @@ def _bundle_of(response: BundleResponse | CertificateResponse) -> TrustBundle:
         revocations=response.revocations,
         foreign=response.foreign,
         banned=response.banned,
-        unconfirmed=response.unconfirmed,
+        extra=response.unconfirmed or response.extra,
+        is_confirmed=response.unconfirmed is None,
     )
 
 

@@ -107,6 +107,7 @@ class NodeAgent:
         self._may_join = prove is not None or bool(config.token)
         self._keystore = Keystore.open(config.state_dir, deps.resources) if config.state_dir is not None else None
         self._control = control = ControlClient(config, deps)
+        control.origin.load(self._keystore)
         self._holder, self._failover, self._contact = control.holder, control.failover, control.contact
         self._keys = NodeKeys(config, deps, self._contact)
         self._enrolment = Enrolment(control, self._on_new_identity, prove)
@@ -301,22 +302,24 @@ class NodeAgent:
             self._keys.set_entries((), "")
 
     async def _poll_once(self, channel: Channel) -> bool:
-        limits = self._config.limits
-        wait = limits.poll_wait if self._version and not self._enrolment.needs_confirmation else 0.0
-        headers = (
-            (b"if-none-match", self._version),
-            (b"prefer", b"wait=%d" % wait),
-            (BUNDLE_HEADER, self._enrolment.bundle_version.encode()),
-            (PROBLEMS_HEADER, write(problem_report(process_problems().rows()))),
-        )
+        limits, origin = self._config.limits, self._control.origin
+        wait = limits.poll_wait if self._version and not origin.is_unconfirmed else 0.0
+        headers = [_SUPPORTED_FORMAT, (BUNDLE_HEADER, self._enrolment.bundle_version.encode()), *origin.headers()]
+        if self._version:
+            headers += (
+                (b"if-none-match", self._version),
+                (b"prefer", b"wait=%d" % wait),
+                (PROBLEMS_HEADER, write(problem_report(process_problems().rows()))),
+            )
         request = ControlPlaneRequest(
             b"GET",
             "/v1/node/entries",
-            headers=(*headers, _SUPPORTED_FORMAT) if self._version else (_SUPPORTED_FORMAT,),
+            headers=tuple(headers),
             limit=MAX_ENTRIES_SIZE,
             timeout=limits.request_timeout + wait,
         )
         reply = await channel.request(request)
+        origin.take_stamp(reply.headers)
         changed = reply.status != 304
         version = reply.headers.get(b"etag")
         if not version:

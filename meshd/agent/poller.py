@@ -105,6 +105,7 @@ class Poller:
         """
         self._limits = control.config.limits
         self._holder = control.holder
+        self._origin = control.origin
         self._apply = apply
         self._bundle_version = bundle_version
         self._keystore = keystore
@@ -207,6 +208,7 @@ class Poller:
         started = trio.current_time()
         self.announced_bundle = ""
         reply = await channel.request(self._poll_request(versions, waits=waits))
+        self._origin.take_stamp(reply.headers)
         self.announced_bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         try:
             body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
@@ -246,6 +248,7 @@ class Poller:
         limits = self._limits
         headers = [
             *self.status_headers(),
+            *self._origin.headers(),
             (BUNDLE_HEADER, self._bundle_version().encode()),
             (TAP_SUPPORT_HEADER, b"requests"),
             (NEWS_HEADER, str(MAX_INLINE_SIZE).encode()),

@@ -89,6 +89,7 @@ class Agent:
         self._keystore = Keystore.open(config.state_dir, deps.resources) if config.state_dir is not None else None
         self._state_directory = str(config.state_dir.absolute()) if config.state_dir is not None else ""
         self._control = control = ControlClient(config, deps)
+        control.origin.load(self._keystore)
         self._failover, self._contact = control.failover, control.contact
         self.identity = control.holder
         """The holder of the present certificate, which is replaced by one assignment."""
@@ -434,13 +435,14 @@ class Agent:
                 await trio.sleep(self._contact.pause(error, failures))
                 continue
             limits = self._config.limits
-            await trio.sleep(
-                limits.poll_interval * self._deps.rng.uniform(0.5, 1.5) if result.quick else limits.news_interval
-            )
+            if result.quick or self._control.origin.is_unconfirmed:
+                await trio.sleep(limits.poll_interval * self._deps.rng.uniform(0.5, 1.5))
+            else:
+                await trio.sleep(limits.news_interval)
 
     async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
         try:
-            result = await self._poller.poll(channel, waits=waits and not self._enrolment.needs_confirmation)
+            result = await self._poller.poll(channel, waits=waits and not self._control.origin.is_unconfirmed)
         except EXPECTED_ERRORS:
             # A configuration that cannot be fetched or read must not hold up a ban.
             with suppress(*EXPECTED_ERRORS):

@@ -41,6 +41,7 @@ log = logging.getLogger(__name__)
 IDENTITY = "identity.json"
 JOINED_WITH = "joined-with"
 """The trust bundle that was configured when the identity was issued."""
+ORIGIN = "origin.json"
 MAX_IDENTITY_SIZE = 1 * MIB
 MAX_NAMES_SIZE = 64 * KIB
 MAX_MANIFEST_SIZE = 1 * MIB
@@ -59,6 +60,14 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 T = TypeVar("T")
 DISK_TIMEOUT = 10.0
 """Seconds after which a write counts as failed, so that the proxy can fetch the next configuration."""
+
+
+@attrs.frozen
+class SavedOrigin:
+    """See ``agent/origin.py``. Older releases would reject an identity with these fields."""
+
+    stamp: str = ""
+    extra_roots: str = ""
 
 
 class Keystore:
@@ -152,6 +161,20 @@ class Keystore:
     def save_compared_names(self, names: bytes) -> None:
         """Store these names, so that a restarted proxy records its calls before a control plane responds."""
         STATE_WRITES.submit("names", partial(self._save, "compared-names.json", names))
+
+    def load_origin(self) -> SavedOrigin:
+        """Return how new the stored configuration and roots are; empty values if that is unknown."""
+        return self._load(ORIGIN, MAX_IDENTITY_SIZE, partial(read_json, kind=SavedOrigin)) or SavedOrigin()
+
+    def save_origin(self, origin: SavedOrigin) -> None:
+        """Store it, before the configuration or the roots that it describes."""
+        path = self.directory / ORIGIN
+        try:
+            files.write(path, json.dumps(attrs.asdict(origin)).encode(), flush=False)
+        except OSError:
+            # Without a stamp, a control plane reads its store. With an old one, it could send older data.
+            with contextlib.suppress(OSError):
+                files.remove(path)
 
     def load_manifest(self) -> bytes | None:
         """Return the manifest of the last applied configuration."""

@@ -17,7 +17,7 @@ import pytest
 from tests.support.builders.resources import resource
 from tests.support.mesh.control_client import audit_lines
 from tests.support.servers.etcd import Etcd, needs_etcd
-from tests.support.system.http import Load, application
+from tests.support.system.http import Load, application, status_and_text
 from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, Program, finished, running, until
@@ -83,12 +83,14 @@ def test_one_is_killed_and_nobody_notices(sites: Sites, tmp_path: Path) -> None:
 
 
 class Cable:
-    """Between a control plane and its etcd; it can be pulled out."""
+    """Between a control plane and its etcd; it can be pulled out. While ``carries`` is clear, it delivers nothing."""
 
     def __init__(self, port: int) -> None:
         self._to, self._listener = port, socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
         self._ends: list[socket.socket] = []
+        self.carries = threading.Event()
+        self.carries.set()
         self._accepting = threading.Thread(target=self._accept, daemon=True)
         self._accepting.start()
 
@@ -102,14 +104,15 @@ class Cable:
                 for pair in ((here, there), (there, here)):
                     threading.Thread(target=self._carry, args=pair, daemon=True).start()
 
-    @staticmethod
-    def _carry(source: socket.socket, target: socket.socket) -> None:
+    def _carry(self, source: socket.socket, target: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
+                self.carries.wait()
                 target.sendall(data)
             target.shutdown(socket.SHUT_WR)
 
     def pull(self) -> None:
+        self.carries.set()
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
@@ -153,6 +156,45 @@ def test_one_without_the_etcd_loses_nobody_his_certificate(sites: Sites, tmp_pat
         load.stop()
         assert (load.failed, {each.text for each in load.good}) == ([], {"ok"}), [program.text for program in proxies]
         assert one.ask("meshd1.0123456789abcdef.x")[0] == 503
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("rounds", [1, pytest.param(10, marks=pytest.mark.long)])
+def test_a_partition_admits_no_denied_call_and_fails_no_allowed_one(sites: Sites, tmp_path: Path, rounds: int) -> None:
+    """In each round, one replica misses a new policy, and then is the only one that runs."""
+    *replicas, server = sites
+    app_port, inbound, policy = free_port(), f"127.0.0.1:{free_port()}", tmp_path / "policy.yaml"
+    with ExitStack() as stack:
+        stack.enter_context(application(port=app_port))
+        cables = [Cable(server.port) for _ in replicas]
+        for site, cable in zip(replicas, cables, strict=True):
+            site.command = tuple(each.replace(f":{server.port}/", f":{cable.port}/") for each in site.command)
+            stack.callback(cable.pull)
+        programs = [site.start(stack) for site in replicas]
+        flags = ("--upstream", f":{app_port}", "--inbound", inbound, "--outbound", f"127.0.0.1:{free_port()}")
+        token = replicas[0].token("hello")
+        sidecar = proxy(stack, tmp_path / "hello", tuple(replicas), token, "--service", "hello", *flags)
+        allowed = stack.enter_context(Load(inbound, pause=0.05))
+
+        def partition(cut: int, other: int, path: str) -> None:
+            cables[cut].carries.clear()
+            rule = {"to": [{"operation": {"ports": [str(app_port)], "paths": [path]}}]}
+            policy.write_text(resource("AuthorizationPolicy", "deny", {"action": "DENY", "rules": [rule]}))
+            until(lambda: finished(replicas[other].home, "apply", "-f", str(policy))[0] == 0)
+            until(lambda: status_and_text(f"http://{inbound}{path}")[0] == 403)
+            with Load(inbound, path, pause=0.05) as denied:
+                logged = len(sidecar.text)
+                programs[other].kill()
+                until(lambda: "may have an older configuration" in sidecar.text[logged:] or denied.good)
+                cables[cut].carries.set()
+                programs[other] = replicas[other].start(stack)
+                allowed.wait_for(20)
+            assert (denied.good, {each.status for each in denied.failed}) == ([], {403})
+
+        for number in range(rounds):
+            partition(number % 2, 1 - number % 2, f"/denied-{number}")
+        allowed.stop()
+        assert allowed.failed == []
 
 
 def told_by_owner(site: ReplicaMachine) -> list[str]:

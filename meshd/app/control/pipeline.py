@@ -36,7 +36,7 @@ from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.config.compiler.origins import Origins
 from meshd.config.compiler.quarantine import Quarantine
 from meshd.config.documents.merge import MergeResult
-from meshd.config.documents.source import Source
+from meshd.config.documents.source import Source, SourceSet
 from meshd.config.documents.version import Change, changes_only_endpoints
 from meshd.config.model.discovery.kubernetes import may_be_gateway_pod
 from meshd.config.model.findings import Finding
@@ -51,6 +51,8 @@ from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.supervisor import State, Supervisor
+from meshd.control.staleness.copies import Copy
+from meshd.control.staleness.stamps import StoreVersion
 from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger
 from meshd.incremental.persistent import as_tuple, difference
 from meshd.net import clock_jumps
@@ -95,8 +97,13 @@ class ConfigPipeline:
     _unsuppressed: tuple[Finding, ...] = attrs.field(default=(), init=False)
     """The findings of the sources, without those that annotations suppress."""
     _ordered_certificates: OrderedCertificates | None = attrs.field(default=None, init=False)
+    _read_version: StoreVersion = attrs.field(factory=StoreVersion, init=False)
+    """The version of the store's last set."""
+    _published_version: str = attrs.field(default="", init=False)
+    _stale_reason: str = attrs.field(default="", init=False)
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
+    store_copy: Copy = attrs.field(init=False)
     delayed: DelayedFindings = attrs.field(init=False)
     _rollouts: Rollouts = attrs.field(init=False)
     _components: Components = attrs.field(init=False)
@@ -116,7 +123,8 @@ class ConfigPipeline:
         store, others = self.store.source, (*self.registries, ProxySource(components.nodes))
         # The store has the security policies, so nothing is published without it.
         self._merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
-        self.supervisor = Supervisor((store, *others), self.remotes.accept, wall_clock=deps.wall_clock, rng=deps.rng)
+        self.supervisor = Supervisor((store, *others), self._accept, wall_clock=deps.wall_clock, rng=deps.rng)
+        self.store_copy = Copy(lambda: self._published_version, self._catch_up, self._store_problem, deps.wall_clock)
         metrics = SourceMetrics(components.registry, self.supervisor)
         deps.reload_checks.append(self._check_reload)
         self.remotes.serve(store.name, self._merger, self.supervisor, metrics)
@@ -139,9 +147,34 @@ class ConfigPipeline:
         await self._components.required_state.wait_loaded()
         await self._merger.run()
 
+    def _accept(self, incoming: SourceSet) -> None:
+        self.remotes.accept(incoming)
+        if incoming.name == self.store.source.name:
+            self._read_version.update(self._merger.changed_documents(incoming.name))
+            self._stale_reason = incoming.stale
+
+    async def _catch_up(self) -> None:
+        """Wait until all that the store holds now is published."""
+        if self.store.files is not None:
+            await self.store.files.catch_up()
+        # Other sources may never leave the merger idle.
+        before = self._merged
+        await wait_until(lambda: not self._merger.pending or self._merged is not before)
+
+    def _store_problem(self) -> str:
+        """Why changes of the store do not arrive; "" if no reason is known."""
+        status = self.supervisor.status[self.store.source.name]
+        return status.problem if status.state is State.FAILING else self._stale_reason
+
+    def has_stale_source(self) -> bool:
+        """Whether any source fails, or has not responded yet."""
+        return any(status.state is not State.WORKING for status in self.supervisor.status.values())
+
     def _on_sources(self, merged: MergeResult, change: Change) -> None:
         # A newly listed cluster shows which objects were deleted, even if no resource has changed.
         self._update(merged, Change.CONTENT if self.remotes.note_merge() else change)
+        self._published_version = self._read_version.value
+        self.store_copy.record_version()
 
     def on_forgotten(self) -> None:
         """Publish again, because an operator has removed a remembered service."""

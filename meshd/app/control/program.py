@@ -41,6 +41,7 @@ from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
 from meshd.app.control.rollouts import open_rollouts
 from meshd.app.control.settings import ControlSettings
+from meshd.app.control.staleness import open_gate
 from meshd.app.control.stores import etcd_of, is_etcd, open_store
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
@@ -53,6 +54,7 @@ from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.health import Health, check_console
 from meshd.control.api.requests import Refusal
 from meshd.control.discovery import runtime_directory
+from meshd.control.staleness.gate import StaleGate
 from meshd.control.store.members import EtcdMembers
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
@@ -127,6 +129,7 @@ class ControlPlane:
     _deps: ProcessDependencies = attrs.field(init=False)
     _api_listener: ApiListener = attrs.field(init=False)
     _descriptor: ControlPlaneDescriptor = attrs.field(init=False)
+    _gate: StaleGate = attrs.field(init=False)
     _health: Health = attrs.field(init=False)
     _check_metrics: CheckMetrics = attrs.field(init=False)
     _upstream_ca: Upstream | None = attrs.field(default=None, init=False)
@@ -234,6 +237,8 @@ class ControlPlane:
         components, pipeline, deps = self.components, self.pipeline, self._deps
         rollouts = open_rollouts(self.settings, components, pipeline.on_rollout, self._shared_state_problem)
         pipeline.attach(components, rollouts, deps)
+        replica = self._shared.replica if self._shared is not None else None
+        gate = self._gate = open_gate(components, pipeline, rollouts, replica)
         members = open_etcd_members(etcd_of(self.settings.store), deps) if is_etcd(self.settings.store) else None
         health = self._health = self._create_health(listeners.console, members)
         self._check_metrics = CheckMetrics(health, components)
@@ -243,6 +248,7 @@ class ControlPlane:
             *components.tasks,
             *pipeline.tasks(deps),
             *self._state_tasks(),
+            *(gate.run, gate.store.run, gate.state.run),
             open_peers(self.settings, components, listeners.api.address, console, deps),
             health.watch_changes,
             health.capture.run,
@@ -297,12 +303,18 @@ class ControlPlane:
         if is_kubernetes(settings.store):
             yield partial(run_job, self._serve_gateway_api)
 
+    def _unready_reason(self) -> str:
+        if reason := self.pipeline.unready_reason() or self._gate.unready_reason():
+            return reason
+        mesh = self.components.api.mesh
+        return mesh.exchange.unready_reason() if mesh is not None else ""
+
     def _create_console(self) -> OperatorApi:
-        components, mesh = self.components, self.components.api.mesh
+        components = self.components
         return OperatorApi(
             components.api_context,
             components.api,
-            ready=lambda: self.pipeline.unready_reason() or (mesh.exchange.unready_reason() if mesh else ""),
+            ready=self._unready_reason,
             metrics=components.registry.render,
             sources=self.pipeline.supervisor.status.values,
             authority=lambda: components.rotation.report,

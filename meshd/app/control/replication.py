@@ -28,7 +28,15 @@ from meshd.control.replicas import receipts
 from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.state import CREATE_KEY_HINT, Encryption, StateFiles, StateStore
-from meshd.control.replicas.sync import LOCK, StateCopy, initialize_copy, lock_copy, read_mark
+from meshd.control.replicas.sync import (
+    INITIAL_MARK,
+    LOCK,
+    RETRY_DELAY,
+    StateCopy,
+    initialize_copy,
+    lock_copy,
+    read_mark,
+)
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
@@ -158,26 +166,33 @@ async def initialize_shared_state(
     else:
         assert settings.state_key is not None
         shared = await open_shared_state(settings.store, settings.state_key, state, deps)
+    is_new = shared.replica.copy.mark in (None, INITIAL_MARK)
     try:
         guard = partial(check_no_mesh, settings, state, deps)
         await initialize_copy(shared.replica.copy, _state_creator(settings, state, deps.wall_clock), guard)
         if cluster is None and not (state / "services.json").exists():
-            await _restore_checkpoint(shared.checkpoint)
+            await _restore_checkpoint(shared.checkpoint, is_new=is_new)
     except BaseException:
         shared.close()
         raise
     return shared
 
 
-async def _restore_checkpoint(checkpoint: Checkpoint) -> None:
-    try:
-        await checkpoint.restore()
-    except (ServiceError, OSError) as error:
-        logger.warning(
-            "cannot read the services that the other control planes know: calls to removed services may be sent"
-            " in plaintext",
-            extra={"error": str(error)},
-        )
+async def _restore_checkpoint(checkpoint: Checkpoint, *, is_new: bool) -> None:
+    """A new replica waits for etcd, as it does for the shared state. Others start with what they know."""
+    while True:
+        try:
+            await checkpoint.restore()
+        except (ServiceError, OSError) as error:
+            if is_new and isinstance(error, ServiceError):
+                await trio.sleep(RETRY_DELAY)
+                continue
+            logger.warning(
+                "cannot read the services that the other control planes know: calls to removed services may be sent"
+                " in plaintext",
+                extra={"error": str(error)},
+            )
+        return
 
 
 def _state_creator(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:

@@ -48,6 +48,8 @@ LIMITS: Final = Limits(answer=10.0, total=20.0, body=256 * 1024 * 1024, tries=2)
 FILES = "files"
 ETCD_MARK: Final = "etcd-configuration"
 """The file of a state directory that records that etcd had a configuration."""
+SHARED_ETCD_MARK: Final = "store/etcd"
+"""The same in the shared state, for a replica with a new disk."""
 
 
 @attrs.frozen
@@ -80,13 +82,16 @@ def _etcd_store(settings: ControlSettings, state: Path, deps: ProcessDependencie
         services_of(etcd)
     except ConfigError as error:
         raise StartError(f"--store etcd://: {error}") from error
+    marks = [state / ETCD_MARK]
+    if settings.state_key is not None:
+        marks.append(state / SHARED_ETCD_MARK)
     return EtcdStore(
         lambda: etcd_client(etcd, deps),
         etcd.prefix,
         deps.wall_clock,
         lambda store: with_settings_of(store, settings.mesh),
         Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug),
-        state / ETCD_MARK,
+        tuple(marks),
     )
 
 

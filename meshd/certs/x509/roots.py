@@ -67,8 +67,10 @@ class TrustBundle:
     foreign: str = attrs.field(default="", repr=False)
     banned: str = attrs.field(default="", repr=False)
     """The roots of other trust domains, and the bans: texts of ``certs/spiffe/federation.py``."""
-    unconfirmed: str | None = attrs.field(default=None, repr=False)
-    """None once the store has been read. Until then, ``foreign`` and these of ``roots`` (PEM) may be out of date."""
+    extra: str = attrs.field(default="", repr=False)
+    """Those of ``roots`` that come only from the store, PEM."""
+    is_confirmed: bool = True
+    """False if ``extra`` and ``foreign`` may be out of date."""
 
     @classmethod
     def of(cls, trust_domain: str, *texts: str) -> TrustBundle:
@@ -86,12 +88,21 @@ class TrustBundle:
         """Return the roots of both bundles, this one's first."""
         return TrustBundle.of(self.trust_domain, self.pem, other.pem)
 
-    def without_unconfirmed(self, trusted_pem: str = "", trusted_foreign: str = "") -> TrustBundle:
-        """Add no unconfirmed root to those that a proxy trusts, because another control plane may have removed it."""
-        if self.unconfirmed is None:
+    @property
+    def unconfirmed(self) -> str | None:
+        """The extra roots if they may be out of date, otherwise None."""
+        return None if self.is_confirmed else self.extra
+
+    def without_unconfirmed(
+        self, trusted_pem: str = "", trusted_foreign: str = "", trusted_extra: str = ""
+    ) -> TrustBundle:
+        """Keep a proxy's own roots in place of unconfirmed ones, because they may come from a newer store."""
+        if self.is_confirmed:
             return self
-        roots = tuple(root for root in self.roots if root not in self.unconfirmed or root in trusted_pem)
-        return attrs.evolve(self, roots=roots, foreign=trusted_foreign)
+        roots = [root for root in self.roots if root not in self.extra or root in trusted_pem]
+        if trusted_pem:
+            roots += [root for root in split_pem(trusted_pem) if root in trusted_extra and root not in roots]
+        return attrs.evolve(self, roots=tuple(roots[:MAX_ROOTS]), foreign=trusted_foreign)
 
     @property
     def roots_only(self) -> TrustBundle:

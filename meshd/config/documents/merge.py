@@ -359,6 +359,11 @@ class IncrementalMerge:
         valid = self._sources[name].good.values() if name in self._sources else ()
         return tuple([entry.document for entries in valid for entry in entries if entry.document is not None])
 
+    def changed_documents(self, name: str) -> dict[Key, list[Document]]:
+        """The valid documents of a source for each object that may have changed since the last ``result``."""
+        good = self._sources[name].good
+        return {key: [entry.document for entry in good.get(key, ()) if entry.document] for key in self._changed}
+
     def result(self) -> MergeResult:
         """The good entries of all sources as one set. An unchanged document stays the same object."""
         keys, self._changed = self._changed | self._irregular, set()

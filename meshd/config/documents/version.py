@@ -64,13 +64,15 @@ def object_digests(documents: Iterable[Document]) -> dict[str, str]:
         documents: The documents in force, without the registrations of proxies.
     """
     return {
-        object_id(document): _object_digest(document)
+        object_id(document): object_digest(document)
         for document in documents
-        if not document.derived
-        and not (
-            document.origin.file.startswith(CLUSTER_PREFIX) and (document.key.group, document.kind) in VOLATILE_KINDS
-        )
+        if not document.derived and not is_volatile(document)
     }
+
+
+def is_volatile(document: Document) -> bool:
+    """Whether the controllers of a cluster have written the document."""
+    return document.origin.file.startswith(CLUSTER_PREFIX) and (document.key.group, document.kind) in VOLATILE_KINDS
 
 
 def version_of(digests: Mapping[str, str]) -> str:
@@ -85,7 +87,8 @@ def object_id(document: Document) -> str:
     return f"{key.group}/{key.kind}/{key.namespace}/{key.name}"
 
 
-def _object_digest(document: Document) -> str:
+def object_digest(document: Document) -> str:
+    """The digest of an object's content."""
     # Default values are omitted, so that a new field in a later release does not change the version.
     content = (
         to_plain_data(document.resource),

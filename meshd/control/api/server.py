@@ -45,6 +45,7 @@ from meshd.control.peers.messages import EXCHANGE_PATH
 from meshd.control.quotas.api import QuotaLeaseApi
 from meshd.control.registry.status import NodeKey
 from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.control.staleness.gate import UNCONFIRMED, StaleGate
 from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError
 from meshd.net.clients.liveness import run_first
 from meshd.net.disk import DiskStalled
@@ -56,6 +57,7 @@ from meshd.protocol.messages.heartbeat import HEARTBEAT_HEADER, HEARTBEAT_INTERV
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SEND_TIMEOUT
 from meshd.protocol.messages.proxy import (
     NODE_HEADER,
+    STALE_HEADER,
     BundleResponse,
     CertificateRequest,
     CertificateResponse,
@@ -79,6 +81,7 @@ refusal."""
 REGISTRATION_COST = 0.1
 """The same for a first registration. All proxies of an identity register at once at a new control plane."""
 
+POLL_PATHS = frozenset({"/v1/config", "/v1/node/entries"})
 RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic", EXCHANGE_PATH})
 
 
@@ -93,6 +96,8 @@ class ControlApi:
     def __init__(self, context: ApiContext, mesh: WholeMesh | None = None) -> None:
         """With ``mesh``, the API also answers for the proxies of the other control planes."""
         self._context, self.mesh = context, mesh
+        self.gate: StaleGate | None = None
+        """Set before the first request, if the configuration comes from a store."""
         self.polling = ProxyApi(
             context.publisher,
             context.nodes,
@@ -181,6 +186,8 @@ class ControlApi:
                     answer = await run_first(
                         partial(self._answer, stream, path, handler), partial(_heartbeat_loop, stream)
                     )
+                if self.gate is not None and (stale := self.gate.stale_source()):
+                    answer = attrs.evolve(answer, headers=(*answer.headers, (STALE_HEADER, stale)))
                 await respond(stream, answer)
                 self._context.count(name, answer.status)
         except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
@@ -199,9 +206,12 @@ class ControlApi:
                 self._check_certificate(caller)
             query = stream.request.query.decode("ascii", "replace")
             request = Request(stream.request.method, path, stream.request.headers, body, caller, query)
+            if self.gate is not None and request.method == b"GET" and path in POLL_PATHS:
+                return await self.gate.poll(handler, request)
             return await self.for_mesh(request, handler)
         except Refusal as refusal:
-            if refusal.code == "certificate_expired":
+            # A new connection has a new certificate, or may reach another control plane behind the same address.
+            if refusal.code in ("certificate_expired", UNCONFIRMED):
                 stream.close_after()
             return refusal_response(refusal)
         except ConfigError as error:
@@ -290,8 +300,16 @@ class ControlApi:
         etag = f'"{bundle.version}"'.encode()
         if (request.headers.get(b"if-none-match") or b"") == etag:
             return Response(304, headers=((b"etag", etag),))
+        if self.gate is not None and not self.gate.confirms_roots(request.caller):
+            bundle = attrs.evolve(bundle, is_confirmed=False)
         response = BundleResponse(
-            bundle.trust_domain, bundle.pem, bundle.revocations, bundle.foreign, bundle.banned, bundle.unconfirmed
+            bundle.trust_domain,
+            bundle.pem,
+            bundle.revocations,
+            bundle.foreign,
+            bundle.banned,
+            bundle.unconfirmed,
+            bundle.extra,
         )
         return Response(200, write(response), (JSON, (b"etag", etag)))
 

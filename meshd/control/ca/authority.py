@@ -279,7 +279,7 @@ class Authority:
         if others != before:
             self._renew_trust()
         elif not is_saved:
-            self.bundle = attrs.evolve(self.bundle, unconfirmed=None)
+            self.bundle = attrs.evolve(self.bundle, is_confirmed=True)
         return others != before
 
     def check_complete(self) -> None:
@@ -421,7 +421,7 @@ class Authority:
         ]
         self.configured_roots = (*bundle.roots, *extra)
         usable = tuple(self._roots.usable())
-        unconfirmed = "".join(root for root in extra if root not in (*bundle.roots, *usable))
+        only_extra = "".join(root for root in extra if root not in (*bundle.roots, *usable))
         for root in (*extra, *usable):
             try:
                 bundle = bundle.merge(TrustBundle.of(self.trust_domain, root))
@@ -441,7 +441,8 @@ class Authority:
             revocations=revocations,
             foreign=self.federated_trust.foreign,
             banned=self._banned,
-            unconfirmed=None if self._is_federation_confirmed else unconfirmed,
+            extra=only_extra,
+            is_confirmed=self._is_federation_confirmed,
         )
         return bundle, cross_signed
 

@@ -106,6 +106,10 @@ class FederatedDomains:
             if (reason := self._problems.get(each.spiffeBundleUrl or ""))
         )
 
+    def has_saved_roots(self) -> bool:
+        """Whether a bundle comes from the disk, and the first request to its endpoint has not ended yet."""
+        return any(self._due[url] == -math.inf for url in self._bundles)
+
     def stored_trust(self) -> FederatedTrust | None:
         """The last result of an earlier process. It applies until the store has been read."""
         return load_or_set_aside(self.directory / TRUST_FILE, FederatedTrust, MAX_TRUST_FILE_SIZE)

@@ -157,6 +157,7 @@ class Issuer:
             bundle.foreign,
             bundle.banned,
             bundle.unconfirmed,
+            bundle.extra,
         )
 
     async def redeem_early(self, caller: Caller, request: CertificateRequest, now: float) -> None:

@@ -40,6 +40,8 @@ EXCHANGE_INTERVAL: Final = 0.5 * SECONDS
 CHECK_INTERVAL: Final = 0.2 * SECONDS
 """The time between two reads of the list of control planes."""
 EXCHANGE_TIMEOUT: Final = 10 * SECONDS
+CURRENT_PERIOD: Final = 4 * EXCHANGE_INTERVAL
+"""How long a control plane counts as current after it has said so."""
 START_TIMEOUT: Final = 5 * SECONDS
 """How long a new control plane waits for the proxies of the others, before it is ready without them."""
 GRACE_PERIOD: Final = 30 * SECONDS
@@ -87,6 +89,9 @@ class PeerExchange:
     graph: CallReports
     add_calls: Callable[[RecordedCalls], None]
     work: Work
+    is_current: Callable[[], bool] = lambda: False
+    """Returns whether this control plane follows the store and the shared state."""
+    _current_peer_until: float = attrs.field(default=-math.inf, init=False)
     _links: list[Link] = attrs.field(factory=list, init=False)
     _started_at: float = attrs.field(default=math.inf, init=False)
     _is_ready: bool = attrs.field(default=False, init=False)
@@ -112,6 +117,10 @@ class PeerExchange:
         self._is_ready |= is_complete or trio.current_time() - self._started_at >= START_TIMEOUT
         return "" if self._is_ready else "the proxies of the other control planes are not known yet"
 
+    def has_current_peer(self) -> bool:
+        """Whether another control plane follows the store and the shared state."""
+        return trio.current_time() < self._current_peer_until
+
     def relay_graph(self, report: GraphReport) -> None:
         """Send the report of a local proxy to the others."""
         for link in self._links:
@@ -125,6 +134,8 @@ class PeerExchange:
     async def answer(self, body: bytes) -> bytes:
         """Handle the request of another control plane. Raises ConfigError if it is invalid."""
         request = read(ExchangeRequest, body, limit=len(body), lenient=True)
+        if request.is_current:
+            self._current_peer_until = trio.current_time() + CURRENT_PERIOD
         for report in request.graph:
             self.graph.add(NodeKey(report.spiffe_id, report.node), report.reporter, report.signals, report.at)
         for calls in request.calls:
@@ -205,7 +216,10 @@ class PeerExchange:
     async def _exchange(self, link: Link) -> None:
         # A report is sent at most once, because a repeated one would be counted twice.
         request = ExchangeRequest(
-            link.version, _pop_batch(link.graph, MAX_GRAPH_REPORTS), _pop_batch(link.calls, MAX_CALLS)
+            link.version,
+            _pop_batch(link.graph, MAX_GRAPH_REPORTS),
+            _pop_batch(link.calls, MAX_CALLS),
+            self.is_current(),
         )
         body = await link.client.request("POST", EXCHANGE_PATH, write(request))
         if body == write(ExchangeResponse(link.version)):

@@ -52,6 +52,8 @@ class ExchangeRequest:
     """The version of the receiver's proxies that the sender has."""
     graph: tuple[GraphReport, ...] = ()
     calls: tuple[RecordedCalls, ...] = ()
+    is_current: bool = False
+    """Whether the sender follows the store and the shared state."""
 
 
 @attrs.frozen

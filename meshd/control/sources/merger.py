@@ -102,6 +102,10 @@ class SourceMerger:
         """The valid resources of a source."""
         return self._merging.in_force(name)
 
+    def changed_documents(self, name: str) -> dict[Key, list[Document]]:
+        """The valid resources of a source that may differ from those that were passed on."""
+        return self._merging.changed_documents(name)
+
     def expect(self, name: str) -> None:
         """Let a start also wait for the next set of a source."""
         if self._delivered is None:

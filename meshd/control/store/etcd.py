@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,7 @@ import trio
 
 from meshd import __version__
 from meshd.certs import files
-from meshd.config.documents.source import Entry, SourceSet, read_entries
+from meshd.config.documents.source import Entry, SourceLost, SourceSet, read_entries, uncertain_files
 from meshd.config.documents.version import object_digests, object_id
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
@@ -39,7 +39,7 @@ from meshd.control.store.changes import (
 from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, digest_of
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
-from meshd.net.clients.etcd import Compare, EtcdClient
+from meshd.net.clients.etcd import Compare, EtcdClient, Item
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.snapshot.codec import read_json
 from meshd.units import KIB, MIB
@@ -68,17 +68,19 @@ class EtcdStore:
     with_settings: Callable[[Store], Store] = lambda store: store
     """Adds resources from outside the store, such as a MeshConfig in a file."""
     _loader: Loader = attrs.field(factory=Loader)
-    mark: Path | None = None
-    """A file of this control plane. It records that etcd had a configuration, so that a restarted control plane does not
+    marks: tuple[Path, ...] = ()
+    """Files of the state directory. They record that etcd had a configuration, so that a starting control plane does not
     mistake a lost configuration for an empty one, and remove all policies."""
     name: str = attrs.field(default="etcd", init=False)
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     content: StoreContent = attrs.field(factory=StoreContent, init=False)
-    _revision: int = attrs.field(default=0, init=False)
+    _head: Item | None = attrs.field(default=None, init=False)
+    """A restored etcd uses its revisions again, so only the whole item identifies a head."""
     _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _entries: dict[tuple[str, str], tuple[Entry, ...]] = attrs.field(factory=dict, init=False)
     _missing: tuple[str, ...] = attrs.field(default=(), init=False)
+    _uncertain: tuple[str, ...] = attrs.field(default=(), init=False)
     _announced: AnnouncedChange = attrs.field(factory=AnnouncedChange, init=False)
     _client: EtcdClient | None = attrs.field(default=None, init=False)
     _changes: ManualWatcher = attrs.field(factory=ManualWatcher, init=False)
@@ -90,6 +92,10 @@ class EtcdStore:
     @property
     def _head_key(self) -> str:
         return f"{self.prefix}head"
+
+    @property
+    def _revision(self) -> int:
+        return 0 if self._head is None else self._head.revision
 
     # Methods of ``Source``.
 
@@ -112,12 +118,19 @@ class EtcdStore:
         self._files.refresh()
 
     async def catch_up(self) -> None:
-        """Wait until the watch has brought the head that etcd has now."""
+        """Read and publish the head that etcd has now."""
         await wait_until(lambda: self._client is not None)
         assert self._client is not None
-        head, _ = await self._client.get(self._head_key)
-        await wait_until(lambda: head is None or self._revision >= head.revision)
+        await self._read_head(self._client)
         await self._files.catch_up()
+
+    async def accept_loss(self) -> bool:
+        """Write an empty configuration in place of a lost one. All control planes then follow it."""
+        if self._head is None and not self._had_configuration():
+            return False
+        with closing(self.connect()) as client:
+            empty = {self._head_key: pack_head(ConfigurationHistory())}
+            return await client.change([Compare(self._head_key)], empty) is not None
 
     def read(self) -> SourceSet:
         """Returns the resources that the head names."""
@@ -130,7 +143,8 @@ class EtcdStore:
             )
             for name in self._missing
         )
-        return SourceSet(self.name, self.content.entries, missing, self._missing)
+        stale = "the content of some files is missing in etcd" if missing else ""
+        return SourceSet(self.name, self.content.entries, missing, self._uncertain, stale=stale)
 
     async def _follow(self, client: EtcdClient, revision: int) -> None:
         while True:
@@ -139,23 +153,20 @@ class EtcdStore:
 
     async def _read_head(self, client: EtcdClient) -> int:
         """Read the head. Return the revision of etcd up to which all changes are known."""
-        before = self._revision
-        head, revision = await client.get(self._head_key)
-        if head is None and before:
-            raise ConfigError(f"the key {self.prefix}head was deleted from etcd, so the store is empty")
-        if head is None and self._had_configuration():
-            raise ConfigError(
-                f"the configuration is missing in etcd (key {self.prefix}head): restore it, or remove the file {self.mark} "
-                "to start with an empty configuration"
-            )
-        history = ConfigurationHistory() if head is None else unpack_head(head.value)
-        if head is None or head.revision != before:
+        while True:
+            before = self._head
+            head, revision = await client.get(self._head_key)
+            if head == self._head and head is not None and not self._missing:
+                return revision
+            history = ConfigurationHistory() if head is None else unpack_head(head.value)
             await self._fetch(client, history)
             await self._parse_texts(history)
-            if self._revision != before:
-                # A change made here in the meantime can be newer or older. The watch reports what follows it.
-                return self._revision
-            self._adopt(history, 0 if head is None else head.revision)
+            # A head that another task has taken in the meantime can be newer or older.
+            if self._head is before:
+                break
+        if head is None and (before is not None or self._had_configuration()):
+            raise SourceLost(self.name, f"the configuration is missing in etcd (key {self._head_key})")
+        self._adopt(history, head)
         return revision
 
     async def _parse_texts(self, history: ConfigurationHistory) -> None:
@@ -178,7 +189,7 @@ class EtcdStore:
             if item is not None:
                 self._texts[digest] = item.value
 
-    def _adopt(self, history: ConfigurationHistory, revision: int) -> None:
+    def _adopt(self, history: ConfigurationHistory, head: Item | None) -> None:
         """Make this head the present one."""
         needed = {*history.digests.values(), *history.named_digests()}
         # Keep only texts whose hash is correct, so that no other writer can replace them.
@@ -194,21 +205,28 @@ class EtcdStore:
         self.content = StoreContent(
             tuple(entry for found in self._entries.values() for entry in found), history.digests
         )
-        self.shared, self._revision = history, revision
-        if revision and not self._had_configuration():
-            self._write_mark()
+        self._uncertain = (*self._missing, *uncertain_files(self.content.entries))
+        self.shared, self._head = history, head
+        if head is not None:
+            self._write_marks()
         self._changes.changed()
 
     def _had_configuration(self) -> bool:
-        with suppress(OSError):
-            return self.mark is not None and files.read(self.mark) == self.prefix.encode()
-        return False
+        return any(map(self._is_marked, self.marks))
 
-    def _write_mark(self) -> None:
-        if self.mark is not None:
+    def _is_marked(self, mark: Path) -> bool:
+        try:
+            return files.read(mark) in (self.prefix.encode(), b"")
+        except OSError:
+            # An unreadable mark is not a missing one.
+            return True
+
+    def _write_marks(self) -> None:
+        for mark in self.marks:
             # A full disk must not prevent a change.
-            with suppress(OSError):
-                files.write(self.mark, self.prefix.encode())
+            with suppress(OSError, ConfigError):
+                if not self._is_marked(mark):
+                    files.write(files.ensure_directory(mark.parent) / mark.name, self.prefix.encode())
 
     # Methods of ``WritableStore``.
 
@@ -252,7 +270,7 @@ class EtcdStore:
             ) from error
         if self._revision == base:
             self._texts |= fresh
-            self._adopt(history, revision)
+            self._adopt(history, Item(head, revision))
         with suppress(ServiceError):
             await self._sweep(client, before - self._texts.keys(), revision)
 

@@ -76,6 +76,16 @@ METRICS_HEADER = b"meshd-metrics"
 GENERATION_HEADER = b"meshd-generation"
 """On every response to a poll: ``<epoch>.<count>``. The epoch changes with each start of the control plane; within one
 epoch, the count never decreases."""
+STAMP_HEADER = b"meshd-stamp"
+"""On responses to polls: how new their data is (``control/staleness/stamps.py``). On polls: the last such value."""
+STALE_HEADER = b"meshd-stale"
+"""On every response of a control plane that cannot follow a source: ``STALE_STORE`` or ``STALE_REGISTRY``."""
+STALE_STORE = b"store"
+"""It may have old policies or bans."""
+STALE_REGISTRY = b"registry"
+"""It may only have old services and endpoints."""
+UNCONFIRMED_HEADER = b"meshd-unconfirmed"
+"""On polls of an agent that has kept its own roots in place of the unconfirmed ones of its bundle."""
 
 CONTROL_NAMESPACE = "meshd-system"
 CONTROL_ACCOUNT = "control"
@@ -233,6 +243,7 @@ class CertificateResponse:
     unconfirmed: str | None = attrs.field(
         default=None, repr=False, validator=attrs.validators.optional(at_most(MAX_PEM_SIZE))
     )
+    extra: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
 
 
 @attrs.frozen
@@ -241,7 +252,7 @@ class BundleResponse:
 
     ``foreign``: the root certificates of other trust domains, those of each domain after a line ``#
     spiffe://DOMAIN``. ``banned``: the refused identities, one on each line: a SPIFFE ID, or ``serial`` and the number
-    of a certificate. ``unconfirmed``: see ``TrustBundle``.
+    of a certificate. ``unconfirmed`` and ``extra``: see ``TrustBundle``.
     """
 
     trust_domain: str = attrs.field(validator=at_most(255))
@@ -252,6 +263,7 @@ class BundleResponse:
     unconfirmed: str | None = attrs.field(
         default=None, repr=False, validator=attrs.validators.optional(at_most(MAX_PEM_SIZE))
     )
+    extra: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
 
 
 @attrs.frozen

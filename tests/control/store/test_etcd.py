@@ -89,7 +89,10 @@ async def planes(
             # After a timeout the store takes a new client. A write that still uses the old one leaves an idle connection.
             return clients.enter_context(closing(EtcdClient(services_of(at), at.login, outside)))
 
-        found = [StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
+        found = [
+            StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, marks=(mark,) if mark else ()))
+            for _ in range(count)
+        ]
         for reader in found:
             nursery.start_soon(reader.run)
         yield found
@@ -238,7 +241,7 @@ async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -
             # An emptied store is a mishap, and no configuration.
             server.ask("kv/deleterange", {"key": "AA==", "range_end": "AA=="})
             await eventually(lambda: isinstance(one.failure, ConfigError))
-            assert "so the store is empty" in str(one.failure)
+            assert "the configuration is missing" in str(one.failure)
             assert one.names == ["web"]
 
 
@@ -312,16 +315,48 @@ async def test_a_lost_configuration_is_not_an_empty_one(clock, server, tmp_path)
         assert not mark.exists(), "there was no configuration yet"
         await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
         await one.store._client.change((), {}, [f"{one.store.prefix}head"])
-        await eventually(lambda: "so the store is empty" in str(one.failure))
+        await eventually(lambda: "the configuration is missing" in str(one.failure))
     async with planes(server, count=1, mark=mark) as (again,):
         await eventually(lambda: again.failure)
-        assert f"remove the file {mark}" in str(again.failure)
+        assert "meshd accept-loss etcd" in str(again.failure)
         assert again.sets == [], "the proxies keep their policies"
         # Another control plane restores the configuration.
         async with planes(server, count=1) as (other,):
             await eventually(lambda: other.names == [])
             await other.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
         await eventually(lambda: again.names == ["web"])
+
+
+async def test_an_accepted_loss_empties_the_configuration_of_all(clock, tmp_path):
+    async with planes(server := FakeEtcd(), mark=tmp_path / "mark") as (one, other):
+        await one.store.catch_up()
+        assert not await one.store.accept_loss()
+        await one.store.replace({"web": SERVICE}, {})
+        await other.store.catch_up()
+        assert not await one.store.accept_loss()
+        server.set_back((1, {}))
+        await eventually(lambda: other.failure)
+        assert other.names == ["web"]
+        assert await one.store.accept_loss()
+        await eventually(lambda: one.names == other.names == [])
+
+
+async def test_an_unreadable_mark_is_not_a_missing_one(clock, tmp_path):
+    async with planes(FakeEtcd(), count=1, mark=tmp_path) as (one,):
+        await eventually(lambda: one.failure)
+        assert one.sets == []
+
+
+async def test_a_restored_head_with_the_same_revision_is_read(clock):
+    async with planes(server := FakeEtcd(), count=1) as (one,):
+        await one.store.catch_up()
+        await one.store.replace({"web": SERVICE}, {})
+        key = f"{one.store.prefix}head"
+        older = server.items[key].value
+        await one.store.replace({"web": None}, {})
+        server.items[key] = Item(older, server.items[key].revision)
+        await one.store.catch_up()
+        assert one.names == ["web"]
 
 
 async def test_a_change_whose_response_is_lost_succeeds(clock):
@@ -386,8 +421,7 @@ async def test_a_slow_read_does_not_undo_a_change(clock, monkeypatch, tmp_path):
         await one.store.replace({"web": SERVICE}, {})
         return found
 
-    # The mark cannot be read, because it is a directory.
-    async with planes(FakeEtcd(), count=1, mark=tmp_path) as (one,):
+    async with planes(FakeEtcd(), count=1) as (one,):
         await trio.sleep(1)
         monkeypatch.setattr(FakeClient, "get", get_and_change)
         await one.store._read_head(one.store._client)

@@ -157,6 +157,12 @@ class ProxyApi:
     waiting: int = attrs.field(default=0, init=False)
     """The number of waiting polls."""
     _draining: bool = attrs.field(default=False, init=False)
+    _interruptions: int = attrs.field(default=0, init=False)
+
+    def end_polls(self) -> None:
+        """Respond to every waiting poll now."""
+        self._interruptions += 1
+        self._publisher.wake()
 
     def drain(self) -> None:
         """Respond to every waiting poll now, and let no more polls wait."""
@@ -383,10 +389,12 @@ class ProxyApi:
                 retry_after=SECONDS,
             )
         reads, packs = node.scope.reads, node.scope.packs
-        bundle = self._bundle_version(reads)
+        bundle, interruptions = self._bundle_version(reads), self._interruptions
 
         def scope_of() -> ProxyAttributes | None:
-            if self._draining or self._bundle_version(reads) != bundle or self.broadcasts.pending(node.key):
+            if self._draining or self._interruptions != interruptions:
+                return None
+            if self._bundle_version(reads) != bundle or self.broadcasts.pending(node.key):
                 return None
             present = self._nodes.get(node.key)
             # During a hot restart of a proxy two processes poll. The old process must not get the configuration of the

@@ -414,11 +414,18 @@ class ResourceWatcher:
     def list_again(self) -> Callable[[], bool]:
         """Start a new list, because a watch does not tell whether it is complete. Returns a test for its end.
 
-        A type that meshd may not read has a finding, and counts as listed.
+        A type that meshd may not read has a finding, and counts as listed. So does one that the server cannot send,
+        if the mesh can start without it.
         """
         wanted = self._lists_wanted = self._lists_wanted + 1
         self._watch_scope.cancel()
-        return lambda: self._lists_done >= wanted or self._refused_since is not None
+        return lambda: self._lists_done >= wanted or self._refused_since is not None or self._is_left_out
+
+    @property
+    def _is_left_out(self) -> bool:
+        if self._silent_since is None or self.resource.is_needed:
+            return False
+        return trio.current_time() - self._silent_since >= OUTAGE_GRACE_PERIOD
 
     async def _list(self) -> None:
         self._verb = "list"

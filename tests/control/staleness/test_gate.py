@@ -1,0 +1,95 @@
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.control.api.proxy.handlers import known_versions
+from meshd.control.api.requests import Caller, Refusal, Request, Response
+from meshd.control.staleness.copies import Copy
+from meshd.control.staleness.gate import CONFIRM_TIMEOUT, StaleGate
+from meshd.control.staleness.stamps import Stamp, hash_version, write_stamps
+from meshd.net.address import Address
+from meshd.net.http.headers import Headers
+
+CALLER = Caller(Address("10.0.0.1", 1), SpiffeId.parse("spiffe://cluster.local/ns/a/sa/b"), node="web")
+OURS, THEIRS = "a" * 64, "b" * 64
+EVERYTHING, ONLY_BANS, NOTHING = (200, True, True), (304, True, False), "refused"
+
+
+def start_gate(nursery, catch_up=trio.sleep_forever, problem=str):
+    """By default, both sources hang, and nobody has noticed that yet."""
+    copies = [Copy(partial(hash_version, OURS), catch_up, problem, trio.current_time) for _ in range(2)]
+    for copy in copies:
+        nursery.start_soon(copy.run)
+    return StaleGate(*copies, lambda: OURS, lambda: None, bool, bool)
+
+
+async def respond(request):
+    status = 304 if OURS in known_versions(request.headers) else 200
+    return Response(status, headers=((b"etag", f'"{OURS}"'.encode()), (b"meshd-bundle", OURS.encode())))
+
+
+async def poll(gate, stamps=(), version=THEIRS, bundle=THEIRS, more=()):
+    """Return the status, whether a bundle is announced, and whether its roots are confirmed."""
+    headers = [(b"if-none-match", f'"{version}"'.encode()), (b"meshd-bundle", bundle.encode()), *more]
+    if stamps:
+        value = write_stamps([Stamp(hash_version(each), 0) for each in stamps])
+        headers += [(b"meshd-format", b"10"), (b"meshd-stamp", value)]
+    try:
+        response = await gate.poll(respond, Request(b"GET", "/v1/config", Headers.of(headers), b"", CALLER))
+    except Refusal:
+        return NOTHING
+    return response.status, b"meshd-bundle" in dict(response.headers), gate.confirms_roots(CALLER)
+
+
+@pytest.mark.parametrize(
+    ("held", "expected"),
+    [
+        ({"stamps": (OURS, OURS)}, EVERYTHING),
+        ({"stamps": (THEIRS, OURS)}, ONLY_BANS),
+        ({"stamps": (THEIRS, OURS), "bundle": OURS}, NOTHING),
+        ({"stamps": (OURS, THEIRS)}, NOTHING),
+        ({"stamps": (THEIRS, THEIRS), "version": OURS}, NOTHING),
+        ({"stamps": (THEIRS, THEIRS), "version": OURS, "bundle": OURS}, (304, True, True)),
+        ({"stamps": (THEIRS, OURS), "version": OURS, "bundle": OURS, "more": [(b"meshd-unconfirmed", b"1")]}, NOTHING),
+        ({}, NOTHING),
+        ({"bundle": OURS}, NOTHING),
+        ({"version": "", "bundle": OURS}, EVERYTHING),
+        ({"version": ""}, (200, False, False)),
+    ],
+)
+async def test_without_its_sources_a_control_plane_sends_nothing_older(autojump_clock, nursery, held, expected):
+    assert await poll(start_gate(nursery), **held) == expected
+
+
+async def test_only_a_read_after_the_arrival_counts(autojump_clock, nursery):
+    delays = [0, 0, CONFIRM_TIMEOUT + 1, 0]
+
+    async def read():
+        await trio.sleep(delays.pop(0))
+
+    gate = start_gate(nursery, read)
+    assert await poll(gate, (THEIRS, THEIRS)) == EVERYTHING
+    assert await poll(gate, (THEIRS, THEIRS)) == NOTHING
+    # The slow read counts for the next attempt.
+    assert await poll(gate, (THEIRS, THEIRS)) == EVERYTHING
+
+
+async def test_a_read_that_finds_a_loss_confirms_nothing(autojump_clock, nursery):
+    problems = []
+
+    async def find_loss():
+        problems.append("unmounted")
+
+    gate = start_gate(nursery, find_loss, lambda: "".join(problems))
+    assert await poll(gate, (THEIRS, OURS)) == ONLY_BANS
+    assert gate.stale_source() == b"store"
+
+
+async def test_saved_roots_of_another_domain_are_unconfirmed(autojump_clock, nursery):
+    gate = start_gate(nursery)
+    gate.has_saved_roots = lambda: True
+    assert await poll(gate, (OURS, OURS)) == (200, True, False)
