@@ -65,6 +65,7 @@ def test_the_rewrites_of_an_http_route(tmp_path, envoy):
         route("/v1", "path: {type: ReplacePrefixMatch, replacePrefixMatch: /}"),
         route("/v2", "path: {type: ReplacePrefixMatch, replacePrefixMatch: /a}"),
         route("/full", "path: {type: ReplaceFullPath, replaceFullPath: /a/x}"),
+        route("/query", "path: {type: ReplaceFullPath, replaceFullPath: '/b?x=1'}"),
         route("/private", "hostname: private.test"),
         route("/public", "hostname: public.test"),
     )
@@ -81,5 +82,5 @@ def test_the_rewrites_of_an_http_route(tmp_path, envoy):
         with running_gateway(tmp_path, *flags, config=config) as (_, address, _):
             for path in ("/v1", "/v1/c?/a", "/v1/a/open?x", "/v2/open", "/public"):
                 assert fetch(f"http://{address}{path}").status == 200, path
-            for path in ("/v1/a", "/v1/b?x", "/v2", "/v2/x", "/full/x", "/private", f"/v1{'/' * 9000}a"):
+            for path in ("/v1/a", "/v1/b?x", "/v2", "/v2/x", "/full/x", "/query", "/private", f"/v1{'/' * 9000}a"):
                 assert fetch(f"http://{address}{path}").status == 403, path

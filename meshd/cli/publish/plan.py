@@ -16,11 +16,12 @@ import attrs
 
 from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, share_paths
 from meshd.config.documents.publish import (
+    ANNOTATION,
     HTTP_PORT,
     Destination,
     Resource,
     Site,
-    parse_server,
+    annotated_routes,
     parse_site,
     route_host,
     route_resources,
@@ -33,8 +34,6 @@ from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.operator import ObjectName, ObjectRow
 
 NAME: Final = "published"
-ANNOTATION: Final = "meshd.dev/published"
-"""On a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
 ROUTING_KINDS: Final = ("VirtualService", "Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "Ingress")
 KINDS: Final = (*ROUTING_KINDS, "Password", "Service", "ServiceEntry")
 """The kinds that a plan needs."""
@@ -323,11 +322,7 @@ def _annotation(row: ObjectRow) -> str:
 
 
 def _annotated_routes(row: ObjectRow) -> Routes:
-    pairs = (each.rpartition("=") for each in _annotation(row).split()) if row.kind == "VirtualService" else ()
-    try:
-        return {parse_site(site): parse_server(server) for site, _, server in pairs}
-    except ConfigError:
-        return {}
+    return annotated_routes(_annotation(row)) if row.kind == "VirtualService" else {}
 
 
 def _spec(row: ObjectRow) -> dict[str, Any]:

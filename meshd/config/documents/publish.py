@@ -21,6 +21,8 @@ from meshd.errors import ConfigError
 Resource = dict[str, Any]
 
 API_VERSION: Final = "networking.istio.io/v1"
+ANNOTATION: Final = "meshd.dev/published"
+"""On a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
 INGRESS_SELECTOR: Final[Mapping[str, str]] = {"istio": "ingressgateway"}
 HTTP_PORT: Final = 80
 HTTPS_PORT: Final = 443
@@ -104,6 +106,15 @@ def parse_server(text: str) -> Destination:
     if not is_ip(host) and (problem := next(check_fqdn(host, ()), None)):
         raise ConfigError(problem.message)
     return Destination(host, int(match[3]))
+
+
+def annotated_routes(annotation: str) -> dict[Site, Destination]:
+    """The sites in the ``ANNOTATION`` of a VirtualService; {} if it is invalid."""
+    pairs = (each.rpartition("=") for each in annotation.split())
+    try:
+        return {parse_site(site): parse_server(server) for site, _, server in pairs}
+    except ConfigError:
+        return {}
 
 
 def _to_ascii(host: str) -> str:

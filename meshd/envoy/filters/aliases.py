@@ -52,6 +52,10 @@ def new_path_settings(route: Json) -> Json:
         rewrite = action["regex_rewrite"]
     else:
         return {}
+    path, has_query, _ = rewrite["substitution"].partition("?")
+    if has_query:
+        # The rest of the old path becomes a part of the query.
+        rewrite = {"pattern": {"regex": f"(?:{rewrite['pattern']['regex']}).*"}, "substitution": path}
     result = {"metadata_namespace": METADATA_NAMESPACE, "key": _NEW_PATH, "regex_value_rewrite": rewrite}
     return {_FILTER: typed(_FILTER_TYPE, request_rules=[{"header": _HEADER, "on_header_present": result}])}
 

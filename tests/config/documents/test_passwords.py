@@ -94,8 +94,8 @@ def test_a_stopped_service_keeps_its_password(is_old_agent):
     sites.claims = updated_claims(sites.claims, [stopped], (), 2.0)
     assert closed_urls(sites.entries([api]), "a.test/api")
     sites.claims = updated_claims(sites.claims, [stopped, ContainerService("default", "web", ("a.test",))], (), 3.0)
-    for successor in ("web", "shop"):
-        assert not closed_urls(sites.entries([api, container(successor, "a.test")]), "a.test/api")
+    assert closed_urls(sites.entries([api, container("web", "a.test")]), "a.test/api")
+    assert not closed_urls(sites.entries([api, container("shop", "a.test")]), "a.test/api")
 
 
 def test_a_pattern_in_the_site_of_another_instance_closes_no_other_host():

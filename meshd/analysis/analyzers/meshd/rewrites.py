@@ -9,34 +9,38 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from itertools import product
+from typing import Any, Final
 
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
 from meshd.analysis.analyzers.index import destinations
 from meshd.config.compiler.policies.authz import path_match, string_match
-from meshd.config.compiler.routes.matches import route_match
+from meshd.config.compiler.routes.matches import ANY_PATH, route_match
+from meshd.config.documents.publish import INGRESS_SELECTOR
 from meshd.config.extensions.access_list import AccessList
 from meshd.config.extensions.adapter import Adapter
 from meshd.config.extensions.header_policy import HeaderPolicy, HeaderRule
 from meshd.config.extensions.password import Password
 from meshd.config.extensions.rate_limit import RateLimit
 from meshd.config.kinds.fields import TRUE
+from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Operation
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import resolve
-from meshd.config.model.resource import selector_labels, target_refs
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.hosts import gateway_name, resolve
+from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.yaml.document import Document, Key
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
 from meshd.policy.rewrites import compile_rewrite
 from meshd.protocol.snapshot.matching import compile_any, mismatch_reason
 from meshd.protocol.snapshot.route import Rewrite, RouteMatch
-from meshd.protocol.snapshot.spellings import host_pattern
+from meshd.protocol.snapshot.spellings import canonical_path, host_pattern
 
 REWRITE_BYPASSES: Final = Code(
     "MD0215",
@@ -49,8 +53,8 @@ REWRITE_ENDS_EXEMPTION: Final = Code(
     "MD0216",
     "RewriteEndsExemption",
     Level.WARNING,
-    "A path in `notPaths` is rewritten to a protected path. A request is exempt only if both paths are.",
-    "Add the new path to `notPaths`, or list the protected paths in `paths` instead.",
+    "A value of `notPaths` or `notHosts` is rewritten to a protected one. A request is exempt only if both are.",
+    "Also exempt the new path or host, or list the protected ones in `paths` or `hosts` instead.",
 )
 
 MAX_SAMPLES: Final = 200
@@ -71,7 +75,7 @@ _NO_GATEWAY: Final = _Proxy("", {})
 class _Rule:
     """One rule of a HeaderPolicy or a VirtualService."""
 
-    document: Document
+    document: Document | NamedResource[VirtualService]
     matches: Sequence[RouteMatch]
     rewrite: Rewrite
     service: str = ""
@@ -82,7 +86,9 @@ class _Rule:
         for match in self.matches:
             if not mismatch_reason(match, head):
                 rewrite = compile_rewrite(match, self.rewrite)
-                return path if rewrite is None else rewrite(head.target).decode(errors="replace")
+                if rewrite is not None:
+                    head.target = rewrite(head.target)
+                return head.path.decode(errors="replace")
         return None
 
     def related_paths(self, host: str, path: str) -> Iterator[str]:
@@ -90,10 +96,24 @@ class _Rule:
         yield self.apply(host, path) or path
         prefixes = [match.path.value if match.path else "/" for match in self.matches]
         if self.rewrite.regex is not None:
-            prefixes += re.findall(r"\A\^?(/[\w/-]+)", self.rewrite.regex[0])
-        rest = path.removeprefix(self.rewrite.prefix or "/")
-        for prefix in prefixes:
-            yield from (each for each in (prefix + rest, f"{prefix}/{rest}") if self.apply(host, each) == path)
+            prefixes.append(_example_prefix(self.rewrite.regex[0]))
+        segments = [each for each in path.split("/") if each]
+        for prefix, start, slash in product(prefixes, range(len(segments) + 1), ("", "/")):
+            candidate = prefix + slash + "/".join(segments[start:])
+            if (new := self.apply(host, candidate)) and candidate.startswith("/") and _page(new) == _page(path):
+                yield candidate
+
+
+def _example_prefix(pattern: str) -> str:
+    """A guess at the text that an expression matches before its first wildcard."""
+    text = re.split(r"\.[*+]", pattern)[0]
+    text = re.sub(r"(\\d|\[0-9\])[*+]?", "1", text)
+    text = re.sub(r"(\\w|\[[^]]*\])[*+]?", "x", text)
+    return re.sub(r"\|[^)]*|\?:|[\\^$()?]", "", text).removesuffix("/")
+
+
+def _page(path: str) -> bytes:
+    return canonical_path(path.encode())
 
 
 @attrs.frozen
@@ -102,7 +122,7 @@ class _Request:
 
     hops: Sequence[tuple[_Proxy, Sequence[str]]]
     service: str
-    rewritten_by: Sequence[Document]
+    rewritten_by: Sequence[_Rule]
 
     @property
     def paths(self) -> list[str]:
@@ -120,11 +140,13 @@ class _Site:
     policy_rules: Sequence[_Rule]
     sidecars: Mapping[str, _Proxy]
 
-    def selects(self, policy: Document, proxy: _Proxy) -> bool:
+    def selects(self, policy: Document | NamedResource[Any], proxy: _Proxy) -> bool:
         is_visible = not proxy.namespace or policy.namespace in (proxy.namespace, self.context.mesh.root_namespace)
         labels = selector_labels(policy.resource)
-        if proxy is _NO_GATEWAY or not is_visible or target_refs(policy.resource):
+        if proxy is _NO_GATEWAY or not is_visible:
             return False
+        if targets := target_refs(policy.resource):
+            return any((each.kind, each.name) == ("Gateway", proxy.labels.get(GATEWAY_NAME)) for each in targets)
         if not labels:
             return policy.namespace in (proxy.namespace, self.context.mesh.root_namespace)
         # The selector of a service does not name the versions of its workloads.
@@ -133,55 +155,76 @@ class _Site:
 
     def follow(self, path: str) -> _Request | None:
         """None if no service gets the request."""
-        rewritten_by: list[Document] = []
+        rewritten_by: list[_Rule] = []
         at_gateway = self._apply_policies(self.gateway, path, rewritten_by)
         for route in self.routes:
             forwarded = route.apply(self.host, at_gateway[-1])
             if forwarded is None:
                 continue
             if forwarded != at_gateway[-1]:
-                rewritten_by.append(route.document)
+                rewritten_by.append(route)
             hops = [(self.gateway, [*at_gateway, forwarded])]
             if sidecar := self.sidecars.get(route.service):
                 hops.append((sidecar, self._apply_policies(sidecar, forwarded, rewritten_by)))
             return _Request(hops, route.service, rewritten_by) if route.service else None
         return None
 
-    def _apply_policies(self, proxy: _Proxy, path: str, rewritten_by: list[Document]) -> list[str]:
+    def _apply_policies(self, proxy: _Proxy, path: str, rewritten_by: list[_Rule]) -> list[str]:
         paths = [path]
         for rule in self.policy_rules:
             if self.selects(rule.document, proxy) and (new := rule.apply(self.host, paths[-1])):
                 paths.append(new)
-                rewritten_by.append(rule.document)
+                rewritten_by.append(rule)
         return paths
 
     def checked_paths(self, protection: Document, request: _Request) -> list[str]:
-        is_literal = protection.kind == "AuthorizationPolicy" and protection.annotations.get(ALL_SPELLINGS) not in TRUE
         checked: list[str] = []
         for proxy, paths in request.hops:
             if self.selects(protection, proxy):
                 # Such a policy does not see the rewrite of the route.
-                checked += paths[:-1] if is_literal and proxy is self.gateway else paths
+                checked += paths[:-1] if _is_literal(protection) and proxy is self.gateway else paths
         return checked
 
 
 @analyzer("meshd.Rewrites", "no rewrite leads around a protection", REWRITE_BYPASSES, REWRITE_ENDS_EXEMPTION)
 def rewritten_protections(context: AnalyzerContext) -> Iterable[Finding]:
-    """Checks the paths of scopes, and of DENY and CUSTOM policies."""
+    """Checks the paths of scopes, and those that AuthorizationPolicies deny."""
     protections = list(_protections(context))
-    if not any(each.paths or each.notPaths for _, operations in protections for each in operations):
+    if not any(each.paths or each.notPaths or each.notHosts for _, operations in protections for each in operations):
         return
-    findings: dict[Key, Finding] = {}
+    findings: dict[tuple[Key, str], Finding] = {}
     for site in _rewriting_sites(context):
+        for document, operations in protections:
+            for problem in _host_problems(site, document, operations):
+                findings.setdefault((document.key, problem.code), finding_of(document, problem))
         at_host = [(document, _at_host(operations, site.host)) for document, operations in protections]
         at_host = [(document, operations) for document, operations in at_host if operations]
         for document, operations in at_host:
             same_kind = [each for each in at_host if each[0].kind == document.kind]
             # Validation reports invalid expressions and paths.
             with suppress(ConfigError):
-                if problem := next(_problems(site, document, operations, same_kind), None):
-                    findings.setdefault(document.key, finding_of(document, problem))
+                for problem in _problems(site, document, operations, same_kind):
+                    findings.setdefault((document.key, problem.code), finding_of(document, problem))
     yield from findings.values()
+
+
+def _is_literal(protection: Document) -> bool:
+    return protection.kind == "AuthorizationPolicy" and protection.annotations.get(ALL_SPELLINGS) not in TRUE
+
+
+def _host_problems(site: _Site, document: Document, operations: Sequence[Operation]) -> Iterator[Problem]:
+    exempting = [each for each in operations if each.notHosts and not _at_host([each], site.host)]
+    if not exempting or not site.selects(document, site.gateway):
+        return
+    rules = [
+        each for each in site.policy_rules if site.selects(each.document, site.gateway) and each.apply(site.host, "/")
+    ]
+    if not _is_literal(document):
+        rules += site.routes
+    for rule in rules:
+        if rule.rewrite.host and _at_host(exempting, rule.rewrite.host):
+            message = f"{site.host} is rewritten to {rule.rewrite.host}, which is not in notHosts, so it is not exempt"
+            yield REWRITE_ENDS_EXEMPTION.problem(("spec",), message)
 
 
 def _problems(
@@ -194,12 +237,16 @@ def _problems(
     requests = [each for each in followed if each is not None and site.checked_paths(document, each)]
     # With a rule that strips /v1, the value /v1/admin means the page /admin, and not that of /v1/v1/admin.
     named = [each for each in requests if _covers(operations, each.paths)]
-    sources = {each.paths[0] for each in named if len(each.paths[-1]) < len(each.paths[0])}
-    protected = {(each.service, each.paths[-1]): each for each in named if each.paths[-1] not in sources}
+    sources = {_page(each.paths[0]) for each in named if len(_page(each.paths[-1])) < len(_page(each.paths[0]))}
+    protected = {(each.service, _page(each.paths[-1])): each for each in named if _page(each.paths[-1]) not in sources}
     for request in requests:
         first, last = request.paths[0], request.paths[-1]
-        other = protected.get((request.service, last))
-        if other and not any(_covers(scope, site.checked_paths(each, request)) for each, scope in same_kind):
+        other = protected.get((request.service, _page(last)))
+        if other is None or not (request.rewritten_by or other.rewritten_by):
+            continue
+        if any(_matches(each.notPaths, last) or _matches(each.notPaths, f"{last}/") for each in operations):
+            continue
+        if not any(_covers(scope, site.checked_paths(each, request)) for each, scope in same_kind):
             rewritten = request if request.rewritten_by else other
             missing = site.checked_paths(document, request)[0]
             message = (
@@ -215,7 +262,7 @@ def _problems(
 
 
 def _describe(request: _Request) -> str:
-    resource = request.rewritten_by[-1]
+    resource = request.rewritten_by[-1].document
     return f"{resource.kind} {resource.namespace}/{resource.name} rewrites {request.paths[0]} to {request.paths[-1]}"
 
 
@@ -264,6 +311,9 @@ def _protections(context: AnalyzerContext) -> Iterator[tuple[Document, list[Oper
         policy = document.resource
         if policy.action in (Action.DENY, Action.CUSTOM):
             yield document, [each.operation or Operation() for rule in policy.rules for each in rule.to]
+        elif policy.action is Action.ALLOW:
+            allowed = [each.operation or Operation() for rule in policy.rules for each in rule.to]
+            yield document, [attrs.evolve(each, paths=each.notPaths, notPaths=()) for each in allowed if each.notPaths]
     for document in _valid(context, RateLimit):
         for limit in document.resource.limits:
             yield document, [each.operation or Operation() for each in limit.to]
@@ -277,19 +327,21 @@ def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
     root = context.mesh.root_namespace
     policies = sorted(_valid(context, HeaderPolicy), key=lambda each: (each.namespace != root, each.name))
     policy_rules = [_rule(each, rule) for each in policies for rule in each.resource.rules if rule.rewrite]
-    routes = [each for each in _valid(context, VirtualService) if each.resource.gateways]
-    if not policy_rules:
-        routes = [each for each in routes if any(rule.rewrite for rule in each.resource.http)]
-    if not routes and not policy_rules:
+    routes = [each for each in context.mesh.virtual_services if each.resource.gateways]
+    if not policy_rules and not any(rule.rewrite for each in routes for rule in each.resource.http):
         return
     sidecars = _sidecars(context, routes)
-    for document in routes:
-        rules = [_rule(document, each) for each in document.resource.http]
-        for reference in document.resource.gateways:
-            namespace, _, name = reference.rpartition("/")
-            if gateway := context.gateway(namespace or document.namespace, name):
-                for host in document.resource.hosts:
-                    yield _Site(context, host, _Proxy("", gateway.resource.selector), rules, policy_rules, sidecars)
+    gateways = {f"{each.namespace}/{each.name}": _gateway_proxy(each) for each in context.mesh.gateways}
+    by_site: dict[tuple[str, str], list[_Rule]] = {}
+    for route in routes:
+        rules = [_rule(route, each) for each in route.resource.http]
+        for reference, host in product(route.resource.gateways, route.resource.hosts):
+            by_site.setdefault((gateway_name(reference, route.namespace), host), []).extend(rules)
+    for (gateway, host), rules in by_site.items():
+        if gateway in gateways and (policy_rules or any(each.rewrite != Rewrite() for each in rules)):
+            # A gateway joins the VirtualServices of a host, and moves the rules for all requests to the end.
+            rules.sort(key=lambda rule: any(each in (RouteMatch(), RouteMatch(ANY_PATH)) for each in rule.matches))
+            yield _Site(context, host, gateways[gateway], rules, policy_rules, sidecars)
     for host in sidecars if policy_rules else ():
         direct = _Rule(policies[0], [RouteMatch()], Rewrite(), host)
         site = _Site(context, host, _NO_GATEWAY, [direct], policy_rules, sidecars)
@@ -297,7 +349,15 @@ def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
             yield site
 
 
-def _sidecars(context: AnalyzerContext, routes: Iterable[Document]) -> dict[str, _Proxy]:
+def _gateway_proxy(gateway: NamedResource[Gateway]) -> _Proxy:
+    labels = dict(gateway.resource.selector)
+    if name := gateway.annotations.get(GATEWAY_NAME):
+        # The default gateway also serves the Gateway API.
+        labels = {**INGRESS_SELECTOR, GATEWAY_NAME: name, **labels}
+    return _Proxy("", labels)
+
+
+def _sidecars(context: AnalyzerContext, routes: Iterable[NamedResource[VirtualService]]) -> dict[str, _Proxy]:
     """By service. A sidecar that registers itself needs no Service, and has the service's name as its label ``app``."""
     selectors = {each.host: dict(each.selector) for each in context.mesh.services}
     for document in routes:
@@ -311,7 +371,7 @@ def _sidecars(context: AnalyzerContext, routes: Iterable[Document]) -> dict[str,
     return sidecars
 
 
-def _rule(document: Document, rule: HTTPRoute | HeaderRule) -> _Rule:
+def _rule(document: Document | NamedResource[VirtualService], rule: HTTPRoute | HeaderRule) -> _Rule:
     written = [HTTPMatchRequest(**attrs.asdict(each, recurse=False)) for each in rule.match] or [HTTPMatchRequest()]
     matches = [each for each in map(route_match, written) if each is not None]
     rewrite = Rewrite()
@@ -319,6 +379,8 @@ def _rule(document: Document, rule: HTTPRoute | HeaderRule) -> _Rule:
         rewrite = Rewrite(regex=(pattern.match, pattern.rewrite))
     elif rule.rewrite is not None and rule.rewrite.uri:
         rewrite = Rewrite(prefix=rule.rewrite.uri)
+    if rule.rewrite is not None:
+        rewrite = attrs.evolve(rewrite, host=rule.rewrite.authority)
     service = ""
     if isinstance(rule, HTTPRoute) and rule.route:
         service = resolve(rule.route[0].destination.host, document.namespace)

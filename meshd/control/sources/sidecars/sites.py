@@ -114,8 +114,8 @@ class PublishedSites:
         """Each instance gets the requests for all sites of its service, so its password applies to all of them."""
         https_hosts = {each.host for each in published if each.https}
         for label in labels:
-            is_replaced = not label.port and self._owners.get(label.location, label).service != label.service
-            if not is_replaced:
+            # A stopped copy of a project must not lock the site of the original.
+            if label.port or self._owners.get(label.location, label).namespace == label.namespace:
                 site = attrs.evolve(label.site, https=label.site.host in https_hosts)
                 for text in sorted(self._password_labels.get(label.service, ())):
                     yield site, label.service, text

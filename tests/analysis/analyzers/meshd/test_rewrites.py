@@ -27,8 +27,11 @@ def policy(kind, place, *fields):
 REWRITES = {
     **{each: routes() + policy("HeaderPolicy", each, f"rules: [{{{STRIP}}}]") for each in ("gateway", "web", "api")},
     "regex": routes()
-    + policy("HeaderPolicy", "web", "rules: [{rewrite: {uriRegexRewrite: {match: ^/v1/, rewrite: /}}}]"),
+    + policy("HeaderPolicy", "web", "rules: [{rewrite: {uriRegexRewrite: {match: '^/v[0-9]+/', rewrite: /}}}]"),
     "route": routes(f"{STRIP}, {WEB}"),
+    "no slash": routes(f"{STRIP.replace('/v1/', '/v1')}, {API}"),
+    "host": routes(f"rewrite: {{authority: b.test}}, {WEB}"),
+    "delegate": routes("delegate: {name: b}") + resource("VirtualService", "b", f"{{http: [{{{STRIP}, {WEB}}}]}}"),
     "route to api": routes(f"{STRIP}, {API}"),
 }
 
@@ -51,6 +54,11 @@ REWRITES = {
         ("gateway", "notPaths: [/v1/*]", "route to api", "is not exempt"),
         ("gateway", "notPaths: [/health, /v1/health]", "route", ""),
         ("web", "paths: [/v1/admin]", "route", "also protect /admin"),
+        ("gateway", "paths: [/v1/admin]", "no slash", "also protect /v1admin"),
+        ("gateway", "paths: [/v1/admin]", "delegate", "also protect /admin"),
+        ("gateway", "notHosts: [a.test]", "host", "is not exempt"),
+        ("gateway", "notHosts: [a.test, b.test]", "host", ""),
+        ("gateway", "notPaths: [/v1/*]", "route", "is not exempt"),
         ("api", "paths: [/v1/admin]", "api", "also protect /admin"),
         ("web", "paths: [/admin]", "route", ""),
         ("web", "paths: [/v1/admin]", "route to api", ""),
@@ -66,6 +74,7 @@ def test_findings(place, scope, rewrite, ending):
     ("kind", "spec", "code"),
     [
         ("AuthorizationPolicy", f"action: DENY, rules: [{{{to('paths: [/admin]')}}}]", "MD0215"),
+        ("AuthorizationPolicy", f"rules: [{{{to('notPaths: [/admin]')}}}]", "MD0215"),
         ("RateLimit", f"limits: [{{requests: 1, per: hour, {to('notPaths: [/v1/*]')}}}]", "MD0216"),
     ],
 )
@@ -73,3 +82,15 @@ def test_other_kinds(kind, spec, code):
     assert code in [
         each.code for each in analyze(documents(SERVICES + REWRITES["route"] + policy(kind, "gateway", spec)))
     ]
+
+
+def test_the_gateway_api():
+    gateway = "{gatewayClassName: istio, listeners: [{name: http, port: 81, protocol: HTTP}]}"
+    backend = "backendRefs: [{name: api, port: 80}]"
+    strip = "{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}"
+    rules = f"{{{backend}}}, {{matches: [{{path: {{value: /v1}}}}], filters: [{strip}], {backend}}}"
+    target = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: b}]"
+    text = SERVICES + resource("Gateway", "b", gateway, api="gateway.networking.k8s.io/v1")
+    text += resource("HTTPRoute", "b", f"{{parentRefs: [{{name: b}}], rules: [{rules}]}}")
+    text += resource("Password", "b", f"{{{target}, {USERS}, {to('paths: [/v1/admin]')}}}")
+    assert "MD0215" in [each.code for each in analyze(documents(text))]
