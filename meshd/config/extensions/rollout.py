@@ -26,6 +26,9 @@ LABEL_PROBLEM: Final = "meshd.dev/rollout-problem"
 """The annotation of a label's Rollout with the reason why the value is not valid."""
 MAX_STEPS: Final = 20
 MIN_STEP_DURATION: Final = 1.0
+MIN_CONFIRMATION: Final = 10.0
+MAX_CONFIRMATION: Final = 30.0
+"""The bounds in seconds for the step to 100 %. It needs two reports, and an overload shows quickly."""
 
 
 @attrs.frozen
@@ -59,6 +62,11 @@ class Rollout:
     def percentages(self) -> tuple[int, ...]:
         """The steps without a final 100, which stands for the promotion."""
         return tuple(each for each in self.steps if each < 100)
+
+    @property
+    def confirmation_time(self) -> float:
+        """The seconds of the step to 100 %."""
+        return min(max(self.stepDuration, MIN_CONFIRMATION), MAX_CONFIRMATION)
 
 
 def service_key(document: Document) -> tuple[str, str]:

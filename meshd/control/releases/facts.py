@@ -110,8 +110,10 @@ class Facts:
             return attrs.evolve(facts, evidence=self.evidence.next_share())
         return facts
 
-    def with_report(self, report: Report, rollout: Rollout, progress: Progress) -> Facts:
-        """Return the facts after the report of one caller."""
+    def with_report(self, report: Report, rollout: Rollout, progress: Progress, begin: float) -> Facts:
+        """Return the facts after the report of one caller. ``begin``: its start, in seconds since the epoch."""
+        if begin < progress.counts_from:
+            return self
         if progress.stable not in self.ready and not progress.is_confirming:
             return self._with_recent(report, progress.canary)
         if progress.state not in RELEASING:
@@ -124,7 +126,11 @@ class Facts:
                 routes[route] = Samples(routes.get(route, Samples()).stable, sample)
         is_only_step = len(rollout.percentages) == 1
         is_warm = progress.step > 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
-        return attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
+        facts = attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
+        if progress.is_confirming and begin >= progress.since + rollout.confirmation_time / 2:
+            # Earlier calls may be from the step before, and an overload takes a moment to begin.
+            return facts._with_recent(report, progress.canary)
+        return facts
 
     def _with_recent(self, report: Report, serving: str | None) -> Facts:
         calls = sum((sample for (version, _), sample in report.items() if version == serving), Sample())

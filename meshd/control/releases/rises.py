@@ -303,13 +303,15 @@ class CallerView:
         calls = self._for(baseline).calls(baseline.service, begin)
         if calls.requests or baseline.service == ALL:
             return calls
-        unrouted = self.calls(UNROUTED, begin)
+        unrouted = self._for(baseline).calls(UNROUTED, begin)
         additional = unrouted.bad - baseline.unrouted.per_second(baseline.unrouted.bad) * unrouted.seconds
         lost = min(additional, baseline.latest.success_rate * unrouted.seconds)
         if lost < 1:
             return calls
-        failed = lost * unrouted.failed / unrouted.bad
-        return Calls(lost, failed, lost - failed, unrouted.seconds)
+        share = lost / unrouted.bad
+        return Calls(
+            lost, unrouted.failed * share, unrouted.rejected * share, unrouted.seconds, unrouted.redirected * share
+        )
 
     def compare(self, baseline: Baseline, changed_at: float) -> Result:
         """Compare the calls since a change with those before it. Failures with another cause are only ``SUSPECT``."""

@@ -37,9 +37,6 @@ MAX_CANARY_ABSENCE: Final = 10.0
 MAX_STABLE_ABSENCE: Final = 20.0
 """Seconds without a ready instance after which the version that serves instead is stable. A restart takes less."""
 MAX_CRASHES: Final = 3
-MIN_CONFIRMATION: Final = 10.0
-MAX_CONFIRMATION: Final = 30.0
-"""The bounds in seconds for the step to 100 %. It needs two reports, and an overload shows quickly."""
 ALONE_ERROR_INCREASE: Final = 0.1
 """The rise of the error rate that counts outside a release. Smaller ones happen to every service."""
 
@@ -56,7 +53,7 @@ def decide(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> De
     """Return the next state of a Rollout. ``now``: seconds since the epoch."""
     if progress.stable is None:
         candidates = {rollout.stable} if rollout.stable else set(facts.ready)
-        return Decision(progress.with_stable(min(candidates), now) if len(candidates) == 1 else progress)
+        return Decision(progress.with_stable(candidates.pop(), now) if len(candidates) == 1 else progress)
     # The steps may have been edited.
     progress = attrs.evolve(progress, step=min(progress.step, len(rollout.percentages) - 1))
     if (changed := _follow_versions(rollout, progress, facts, now)) is not None:
@@ -83,7 +80,7 @@ def with_shares(rollout: Rollout, progress: Progress, facts: Facts) -> Progress:
 
 def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress | None:
     """Return the state after a version has come or gone; None if there is no such change."""
-    if progress.phase == UNJUDGED and progress.previous in facts.ready:
+    if progress.previous in facts.ready:
         assert progress.stable is not None
         return _begin(
             rollout, progress.returned_to(progress.previous), attrs.evolve(facts, recent=Sample()), progress.stable, now
@@ -93,7 +90,7 @@ def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: fl
         is_confirmed_soon = progress.is_confirming and serving == progress.canary and not new
         if is_confirmed_soon or facts.now - facts.stable_seen < MAX_STABLE_ABSENCE:
             return None
-        if progress.phase in (HELD, PROGRESSING) and progress.canary in facts.ready and serving != progress.canary:
+        if _has_candidate(progress, facts) and serving != progress.canary:
             assert progress.canary is not None
             unjudged = progress.with_unjudged(serving, now)
             return (
@@ -103,16 +100,21 @@ def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: fl
     if not new:
         return None
     *others, version = new
-    if progress.phase == PROGRESSING and progress.canary in facts.ready and facts.evidence.serves_more:
+    if progress.canary in facts.ready and facts.evidence.serves_more:
         progress = progress.with_repair_as_stable()
     for each in others:
         progress = progress.without_traffic(each, f"{version_name(version)} has replaced it")
     return _begin(rollout, progress, facts, version, now)
 
 
+def _has_candidate(progress: Progress, facts: Facts) -> bool:
+    """Whether a version that waits for its verdict is ready."""
+    return progress.phase in (HELD, PROGRESSING) and progress.canary in facts.ready
+
+
 def _successor(progress: Progress, facts: Facts, *, has_new: bool) -> str | None:
     """Return the known version that takes the place of a stable one without instances."""
-    has_canary = progress.phase in (HELD, PROGRESSING) and progress.canary in facts.ready
+    has_canary = _has_candidate(progress, facts)
     if has_canary and progress.is_confirming:
         return progress.canary
     if spare := progress.spare_versions(facts.ready):
@@ -289,13 +291,10 @@ def _confirm(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
         if has_failed_before or progress.stable not in facts.ready:
             return Decision(progress.fail(cause, f"with all requests, {comparison.reason}", now))
         return Decision(progress.take_back(comparison.reason, facts.ready, now))
-    duration = min(max(rollout.stepDuration, MIN_CONFIRMATION), MAX_CONFIRMATION)
+    duration = rollout.confirmation_time
     if facts.now - facts.step_start < duration:
         return Decision(progress, f"the last step, which is watched for {duration:g} s")
-    if (
-        evidence.is_failing
-        or evidence.step_calls.canary.successes(progress.usual or progress.expected) < MIN_STEP_REQUESTS
-    ):
+    if evidence.is_failing or facts.recent.successes(progress.usual or progress.expected) < MIN_STEP_REQUESTS:
         return Decision(progress, "waiting for more successful requests")
     if comparison.verdict is Verdict.SUSPECT and evidence.step_calls.canary.requests < progress.expected.requests:
         return Decision(progress, f"waiting for more requests: {comparison.reason}")

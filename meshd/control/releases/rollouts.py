@@ -142,8 +142,8 @@ class Rollouts:
         reports = reports_by_service(signals, hosts, released)
         for watch in self._watches.values():
             progress = watch.progress
-            if progress.host in reports and at - signals.seconds >= progress.counts_from:
-                watch.facts = watch.facts.with_report(reports[progress.host], watch.document.resource, progress)
+            if report := reports.get(progress.host):
+                watch.facts = watch.facts.with_report(report, watch.document.resource, progress, at - signals.seconds)
                 if progress.phase == PROGRESSING:
                     self._wake.set()
 

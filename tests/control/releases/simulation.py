@@ -147,6 +147,6 @@ class Service:
             hanging = (OutcomeRow(HOST, row.version, "", HANGING, row.count) for row in rows if row.outcome == HANGING)
             signals = Signals(seconds, tuple(traffic_row(*each) for each in calls.items()), tuple(hanging))
         report = reports_by_service(signals, {HOST}, {HOST} if is_released else ()).get(HOST)
-        if report and self.now - seconds >= self.progress.counts_from:
-            self.facts = self.facts.with_report(report, self.rollout, self.progress)
+        if report:
+            self.facts = self.facts.with_report(report, self.rollout, self.progress, self.now - seconds)
         self.decide()

@@ -7,20 +7,31 @@ import pytest
 from meshd.control.graph.builder import CallReports
 from meshd.control.releases.causes import CallGraph
 from meshd.control.releases.rises import Scope, accounts_by_caller
-from meshd.protocol.messages.graph import CLIENT, Signals, TrafficRow
+from meshd.protocol.messages.graph import CLIENT, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphNode
 
 CHANGED_AT = 1_000_000
-EDGES = (("door", "front"), ("door", "blog"), ("front", "shop"), ("front", "ads"), ("shop", "db"))
+EDGES = (
+    ("door", "front"),
+    ("door", "blog"),
+    ("front", "shop"),
+    ("front", "ads"),
+    ("shop", "db"),
+    ("blog", "ads"),
+    ("blog", ""),
+)
 
 
-def call_graph(after):
+def call_graph(after, before=None):
     """``after``: the fields of the rows about some services after the change."""
     reports = CallReports()
-    for now, fields in ((CHANGED_AT, {}), (CHANGED_AT + 5, after)):
+    for now, fields in ((CHANGED_AT, before or {}), (CHANGED_AT + 5, after)):
         for caller, service in EDGES:
             row = TrafficRow(CLIENT, **{"protocol": "http", **fields.get(service, {})}, service=service, requests=50)
             reports.add(caller, GraphNode(f"a/{caller}", caller, "a", "sidecar", caller), Signals(5, (row,)), now)
+        # A client without a proxy.
+        outsider = TrafficRow(SERVER, "http", service="db", requests=5)
+        reports.add("db", GraphNode("a/db", "db", "a", "sidecar", "db"), Signals(5, (outsider,)), now)
     return CallGraph(accounts_by_caller(reports.accounts, reports.nodes), reports.nodes)
 
 
@@ -41,3 +52,13 @@ def test_a_change_of_the_database(only_denies, after, excused):
     scope = graph.with_dependents(Scope(hosts=("db",), only_denies=only_denies))
     assert scope.dependents == ("front", "shop")
     assert graph.excused_services(scope, {"db", *scope.dependents}, CHANGED_AT, CHANGED_AT + 5, 5) == excused
+
+
+@pytest.mark.parametrize(
+    ("only_denies", "fields", "excused"),
+    [(False, {"ads": {"errors": 20}}, set()), (True, {"db": {"refused": 20}}, {"shop", "front"})],
+)
+def test_earlier_failures_explain_nothing(only_denies, fields, excused):
+    graph = call_graph(fields, before=fields)
+    scope = graph.with_dependents(Scope(hosts=("db",), only_denies=only_denies))
+    assert graph.excused_services(scope, scope.dependents, CHANGED_AT, CHANGED_AT + 5, 5) == excused

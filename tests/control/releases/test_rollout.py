@@ -317,10 +317,10 @@ def test_a_held_version_waits_for_an_operator():
     service.scale(v2=0)
     assert serve(service, 10)[0] == "stable"
     service.scale(v2=1)
-    assert serve(service, 30) == ("held", "v1", {"v1": 100})
+    assert serve(service, 5) == serve(service, 30) == ("held", "v1", {"v1": 100})
     with pytest.raises(ConfigError, match="no release of v3 is held"):
         service.command("start", "v3")
-    service.command("start")
+    service.command("start", "v2")
     assert serve(service, 30) == PROMOTED
 
 
@@ -356,3 +356,176 @@ def test_a_stored_release_of_0_4_0_continues_with_the_version_that_serves():
     service.progress = read_json(stored, Progress)
     service.scale(v3=1)
     assert serve(service, 25, v3=DEAD) == ROLLED_BACK
+
+
+def test_late_reports_delay_the_promotion():
+    service = release()
+    assert serve(service, 25) == serve(service, 20, 0) == CONFIRMING
+    assert serve(service, 5, v2=DEAD) == HALF
+
+
+def test_doubts_delay_the_promotion_until_it_has_had_as_many_calls_as_before():
+    service = release()
+    serve(service, 20, 200)
+    assert serve(service, 10, 50, v2=failing(0.04)) == CONFIRMING
+    assert serve(service, 10, 50, v2=failing(0.04)) == PROMOTED
+
+
+def test_a_death_at_the_end_of_the_last_step_counts():
+    service = release(rollout=attrs.evolve(QUICK, stepDuration=30))
+    assert serve(service, 85) == serve(service, 5, 2, v2=DEAD) == CONFIRMING
+    assert serve(service, 5, 20, v2=failing(0.9)) == HALF
+
+
+def test_the_last_step_continues_without_the_old_version():
+    service = promoted()
+    service.scale(v3=1)
+    serve(service, 20)
+    service.scale(v2=0)
+    assert serve(service, 30, 0) == ("confirming", "v2", {"v3": 100})
+    assert serve(service, 5, v3=DEAD) == ("failed", "v2", {"v1": 100})
+    assert serve(service, 5) == ("unjudged", "v1", {"v1": 100})
+    service.scale(v2=1)
+    assert serve(service, 5) == FIRST_STEP
+
+
+@pytest.mark.parametrize(("instances", "stable"), [({"v4": 1}, "v3"), ({"v3": 0}, "v1")])
+def test_the_last_step_ends_when_further_versions_change(instances, stable):
+    service = promoted()
+    service.scale(v3=1)
+    serve(service, 20)
+    service.scale(v2=0)
+    serve(service, 20, 0)
+    service.scale(**instances)
+    assert serve(service, 0) == ("unjudged", stable, {stable: 100})
+
+
+def test_a_doubtful_route_delays_a_step():
+    service = release()
+    serve(service, 10)
+    serve(service, 5, 300, v1=(*WORKS, CART), v2=(*WORKS, CART._replace(outcome=FAILED)))
+    assert (serve(service, 20), "POST /cart" in service.waiting) == (HALF, True)
+
+
+def test_a_repair_is_rolled_back_only_if_the_stable_version_serves_about_as_much():
+    assert serve(release(), 20, v1=always(REJECTED), v2=failing(0.3)) == HALF
+    broken = CART._replace(outcome=FAILED)
+    assert serve(release(), 15, v1=(*failing(0.3), CART), v2=(*WORKS, broken)) == ROLLED_BACK
+
+
+def test_a_repair_that_is_overloaded_keeps_its_normal_share():
+    service = release()
+    serve(service, 20, v1=failing(0.1))
+    for _ in range(2):
+        assert serve(service, 5, v2=failing(0.3)) == HALF
+        assert serve(service, 10, v1=failing(0.1)) == CONFIRMING
+
+
+def test_the_steps_are_skipped_only_if_the_stable_version_has_mostly_failed():
+    service = release(rollout=Rollout())
+    serve(service, 5)
+    assert serve(service, 5, 200, v1=DEAD) == HALF
+    assert serve(service, 5, v1=DEAD) == CONFIRMING
+    assert serve(release(), 5, 80, v1=DEAD) == HALF
+
+
+def test_fewer_instances_than_before_get_everything_in_the_end():
+    service = release(old=4)
+    service.scale(v1=1)
+    assert serve(service, 60) == HALF
+    assert serve(service, 70) == PROMOTED
+    assert serve(release(old=4), 10) == HALF
+
+
+@pytest.mark.parametrize(("stable", "expected"), [("", None), ("v2", "v2")])
+def test_the_first_stable_version_of_several(stable, expected):
+    service = Service(Rollout(stable=stable), 0)
+    service.scale(v1=1, v2=1)
+    assert (service.progress.stable, service.progress.split is None) == (expected, expected is None)
+
+
+def test_versions_that_do_not_run_get_no_role():
+    service = promoted()
+    service.scale(v1=0)
+    assert serve(service, 10, v2=DEAD) == PROMOTED
+    service.scale(v2=0, v3=1)
+    assert serve(service, 5, v3=DEAD) == ("progressing", "v2", {"v3": 100})
+    assert service.waiting == "waiting for an instance of v2 to compare with"
+    serve(service, 20, v3=DEAD)
+    service.scale(v1=1)
+    assert serve(service, 5, v3=DEAD)[2] == {"v1": 100}
+
+
+@pytest.mark.parametrize("first", [failing(0.3), always(REJECTED)])
+def test_a_replacement_is_observed_without_earlier_calls(first):
+    service = Service(QUICK)
+    service.scale(v1=0, v2=1)
+    causes = []
+    for behaviour in (first, WORKS, failing(0.3), DEAD):
+        serve(service, 25, v2=behaviour)
+        causes.append(service.progress.cause)
+    assert causes == ["errors", "serving", "serving", "errors"]
+    service.command("promote")
+    assert (serve(service, 5), service.progress.inactive) == (PROMOTED, ())
+
+
+def test_a_replacement_that_serves_stays_as_it_is():
+    service = promoted()
+    service.scale(v1=0, v2=0, v3=1)
+    serve(service, 25, v3=(*WORKS, *always(REJECTED)))
+    assert service.progress.cause == "errors"
+    serve(service, 5)
+    before = service.progress
+    service.scale(v1=1)
+    serve(service, 5, 77)
+    assert service.progress == before
+
+
+def test_a_replacement_that_only_redirects_sets_no_standard():
+    service = release()
+    service.scale(v1=0)
+    both = {"v2": always(REDIRECTED), "v3": always(REDIRECTED)}
+    serve(service, 30, **both)
+    service.scale(v3=1)
+    assert serve(service, 60, **both)[0] == "progressing"
+
+
+def test_a_dead_version_loses_its_requests_when_its_repair_returns():
+    service = release()
+    serve(service, 5, v1=always(REJECTED))
+    service.scale(v2=0)
+    serve(service, 10, 0)
+    service.scale(v2=1)
+    assert serve(service, 5, 5, v1=always(REJECTED)) == serve(service, 5) == ROLLED_BACK
+    assert serve(service, 30, v1=always(REJECTED))[2] == {"v2": 100}
+
+
+def test_a_held_version_stays_held_when_others_change():
+    service = promoted()
+    service.rollout = attrs.evolve(QUICK, manualStart=True)
+    service.scale(v3=1)
+    service.scale(v2=0)
+    assert serve(service, 5) == ("held", "v2", {"v1": 100})
+    assert serve(service, 20) == ("held", "v1", {"v1": 100})
+    service.scale(v4=1)
+    service.rollout = QUICK
+    assert serve(service, 5)[2] == {"v1": 90, "v4": 10}
+
+
+@pytest.mark.parametrize(("action", "result"), [("promote", PROMOTED), ("abort", ROLLED_BACK)])
+def test_an_operator_ends_a_held_release(action, result):
+    service = release(rollout=attrs.evolve(QUICK, manualStart=True))
+    service.command(action)
+    assert serve(service, 5) == result
+
+
+def test_a_failed_version_is_promoted_without_its_name_only_if_no_other_runs():
+    service = release()
+    service.command("abort")
+    for instances in ({}, {"v2": 0}):
+        service.scale(**instances)
+        with pytest.raises(ConfigError, match="name the version with --version; ready now: v1"):
+            service.command("promote")
+    service.scale(v1=0, v2=1)
+    service.command("promote")
+    assert serve(service, 5) == PROMOTED

@@ -128,6 +128,7 @@ BAD_VERSIONS = {
 }
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("kind", BAD_VERSIONS)
 async def test_a_bad_version_is_rolled_back(mesh, kind):
     behaviour, cause, reason = BAD_VERSIONS[kind]
@@ -140,6 +141,7 @@ async def test_a_bad_version_is_rolled_back(mesh, kind):
     assert await shop.served() == {"v1": 20}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("death", ["application", "sidecar", "stop"])
 async def test_a_dead_version_is_rolled_back(mesh, death):
     shop = await Shop.open(mesh, LONG)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.control.graph.routes import RouteReports
+from meshd.control.releases.rises import Scope
 from meshd.control.releases.routes import RouteView
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 
@@ -13,11 +14,14 @@ BLOG, CART, SHOP = {("blog", "/", 200): 100}, {("shop", "/cart", 200): 2}, {("sh
 USUAL = BLOG | CART | SHOP
 
 
-def watch(after, before=USUAL):
-    """The view 30 s after a change, and its baselines. The arguments are the calls of each report."""
+def watch(after, before=USUAL, seconds=30, latest=None):
+    """The view after a change, and its baselines, from the calls of each report. ``latest``: the 10 s before it."""
     reports = RouteReports()
-    for now in range(CHANGED_AT - 30, CHANGED_AT + 31, 5):
-        for (host, path, status), count in (before if now <= CHANGED_AT else after).items():
+    for now in range(CHANGED_AT - 30, CHANGED_AT + seconds + 1, 5):
+        calls = before if now <= CHANGED_AT else after
+        if latest is not None and CHANGED_AT - 10 < now <= CHANGED_AT:
+            calls = latest
+        for (host, path, status), count in calls.items():
             kind = CallKind(host, 80, method="GET", path=path, gateway="door", status=status)
             reports.add(RecordedCalls(kind, count, now - 5, now), now)
         view = RouteView("door", reports, now, 5.0)
@@ -51,6 +55,7 @@ TO_HTTPS = {("shop", "/", 301): 10}
     [
         (USUAL, USUAL, 0, 0),
         (USUAL, BLOG, 1, 1),
+        (USUAL, BLOG | {("shop", "/new", 500): 9}, 0, 1),
         (USUAL | TO_HTTPS, BLOG | TO_HTTPS, 1, 1),
         (USUAL, BLOG | TO_HTTPS, 0, 1),
         (BLOG | {("shop", "/", 200): 1}, BLOG, 0, 0),
@@ -67,9 +72,46 @@ def test_a_host_whose_clients_cannot_connect(before, after, stopped, silent):
     [
         ({("", "/", 200): 30, ("", "/b", 200): 30}, True),
         ({("", "/", 200): 50}, False),
+        ({("", "/", 200): 30, ("", "/b", 200): 30, ("", "/rare", 200): 40}, False),
         ({("", "/", 200): 50, ("", "/b", 500): 50}, False),
     ],
 )
 def test_failures_on_other_routes_are_additional(after, expected):
     view, baselines = watch(after | {("", "/crash", 500): 50}, {("", "/", 200): 50, ("", "/b", 200): 50})
     assert view.usual_calls_succeed(baselines, CHANGED_AT) == expected
+
+
+DENIED = {("shop", "/cart", 403): 2}
+
+
+@pytest.mark.parametrize(
+    ("after", "options", "count"),
+    [
+        (DENIED, {"before": {("shop", "/x", 404): 1} | USUAL}, 1),
+        (DENIED, {"latest": DENIED}, 0),
+        (DENIED, {"before": {}, "latest": CART}, 0),
+        (DENIED, {"before": CART | DENIED, "seconds": 20}, 0),
+        (DENIED, {"seconds": 15}, 0),
+        (DENIED, {"seconds": 130}, 0),
+        ({("shop", "/cart", 403): 50}, {"seconds": 10}, 0),
+        ({("shop", "*", 403): 9}, {"before": {("shop", "*", 200): 9}}, 0),
+    ],
+)
+def test_a_route_needs_evidence_before_and_after(after, options, count):
+    view, baselines = watch(after, **options)
+    assert len(list(view.broken(baselines, CHANGED_AT, counts_errors=True))) == count
+
+
+@pytest.mark.parametrize("options", [{"seconds": 10}, {"seconds": 130}, {"latest": BLOG}])
+def test_a_host_must_stop_with_the_change(options):
+    view, baselines = watch(BLOG, **options)
+    assert list(view.stopped(baselines, CHANGED_AT)) == []
+
+
+def test_the_routes_that_fail_and_those_that_a_change_selects():
+    view, baselines = watch(BLOG | SHOP | DENIED)
+    assert list(view.silent(baselines, CHANGED_AT)) == ["door: GET shop/cart"]
+    assert {each.name for each in view.have_failed(baselines, CHANGED_AT)} == {"door: GET shop/cart", "door: shop"}
+    assert {each.name for each in baselines if each.is_in(Scope(hosts=("blog",)))} == {"door: GET blog/", "door: blog"}
+    _, (of_service,) = watch({}, {("", "/", 200): 9})
+    assert [of_service.is_in(Scope(hosts=(each,))) for each in ("door", "other")] == [True, False]

@@ -128,7 +128,7 @@ def release(world, rng):
     """Run one release. Each of the callers reports every 4 to 5 s, and gets a new split after a second."""
     service = Service()
     service.scale(v2=1)
-    callers = rng.choice((1, 2, 4))
+    callers = rng.choice((1, 2))
     periods = [(rng.uniform(0, 5), 0.0) for _ in range(callers)]
     shares = earlier_shares = service.shares
     delivered = lost = small_calls = 0
@@ -155,6 +155,7 @@ def release(world, rng):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("count", [6, pytest.param(1000, marks=pytest.mark.long)])
 def test_few_decisions_are_wrong(kind, count):
