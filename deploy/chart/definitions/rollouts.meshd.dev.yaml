@@ -27,7 +27,9 @@ spec:
               the control plane remembers the stable version. `steps` are the percentages of requests that the new version
               gets, each for at least `stepDuration`. The first step warms it up, so its latency counts only afterwards. A
               new version is rolled back if its error rate is more than `maxErrorIncrease` percentage points above that of
-              the stable version, or if its latency is more than `maxLatencyFactor` times as high.
+              the stable version, or if its latency is more than `maxLatencyFactor` times as high. A difference counts only
+              if it is too large for chance, so a small one needs many requests. A promotion states what it has excluded.
+              With `manualStart`, a new version gets no requests until `meshd rollout start`, so that testers can try it first.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -42,6 +44,7 @@ spec:
                   .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
               maxErrorIncrease: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               maxLatencyFactor: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              manualStart: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}
