@@ -25,6 +25,7 @@ from meshd.agent.client import (
     ControlError,
     ControlPlaneFailover,
     ControlPlaneRequest,
+    Reply,
     Unreachable,
     bearer_headers,
     requested_delay,
@@ -52,6 +53,7 @@ log = logging.getLogger(__name__)
 
 
 NO_TRUST = "the control plane cannot be authenticated: use --trust-bundle FILE or --ca-hash sha256:…"
+BUNDLE_REQUEST = ControlPlaneRequest(b"GET", "/v1/bundle")
 REPLACEMENT_TIMEOUT = 20.0
 """Seconds to replace a certificate whose root was removed. Afterwards the proxy drops the root without a replacement."""
 
@@ -158,7 +160,7 @@ class Enrolment:
     async def _fetch_unverified(self) -> TrustBundle:
         # This single request accepts any server. The response is compared with the pin.
         with closing(Channel(self._control, lambda: BootstrapTrust(""))) as channel:
-            return await _fetch_bundle(channel)
+            return _read_bundle(await channel.request(BUNDLE_REQUEST))
 
     async def no_token_error(self, subject: str, token_name: str, hint: str, ignored_reason: str) -> StartError:
         """The error of a proxy or machine that has nothing to join with. A wrong address is reported first."""
@@ -363,10 +365,11 @@ class Enrolment:
         identity = self._holder.current
         if identity is None or (version == self.bundle_version and not self._control.origin.is_unconfirmed):
             return
-        bundle = await _fetch_bundle(channel)
-        if version not in (bundle.version, bundle.roots_only.version):
+        reply = await channel.request(BUNDLE_REQUEST)
+        if reply.headers.get(b"etag") not in (None, f'"{version}"'.encode()):
             # The request may have reached another control plane, which has older bans. The next poll decides.
             return
+        bundle = _read_bundle(reply)
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
         if bundle.trust_domain != domain:
             raise IdentityError(
@@ -533,8 +536,7 @@ def _with_bundle(identity: Identity, bundle: TrustBundle) -> Identity:
     )
 
 
-async def _fetch_bundle(channel: Channel) -> TrustBundle:
-    reply = await channel.request(ControlPlaneRequest(b"GET", "/v1/bundle"))
+def _read_bundle(reply: Reply) -> TrustBundle:
     try:
         response = read(BundleResponse, reply.body, limit=512 * 1024, lenient=True)
     except ConfigError as error:

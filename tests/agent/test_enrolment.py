@@ -37,14 +37,16 @@ async def test_a_root_from_the_future_is_replaced_only_with_its_key(
     assert (holder.current.not_before < clock()) == has_same_key
 
 
-def fake_channel(control, spiffe_id=REVIEWS, **changes):
+def fake_channel(control, spiffe_id=REVIEWS, etag=None, **changes):
     """A channel to a control plane whose responses have these changes."""
 
     async def request(sent):
         fields = {"trust_domain": "cluster.local", "bundle": control.authority.bundle.pem, "spiffe_id": spiffe_id}
         if sent.body:
             fields["chain"] = control.authority.issue(json.loads(sent.body)["csr"], spiffe_id).chain_pem
-        return SimpleNamespace(body=json.dumps(fields | changes | {"of_a_later_release": 1}).encode())
+        return SimpleNamespace(
+            headers={b"etag": etag}, body=json.dumps(fields | changes | {"of_a_later_release": 1}).encode()
+        )
 
     return SimpleNamespace(request=request)
 
@@ -94,6 +96,23 @@ async def test_a_ban_reaches_the_identity_and_the_open_connections(control, agen
     await agent._enrolment.refresh_bundle(fake_channel(control, banned=RATINGS), "new")
     await agent._enrolment.refresh_bundle(fake_channel(control), control.authority.bundle.version)
     assert bans == [RATINGS, ""]
+
+
+async def test_only_the_bundle_that_a_poll_has_announced_lifts_a_ban(control, agent):
+    enrolment = agent._enrolment
+    await enrolment.refresh_bundle(fake_channel(control, etag=b'"new"', banned=RATINGS), "new")
+    serial = agent.identity.current.serial
+    await enrolment.refresh_bundle(fake_channel(control, etag=b'"old"'), "newest")
+    await enrolment._renew(fake_channel(control))
+    assert agent.identity.current.serial != serial
+    assert agent.identity.current.banned == RATINGS
+
+
+async def test_an_unconfirmed_bundle_removes_no_extra_root(control, agent, ca):
+    roots = control.authority.bundle.pem + ca.root_pem
+    await agent._enrolment.refresh_bundle(fake_channel(control, bundle=roots, extra=ca.root_pem), "new")
+    await agent._enrolment.refresh_bundle(fake_channel(control, unconfirmed="", banned=RATINGS), "saved")
+    assert (agent.identity.current.bundle_pem, agent.identity.current.banned) == (roots, RATINGS)
 
 
 @pytest.mark.parametrize(("lent_by", "is_refused"), [("", False), ("", True), ("agent", False)])

@@ -14,7 +14,7 @@ import trio
 from meshd.app.control.stores import EtcdSettings, services_of
 from meshd.app.process.runtime import open_dependencies
 from meshd.certs.tls.clients import client_context
-from meshd.config.documents.source import SourceSet
+from meshd.config.documents.source import SourceLost, SourceSet
 from meshd.config.documents.version import object_digests
 from meshd.control.store.changes import AnnouncedChange, Change, ConfigurationHistory
 from meshd.control.store.etcd import EtcdStore, pack_head, unpack_head
@@ -44,11 +44,11 @@ class StoreReader:
         while True:
             try:
                 await self.store.run(self._publish)
-            except* (ServiceError, ConfigError) as group:
+            except* (ServiceError, ConfigError, SourceLost) as group:
                 leaf: BaseException = group
                 while isinstance(leaf, BaseExceptionGroup):
                     leaf = leaf.exceptions[0]
-                assert isinstance(leaf, ServiceError | ConfigError)
+                assert isinstance(leaf, ServiceError | ConfigError | SourceLost)
                 self.failure = leaf
             await trio.sleep(0.1)
 
