@@ -246,12 +246,13 @@ class FilterChainContext:
 def _remove_client_port(hops: int) -> Json:
     """Remove the port of the entry ``hops`` before the last one in x-forwarded-for, or Envoy would ignore its address."""
     header = "request.headers['x-forwarded-for']"
-    entry = r"(?:([0-9.]+):[0-9]+|\[([0-9A-Fa-f:.]+)\](?::[0-9]+)?)"
+    # Without brackets, only a port with five digits cannot be a part of an IPv6 address.
+    entry = r"(?:([0-9.]+):[0-9]+|([0-9A-Fa-f:.]+):[0-9]{5}|\[([0-9A-Fa-f:.]+)\](?::[0-9]+)?)"
     # Unlike a dot, \C also matches the bytes that are not UTF-8, which a client may put into the first entries.
     pattern = rf"r'^(\C*,)?\s*{entry}\s*((?:,[^,]*){{{hops}}})$'"
     has_port = f"'x-forwarded-for' in request.headers && {header}.contains(':') && {header}.matches({pattern})"
     # An empty value leaves the header as it is.
-    value = rf"%CEL({has_port} ? re.extract({header}, {pattern}, r'\1\2\3\4') : '')%"
+    value = rf"%CEL({has_port} ? re.extract({header}, {pattern}, r'\1\2\3\4\5') : '')%"
     return _early_mutation([{"append": header_option("x-forwarded-for", value, "OVERWRITE_IF_EXISTS")}])
 
 

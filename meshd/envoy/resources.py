@@ -19,8 +19,10 @@ from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.values import Json, typed
+from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 
@@ -118,8 +120,10 @@ class Translator:
             additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
             listeners = [each | additional if each["name"] == VIRTUAL_OUTBOUND else each for each in listeners]
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
+        chains = _chains_by_table(snapshot) if context.peers.withdrawals else {}
         for name, routes in _routings(snapshot, addresses, context).items():
-            others["routes", name] = discovery_response("routes", [encode_resource("routes", routes.make(context))])
+            configuration = with_refusals(routes.make(context), chains.get(routes.http.route_table, ()), context.peers)
+            others["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])
         self._previous = self._current
         return Resources(snapshot.version, clusters, others)
 
@@ -180,6 +184,14 @@ def all_clusters(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | 
     filters += (each for host in hosts for route in host.routes for each in route.filters)
     logs = snapshot.telemetry.access_logs
     yield from extra_clusters(filters, clusters, groups, () if logs is None else (*logs.client, *logs.server))
+
+
+def _chains_by_table(snapshot: Snapshot) -> dict[str, list[FilterChain]]:
+    chains: dict[str, list[FilterChain]] = {}
+    for chain in (chain for each in snapshot.listeners for chain in each.every_chain):
+        if chain.http is not None:
+            chains.setdefault(chain.http.route_table, []).append(chain)
+    return chains
 
 
 def _routings(

@@ -26,6 +26,17 @@ MATCH_NO_PEER: Final = {"san_type": "URI", "matcher": {"exact": SCHEME}}
 
 
 @attrs.frozen
+class Withdrawal:
+    """The peers that a secret with an operator's roots no longer accepts, but that may still be connected."""
+
+    generation: int = 0
+    """How often the secret has withdrawn trust."""
+    serials: frozenset[int] = frozenset()
+    remaining_issuers: frozenset[str] | None = None
+    """If a CA was removed, the names (RFC 4514) of the others."""
+
+
+@attrs.frozen
 class AcceptedIdentities:
     """The trusted domains and the bans, which a proxy gets with its certificate."""
 
@@ -35,8 +46,8 @@ class AcceptedIdentities:
     """Banned SPIFFE IDs."""
     serials: frozenset[int] = frozenset()
     """The serial numbers of revoked certificates: see ``revoked_certificate_filters``."""
-    generations: Mapping[str, int] = attrs.field(factory=dict, hash=False)
-    """How often each secret with an operator's roots has withdrawn trust."""
+    withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, hash=False)
+    """By the name of the secret."""
 
     def secret_name(self, name: str) -> str:
         """The name under which Envoy requests a secret.
@@ -44,8 +55,8 @@ class AcceptedIdentities:
         Envoy checks no open connection again, and keeps a secret that has become invalid. With a new name, it drains
         the connections, and accepts new ones only with the new content.
         """
-        generation = self.generations.get(name)
-        return f"{name}#{generation}" if generation else name
+        withdrawal = self.withdrawals.get(name)
+        return name if withdrawal is None else f"{name}#{withdrawal.generation}"
 
 
 def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:

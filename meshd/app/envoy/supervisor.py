@@ -180,9 +180,9 @@ class EnvoyDataPlane:
         assert snapshot is not None
         assert resources is not None
         running = self._isolation.apply(snapshot)
-        secrets = self._secrets.translate(running, self._identity, self._engine.deps.tls.secrets)
-        if self._translator.generations != self._secrets.generations:
-            self._translator.generations = self._secrets.generations
+        secrets = self._secrets.translate(running, self._identity, self._engine.deps.tls.secrets, trio.current_time())
+        if self._translator.withdrawals != self._secrets.withdrawals:
+            self._translator.withdrawals = self._secrets.withdrawals
             resources = self._unpatched = self._translate(snapshot, self._engine.addresses)
         self._manager.want(self._patcher.apply(resources, running), secrets)
 

@@ -13,6 +13,7 @@ import attrs
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial
+from meshd.certs.x509.parser import decode_certificates, read_certificate
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.envoy.filters.chain import table_filters
 from meshd.envoy.grpc import extra_clusters
@@ -27,7 +28,8 @@ from meshd.envoy.resources import (
     encode_resource,
 )
 from meshd.envoy.routes.tables import route_configuration
-from meshd.envoy.sans import AcceptedIdentities
+from meshd.envoy.runtime.binary import DRAIN_TIME
+from meshd.envoy.sans import AcceptedIdentities, Withdrawal
 from meshd.envoy.stats import connection_logger, request_logger
 from meshd.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of, trust_source
 from meshd.envoy.values import Json
@@ -99,7 +101,7 @@ class SnapshotTranslator:
     sockets: EnvoySockets
     limits: EnvoyLimits
     log: str
-    generations: Mapping[str, int] = attrs.field(factory=dict, init=False)
+    withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
     """Those of the ``SecretTranslator``."""
     # Unchanged parts are reused, and each unsupported setting is reported once.
     translator: Translator = attrs.field(factory=Translator, init=False)
@@ -218,7 +220,7 @@ class SnapshotTranslator:
 
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
         """The same object as long as its content does not change, because other caches depend on it."""
-        accepted = attrs.evolve(accepted_identities(identity), generations=self.generations)
+        accepted = attrs.evolve(accepted_identities(identity), withdrawals=self.withdrawals)
         if accepted.serials:
             self.log_unsupported("bans of single certificates of servers: you can ban their identities instead")
         if accepted != self._peers:
@@ -239,9 +241,10 @@ class SecretTranslator:
     _certificates: dict[str, tuple[SecretMaterial, Resource | None]] = attrs.field(factory=dict, init=False)
     _files: dict[str, SecretMaterial | None] = attrs.field(factory=dict, init=False)
     _trust: dict[str, TrustMaterial | None] = attrs.field(factory=dict, init=False)
+    _withdrawn_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _system_trust: Callable[[], TrustMaterial] = attrs.field(factory=lambda: cache(system_trust), init=False)
-    generations: Mapping[str, int] = attrs.field(factory=dict, init=False)
-    """See ``AcceptedIdentities.generations``. After a change, listeners and clusters need a new translation."""
+    withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
+    """See ``AcceptedIdentities.withdrawals``. After a change, listeners and clusters need a new translation."""
 
     def has_new_files(self, materials: Mapping[str, SecretMaterial]) -> bool:
         """Whether a certificate, roots or lists in files have changed since the last translation."""
@@ -250,15 +253,15 @@ class SecretTranslator:
         return any(materials.get(name) != material for name, material in self._files.items())
 
     def translate(
-        self, snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial]
+        self, snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial], now: float = 0.0
     ) -> dict[Key, Resource]:
         """The secrets of a snapshot, if they are available."""
         resources: dict[Key, Resource] = {}
         domains, before, self._certificates = names_of_mesh(snapshot), self._certificates, {}
         self._files = {}
         names = secrets_of(snapshot)
-        self._follow_trust(names, materials)
-        peers = AcceptedIdentities(generations=self.generations)
+        self._follow_trust(names, materials, now)
+        peers = AcceptedIdentities(withdrawals=self.withdrawals)
         for name in names:
             # Only a certificate has the name of its material, and it depends on nothing else.
             material, cached = materials.get(name), before.get(name)
@@ -276,7 +279,7 @@ class SecretTranslator:
                 resources["secrets", peers.secret_name(name)] = resource
         return resources
 
-    def _follow_trust(self, names: Iterable[str], materials: Mapping[str, SecretMaterial]) -> None:
+    def _follow_trust(self, names: Iterable[str], materials: Mapping[str, SecretMaterial], now: float) -> None:
         """Begin a new generation of each secret that refuses a peer which it has accepted before."""
         before = self._trust
         self._trust = {name: _find_trust(name, materials) for name in names if trust_source(name) is not None}
@@ -285,7 +288,28 @@ class SecretTranslator:
             if earlier is None or earlier == trust:
                 continue
             if trust is None or trust.refuses_more_than(earlier):
-                self.generations = {**self.generations, name: self.generations.get(name, 0) + 1}
+                self._withdraw(name, earlier, trust, now)
+
+    def _withdraw(self, name: str, earlier: TrustMaterial, trust: TrustMaterial | None, now: float) -> None:
+        last = self.withdrawals.get(name, Withdrawal())
+        if now > self._withdrawn_at.get(name, now) + DRAIN_TIME:
+            # Envoy has closed the connections of all earlier generations.
+            last = Withdrawal(last.generation)
+        serials, issuers = last.serials, last.remaining_issuers
+        if trust is None:
+            issuers = frozenset()
+        else:
+            serials |= trust.revoked_since(earlier)
+            if removed := trust.removed_since(earlier):
+                remaining = _issuer_names(trust, removed)
+                issuers = remaining if issuers is None else issuers & remaining
+        self.withdrawals = {**self.withdrawals, name: Withdrawal(last.generation + 1, serials, issuers)}
+        self._withdrawn_at[name] = now
+        logger.warning(
+            "a certificate was revoked or a CA removed: Envoy ends running streams and TCP connections only after %d s",
+            DRAIN_TIME,
+            extra={"secret": name},
+        )
 
     def _translate_secret(
         self,
@@ -303,6 +327,15 @@ class SecretTranslator:
         if envoy_secret is None:
             return None
         return discovery_response("secrets", [encode_resource("secrets", envoy_secret | {"name": envoy_name})])
+
+
+def _issuer_names(trust: TrustMaterial, removed: frozenset[bytes]) -> frozenset[str]:
+    """The names of the CAs as Envoy writes them, except those that a removed CA had too."""
+    # This loads ``cryptography``, and a CA is rarely removed.
+    from meshd.certs.x509.details import subject_and_issuer
+
+    roots = [each for each in decode_certificates(trust.roots) if read_certificate(each).subject not in removed]
+    return frozenset(subject_and_issuer(each)[0].decode() for each in roots)
 
 
 def _find_trust(name: str, materials: Mapping[str, SecretMaterial]) -> TrustMaterial | None:

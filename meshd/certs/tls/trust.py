@@ -51,9 +51,15 @@ class TrustMaterial:
 
     def refuses_more_than(self, earlier: TrustMaterial) -> bool:
         """Whether a CA was removed or a certificate was revoked since the earlier material."""
-        if not _authorities(earlier.roots) <= _authorities(self.roots):
-            return True
-        return not _revoked(self.lists) <= _revoked(earlier.lists)
+        return bool(self.removed_since(earlier) or self.revoked_since(earlier))
+
+    def removed_since(self, earlier: TrustMaterial) -> frozenset[bytes]:
+        """The encoded names of the CAs that only the earlier material trusts."""
+        return frozenset(name for name, _ in _authorities(earlier.roots) - _authorities(self.roots))
+
+    def revoked_since(self, earlier: TrustMaterial) -> frozenset[int]:
+        """The serial numbers that the earlier material does not revoke."""
+        return frozenset(int.from_bytes(serial) for _, serial in _revoked(self.lists) - _revoked(earlier.lists))
 
 
 def read_trust(roots_text: str | None, lists_text: str = "") -> TrustMaterial:

@@ -17,7 +17,7 @@ from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import local_counter, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.parser import SearchableList, Steps, decode_list
-from meshd.policy.passwords.verifier import Credentials, Verifier, client_address, credentials_of, digest_of
+from meshd.policy.passwords.verifier import Credentials, Verifier, client_address, credentials_of
 from meshd.policy.rewrites import redirector
 from meshd.protocol.snapshot.filters import Password, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Redirect
@@ -97,7 +97,7 @@ class PasswordFilter:
 
     async def _attempt(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
         key = blake2b(b"%b %b" % (client_address(exchange), credentials.user.encode()), digest_size=16).digest()
-        digest = key + digest_of(credentials, hashes)
+        digest = key + self._verifier.digest_of(credentials, hashes)
         while (ended := self._running.get(digest)) is not None:
             await ended.wait()
         # The limit precedes the cache, which would otherwise confirm a correct guess.

@@ -86,12 +86,6 @@ def credentials_of(exchange: Exchange) -> Credentials | None:
     return Credentials(user.decode(errors="replace"), password) if user and colon else None
 
 
-def digest_of(credentials: Credentials, hashes: Mapping[str, str]) -> bytes:
-    """Identifies one attempt against the user's current hash."""
-    entry = f"{credentials.user}:{hashes.get(credentials.user, '')}:"
-    return hashlib.sha256(entry.encode() + credentials.password).digest()
-
-
 def _hash_to_compute(user: str, hashes: Mapping[str, str]) -> str:
     """The user's hash. An unknown name always gets that of the same other user, because hashes differ in their cost."""
     candidates = list(hashes.values())
@@ -145,13 +139,21 @@ class Verifier:
             self._text, self._hashes = text, read_hashes(text)
         return self._hashes
 
+    def digest_of(self, credentials: Credentials, hashes: Mapping[str, str]) -> bytes:
+        """Identifies one attempt against the user's current hash.
+
+        A result that two lists of users shared would show that neither has the name.
+        """
+        entry = f"{self._secret or self._resource}:{credentials.user}:{hashes.get(credentials.user, '')}:"
+        return hashlib.sha256(entry.encode() + credentials.password).digest()
+
     def is_remembered(self, credentials: Credentials, hashes: Mapping[str, str]) -> bool:
         """Whether the password is known to be correct, or known to be wrong."""
-        return self._process.has_result(digest_of(credentials, hashes))
+        return self._process.has_result(self.digest_of(credentials, hashes))
 
     async def check(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
         """None if the password is correct."""
-        digest = digest_of(credentials, hashes)
+        digest = self.digest_of(credentials, hashes)
         if hashes and not self._process.has_result(digest):
             problem = await self._compute(credentials, hashes, client_address(exchange).decode())
             if problem:
@@ -165,7 +167,7 @@ class Verifier:
     async def _compute(self, credentials: Credentials, hashes: Mapping[str, str], address: str) -> str:
         """Compute the hash, and remember the result. Returns why this is impossible, or ""."""
         process, queue = self._process, self._queue
-        digest = digest_of(credentials, hashes)
+        digest = self.digest_of(credentials, hashes)
         hashed = _hash_to_compute(credentials.user, hashes)
         if BCRYPT.fullmatch(hashed) and (problem := library_problem(BCRYPT_LIBRARY)):
             return f"this user's hash {problem}"

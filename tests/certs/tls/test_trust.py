@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 import time
 
@@ -16,7 +17,10 @@ from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.certs.tls.servers import gateway_server
 from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial, TrustSource, read_trust
+from meshd.certs.x509.details import subject_and_issuer
+from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import roots_of_clients, secret
+from meshd.envoy.withdrawals import with_refusals
 from meshd.errors import IdentityError
 from meshd.net.clients.service import Trust
 from meshd.net.tls.connection import TlsConnection
@@ -136,3 +140,32 @@ def test_envoy_gets_a_new_secret_only_if_trust_is_withdrawn():
     ):
         resources = translator.translate(snapshot, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
         assert [name for _, name in resources] == expected
+
+
+@pytest.mark.parametrize(
+    ("later", "refused"),
+    [(CA.pem + OTHER_CA.pem + LIST, {"bob"}), (CA.pem, {"eve"}), ("", {"ann", "bob", "eve"})],
+    ids=["revoked", "removed CA", "no CA"],
+)
+def test_envoy_s_routes_refuse_the_former_clients(later, refused):
+    chain = FilterChain("a", tls=DownstreamTls("web", "ca"))
+    snapshot, translator = Snapshot(listeners=(Listener("a", 443, Direction.GATEWAY, (chain,)),)), SecretTranslator()
+    for text in (CA.pem + OTHER_CA.pem, later):
+        translator.translate(snapshot, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
+    peers = AcceptedIdentities(withdrawals=translator.withdrawals)
+    (route,) = with_refusals({"virtual_hosts": [{}]}, [chain], peers)["virtual_hosts"][0]["routes"]
+
+    def is_refused(identity, generation):
+        state = {
+            "generation": generation,
+            "serials": identity.serial,
+            "issuer": subject_and_issuer(der(identity))[1].decode(),
+        }
+        return all(
+            re.fullmatch(each["string_match"]["safe_regex"]["regex"], state[each["key"].rpartition(".")[2]])
+            for each in route["match"]["filter_state"][1:]
+        )
+
+    clients = {"ann": ANN, "bob": BOB, "eve": issue(None, OTHER_CA, dns=["eve"])}
+    assert {name for name, each in clients.items() if is_refused(each, "0")} == refused
+    assert not any(is_refused(each, "1") for each in clients.values())

@@ -109,3 +109,12 @@ async def test_many_names_from_one_address_do_not_delay_another(autojump_clock, 
     assert await gateway.status("another:x") == 503
     with trio.fail_after(3 * HASH_TIME):
         assert await gateway.status("ann:secret", "192.0.2.2") == 200
+
+
+async def test_two_sites_share_no_result(autojump_clock):
+    gateway = Gateway()
+    context = FilterContext(random.Random(0), secret=lambda _: ENTRIES, in_thread=gateway.hash)
+    gateway.filters = (
+        PasswordFilter(Password(name, name, "", "realm", forwards_header=False), context) for name in "ab"
+    )
+    assert [await gateway.status("eve:x"), await gateway.status("eve:x"), gateway.hashes] == [401, 401, 2]

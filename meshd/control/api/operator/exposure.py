@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.proxy import GATEWAY
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.protection import admits_anybody, protected_endpoints
@@ -19,22 +18,22 @@ from meshd.protocol.snapshot.root import Snapshot
 
 def check_exposure(context: ApiContext, nodes: Sequence[Node]) -> Iterator[Line]:
     """Check these sidecars against the gateways of all control planes."""
-    protected: dict[tuple[str, int], str] = {}
     gateways = {node.scope: node for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY}
+    by_host: dict[str, set[tuple[int, str, str]]] = {}
     for gateway in gateways.values():
-        protected |= protected_endpoints(_halves(context, gateway))
-    by_host = grouped((host, (port, name)) for (host, port), name in protected.items())
+        for (host, port), prefixes in protected_endpoints(_halves(context, gateway)).items():
+            by_host.setdefault(host, set()).update((port, prefix, name) for prefix, name in prefixes.items())
     sidecars, applications = set(), set()
     for node in nodes:
         registration = node.workload.registration
         if registration.ports or not registration.inbound_port:
             continue
         is_reachable = registration.anywhere or not is_loopback(registration.address)
-        for port, name in by_host.get(node.workload.address, ()):
+        for port, prefix, name in by_host.get(node.workload.address, ()):
             # A captured workload has the ports of its application, and no other sidecar has its address.
             if registration.app_port and port != registration.inbound_port:
                 continue
-            if is_reachable and admits_anybody(_halves(context, node), registration.app_port or port):
+            if is_reachable and admits_anybody(_halves(context, node), registration.app_port or port, prefix):
                 sidecars.add(f"{node.full_name}: port {port} bypasses {name}")
             if node.has_open_application:
                 applications.add(f"{node.full_name}: port {registration.app_port} bypasses {name}")

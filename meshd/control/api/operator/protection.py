@@ -1,7 +1,8 @@
 """Finds the endpoints that a gateway protects, and the sidecars that admit anybody to them. Pure.
 
 A protection is a filter that admits only known clients: a password, an allow list, an external authorizer, or a rule
-that requires a token or a certificate. A scope that may cover a route counts as covering it.
+that requires a token or a certificate. At a gateway, it counts if it may cover a path. At a sidecar, it must certainly
+cover it.
 """
 
 from __future__ import annotations
@@ -34,35 +35,84 @@ _PREFIX_KINDS = frozenset({MatchKind.PREFIX, MatchKind.PATH_PREFIX})
 class _Protection(NamedTuple):
     name: str
     rule: AuthorizationRule = AuthorizationRule()
+    is_partial: bool = False
+    """Whether it lets some anonymous clients pass even within the operations of its rule."""
 
 
-def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], str]:
-    """The host and port of each endpoint behind a protection of a gateway, with the name of one such protection."""
+def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dict[str, str]]:
+    """For the host and port of each endpoint: the path prefixes that a gateway protects, each with a protection's name."""
     tables = {table.name: table for half in halves for table in half.route_tables}
-    clusters: dict[str, str] = {}
+    clusters: dict[str, dict[str, str]] = {}
     for chain in (chain for half in halves for listener in half.listeners for chain in listener.every_chain):
         if chain.http is None or chain.http.route_table not in tables:
             continue
         hosts = tables[chain.http.route_table].virtual_hosts
         for protection, host in product(_protections_of(chain), hosts):
-            for route in _covered_routes(protection.rule, host):
-                if isinstance(route.action, Forward):
-                    clusters.update((each.cluster, protection.name) for each in route.action.clusters)
-    endpoints = {}
+            for route, prefix in _covered_routes(protection.rule, host):
+                for each in route.action.clusters if isinstance(route.action, Forward) else ():
+                    clusters.setdefault(each.cluster, {})[prefix] = protection.name
+    endpoints: dict[tuple[str, int], dict[str, str]] = {}
     for group in (group for half in halves for group in half.endpoints if group.cluster in clusters):
         for endpoint in group.endpoints:
-            endpoints[endpoint.host, endpoint.port] = clusters[group.cluster]
+            endpoints.setdefault((endpoint.host, endpoint.port), {}).update(clusters[group.cluster])
     return endpoints
 
 
-def admits_anybody(halves: Sequence[Snapshot], port: int) -> bool:
-    """Whether a sidecar passes plaintext requests to this port of its application, without a protection of its own."""
+def admits_anybody(halves: Sequence[Snapshot], port: int, prefix: str) -> bool:
+    """Whether a sidecar may pass an anonymous plaintext request below a path to this port of its application."""
     plaintext = ConnectionProperties(port, application_protocols=("http/1.1",))
     for listener in (each for half in halves for each in half.listeners if each.name == VIRTUAL_INBOUND):
         chain = select_chain(listener, plaintext)
         if chain is not None and chain.tls is None:
-            return not any(_protections_of(chain))
+            filters = (*chain.filters, *(chain.http.filters if chain.http is not None else ()))
+            return not any(_closes(spec, port, prefix) for spec in filters)
     return False
+
+
+def _closes(spec: FilterSpec, port: int, prefix: str) -> bool:
+    if isinstance(spec, Authorization) and spec.allow is not None:
+        open_rules = [rule for policy in spec.allow for rule in policy.rules if not _requires_identity(rule)]
+        operations = (each for rule in open_rules for each in rule.operations or (Operation(),))
+        if not any(_may_match(each, port, prefix) for each in operations):
+            return True
+    for protection in _protections([spec]):
+        rule = protection.rule
+        if protection.is_partial or rule.conditions or rule.pseudo_headers:
+            continue
+        if rule.sources and all(map(_names_clients, rule.sources)):
+            continue
+        if any(_always_matches(each, port, prefix) for each in rule.operations or (Operation(),)):
+            return True
+    return False
+
+
+def _may_match(operation: Operation, port: int, prefix: str) -> bool:
+    if not _has_port(operation, port) or _includes(operation.not_paths, prefix):
+        return False
+    return not operation.paths or _touches(operation.paths, prefix)
+
+
+def _always_matches(operation: Operation, port: int, prefix: str) -> bool:
+    # A client chooses its host and its method.
+    if operation.hosts or operation.not_hosts or operation.methods or operation.not_methods:
+        return False
+    if not _has_port(operation, port) or _touches(operation.not_paths, prefix):
+        return False
+    return not operation.paths or _includes(operation.paths, prefix)
+
+
+def _has_port(operation: Operation, port: int) -> bool:
+    return port not in operation.not_ports and port in (operation.ports or (port,))
+
+
+def _includes(paths: Iterable[StringMatch], prefix: str) -> bool:
+    """Whether one of the paths matches everything below a prefix."""
+    return any(each.kind in _PREFIX_KINDS and prefix.startswith(_literal_start(each)) for each in paths)
+
+
+def _touches(paths: Iterable[StringMatch | None], prefix: str) -> bool:
+    """Whether one of the paths may match something below a prefix."""
+    return any(prefix.startswith(start) or start.startswith(prefix) for start in map(_literal_start, paths))
 
 
 def _protections_of(chain: FilterChain) -> Iterator[_Protection]:
@@ -94,8 +144,13 @@ def _required_identities(authorization: Authorization) -> Iterator[_Protection]:
                 yield _Protection(f"the AuthorizationPolicy {policy.name}", rule)
     for policy in authorization.allow or ():
         for rule in policy.rules:
-            if rule.claims or (rule.sources and all(map(_names_clients, rule.sources))):
-                yield _Protection(f"the AuthorizationPolicy {policy.name}", rule)
+            if _requires_identity(rule):
+                # Another rule may allow the same requests.
+                yield _Protection(f"the AuthorizationPolicy {policy.name}", rule, is_partial=True)
+
+
+def _requires_identity(rule: AuthorizationRule) -> bool:
+    return bool(rule.claims or (rule.sources and all(map(_names_clients, rule.sources))))
 
 
 def _names_clients(source: Source) -> bool:
@@ -108,15 +163,16 @@ def _excepts_clients(source: Source) -> bool:
     return bool(workloads or source.not_request_principals or source.not_ip_blocks or source.not_remote_ip_blocks)
 
 
-def _covered_routes(rule: AuthorizationRule, host: VirtualHost) -> Iterator[Route]:
+def _covered_routes(rule: AuthorizationRule, host: VirtualHost) -> Iterator[tuple[Route, str]]:
+    """The routes that a rule may cover, each with the covered prefix."""
     for operation in rule.operations or (Operation(),):
         if not _covers_host(operation, host):
             continue
-        exempt = tuple(_literal_start(each) for each in operation.not_paths if each.kind in _PREFIX_KINDS)
         for protected in map(_literal_start, operation.paths or (None,)):
             for route in _routes_below(protected, host.routes):
-                if not _literal_start(route.match.path).startswith(exempt):
-                    yield route
+                prefix = max(protected, _literal_start(route.match.path), key=len)
+                if not _includes(operation.not_paths, prefix):
+                    yield route, prefix
 
 
 def _routes_below(protected: str, routes: Iterable[Route]) -> Iterator[Route]:
@@ -124,7 +180,7 @@ def _routes_below(protected: str, routes: Iterable[Route]) -> Iterator[Route]:
     for route in routes:
         path = route.match.path
         start = _literal_start(path)
-        if protected.startswith(start) or start.startswith(protected):
+        if _touches([path], protected):
             yield route
         takes_all = route.match == RouteMatch(path) and (path is None or path.kind in _PREFIX_KINDS)
         if takes_all and protected.startswith(start):

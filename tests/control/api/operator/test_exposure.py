@@ -26,6 +26,7 @@ SITE = resource("Gateway", "public", f"{{selector: {{istio: ingressgateway}}, se
 )
 MESHD = "meshd.dev/v1"
 USERS = f"users: ['ann:{HASH}']"
+NAMED = "{from: [{source: {namespaces: [monitoring]}}]}"
 STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}")
 SHOP, API = (
     workloads.Workload("default", name, name, Registration(service=name, address=host, inbound_port=15006, app_port=81))
@@ -85,11 +86,31 @@ def test_the_endpoints_behind_a_protection(name):
         (resource("AuthorizationPolicy", "a", "{rules: [{from: [{source: {namespaces: [istio-system]}}]}]}"), False),
         (resource("Password", "a", f"{{{USERS}}}", api=MESHD), False),
         (STRICT, False),
+        (resource("Password", "a", f"{{{USERS}, to: [{{operation: {{paths: [/admin/*]}}}}]}}", api=MESHD), False),
+        (resource("Password", "a", f"{{{USERS}, to: [{{operation: {{paths: [/metrics]}}}}]}}", api=MESHD), True),
+        (
+            resource("AuthorizationPolicy", "a", f"{{rules: [{NAMED}, {{to: [{{operation: {{methods: [GET]}}}}]}}]}}"),
+            True,
+        ),
+        (
+            resource("AuthorizationPolicy", "a", f"{{rules: [{NAMED}, {{to: [{{operation: {{paths: [/up]}}}}]}}]}}"),
+            False,
+        ),
     ],
-    ids=["nothing", "allow all", "only the gateway", "own password", "strict"],
+    ids=[
+        "nothing",
+        "allow all",
+        "only the gateway",
+        "own password",
+        "strict",
+        "same path",
+        "other path",
+        "open method",
+        "open path",
+    ],
 )
 def test_whether_a_sidecar_admits_anybody(text, expected):
-    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81) == expected
+    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81, "/admin/") == expected
 
 
 @pytest.mark.slow
