@@ -318,17 +318,9 @@ def decide_http_request(
     # in the output.
     early = tuple(filter(_precedes_routing, manager.filters))
     late = tuple(each for each in manager.filters if isinstance(each, InsertedFilter) and each.before == "router")
-    reply = None
-    header_policies = [each for each in early if isinstance(each, HeaderPolicies)]
-    for group in (header_policies, [each for each in early if each not in header_policies]):
-        if group and reply is None:
-            # Filters read the settings and the rewrite of the route.
-            first, _ = _find_route(snapshot, manager, head, decision, lambda _step: None)
-            exchange.route = first.route if isinstance(first, RouteEntry) else None
-            reply = first_filter_reply(group, exchange, record)
+    reply = _early_reply(snapshot, manager, exchange, decision, record)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
-    exchange.route = None
     entry: RouteEntry | Reply
     misdirected = misdirected_reply(accepted.listener, accepted.chain, head.authority)
     if misdirected is not None:
@@ -347,6 +339,24 @@ def decide_http_request(
         verdict = Verdict.REDIRECT if entry.status == 301 else Verdict.NO_ROUTE
         return _with_reply(decision, verdict, entry), exchange
     return _apply_route(entry, late, exchange, decision, record), exchange
+
+
+def _early_reply(
+    snapshot: Snapshot, manager: HttpManager, exchange: Exchange, decision: Decision, record: Recorder
+) -> Reply | None:
+    """Run the filters that precede the final selection of the route."""
+    early = list(filter(_precedes_routing, manager.filters))
+    reply = None
+    header_policies = [each for each in early if isinstance(each, HeaderPolicies)]
+    for group in (header_policies, [each for each in early if each not in header_policies]):
+        if group and reply is None:
+            # Filters read the settings and the rewrite of the route.
+            first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
+            exchange.route = first.route if isinstance(first, RouteEntry) else None
+            reply = first_filter_reply(group, exchange, record)
+    if reply is None:
+        exchange.route = None
+    return reply
 
 
 def _passwords_after(reply: Reply, manager: HttpManager) -> list[FilterSpec]:

@@ -264,12 +264,16 @@ async def _enter_chain(
         context.refuse(connection, name, "denied", denial, info)
         return None
     chosen = FilterChainConnection(connection, info, chain, config)
-    is_protected = chain.tcp is not None and _is_protected(matched, connection, sniffed)
-    if is_protected or (is_undecided and chain.tcp is not None):
-        chosen.tcp = TcpConnection(info, connection, config, chain)
+    if chain.tcp is not None:
+        _check_first_line(chosen, is_undecided=is_undecided, is_protected=_is_protected(matched, connection, sniffed))
+    return chosen
+
+
+def _check_first_line(chosen: FilterChainConnection, *, is_undecided: bool, is_protected: bool) -> None:
+    if is_undecided or is_protected:
+        chosen.tcp = TcpConnection(chosen.info, chosen.connection, chosen.config, chosen.chain)
         chosen.tcp.checks_first_line = is_undecided
         chosen.tcp.is_protected = is_protected
-    return chosen
 
 
 async def _choose_for_silent_client(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from itertools import product
 from typing import Any, Final
 
@@ -38,7 +39,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
 from meshd.policy.rewrites import compile_rewrite
-from meshd.protocol.snapshot.matching import compile_any, mismatch_reason
+from meshd.protocol.snapshot.matching import Predicate, compile_any, mismatch_reason
 from meshd.protocol.snapshot.route import Rewrite, RouteMatch
 from meshd.protocol.snapshot.spellings import canonical_path, host_pattern
 
@@ -235,16 +236,11 @@ def _problems(
 ) -> Iterator[Problem]:
     followed = map(site.follow, _samples(site, operations))
     requests = [each for each in followed if each is not None and site.checked_paths(document, each)]
-    # With a rule that strips /v1, the value /v1/admin means the page /admin, and not that of /v1/v1/admin.
-    named = [each for each in requests if _covers(operations, each.paths)]
-    sources = {_page(each.paths[0]) for each in named if len(_page(each.paths[-1])) < len(_page(each.paths[0]))}
-    protected = {(each.service, _page(each.paths[-1])): each for each in named if _page(each.paths[-1]) not in sources}
+    protected = _protected_pages(requests, operations)
     for request in requests:
         first, last = request.paths[0], request.paths[-1]
         other = protected.get((request.service, _page(last)))
         if other is None or not (request.rewritten_by or other.rewritten_by):
-            continue
-        if any(_matches(each.notPaths, last) or _matches(each.notPaths, f"{last}/") for each in operations):
             continue
         if not any(_covers(scope, site.checked_paths(each, request)) for each, scope in same_kind):
             rewritten = request if request.rewritten_by else other
@@ -253,6 +249,29 @@ def _problems(
                 f"{_describe(rewritten)}, so {site.host}{first} reaches the protected page: also protect {missing}"
             )
             yield REWRITE_BYPASSES.problem(("spec",), message)
+    yield from _exemption_problems(site, document, operations, requests)
+
+
+def _protected_pages(
+    requests: Iterable[_Request], operations: Sequence[Operation]
+) -> dict[tuple[str, bytes], _Request]:
+    """The services and pages that the author has meant to protect, each with a request that shows this."""
+    named = [each for each in requests if _covers(operations, each.paths)]
+    # With a rule that strips /v1, the value /v1/admin means the page /admin, and not that of /v1/v1/admin.
+    sources = {_page(each.paths[0]) for each in named if len(_page(each.paths[-1])) < len(_page(each.paths[0]))}
+    exempt = [path for each in operations for path in each.notPaths]
+    pages = {}
+    for request in named:
+        page = _page(request.paths[-1])
+        text = page.decode(errors="replace")
+        if page not in sources and not any(_matches(exempt, each) for each in (request.paths[-1], text, f"{text}/")):
+            pages[request.service, page] = request
+    return pages
+
+
+def _exemption_problems(
+    site: _Site, document: Document, operations: Sequence[Operation], requests: Iterable[_Request]
+) -> Iterator[Problem]:
     for request in requests:
         paths = site.checked_paths(document, request)
         is_exempt = any(_matches(each.notPaths, paths[0]) for each in operations) and not _covers(operations, paths[:1])
@@ -293,9 +312,14 @@ def _matches(patterns: Sequence[str], path: str) -> bool:
     return bool(patterns and compile_any([path_match(each, lax=True) for each in patterns])(path.encode()))
 
 
+@lru_cache(maxsize=4096)
+def _host_matcher(hosts: tuple[str, ...]) -> Predicate:
+    return compile_any([host_pattern(string_match(each)) for each in hosts])
+
+
 def _at_host(operations: Iterable[Operation], host: str) -> list[Operation]:
-    def includes(hosts: Sequence[str]) -> bool:
-        return bool(hosts and compile_any([host_pattern(string_match(each)) for each in hosts])(host.encode()))
+    def includes(hosts: tuple[str, ...]) -> bool:
+        return bool(hosts and _host_matcher(hosts)(host.encode()))
 
     return [
         each
@@ -324,29 +348,38 @@ def _valid(context: AnalyzerContext, *kinds: type) -> list[Document]:
 
 
 def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
-    root = context.mesh.root_namespace
-    policies = sorted(_valid(context, HeaderPolicy), key=lambda each: (each.namespace != root, each.name))
-    policy_rules = [_rule(each, rule) for each in policies for rule in each.resource.rules if rule.rewrite]
+    policy_rules = _policy_rules(context)
     routes = [each for each in context.mesh.virtual_services if each.resource.gateways]
     if not policy_rules and not any(rule.rewrite for each in routes for rule in each.resource.http):
         return
     sidecars = _sidecars(context, routes)
     gateways = {f"{each.namespace}/{each.name}": _gateway_proxy(each) for each in context.mesh.gateways}
+    for (gateway, host), rules in _rules_by_site(routes).items():
+        if gateway in gateways and (policy_rules or any(each.rewrite != Rewrite() for each in rules)):
+            yield _Site(context, host, gateways[gateway], rules, policy_rules, sidecars)
+    for host in sidecars if policy_rules else ():
+        direct = _Rule(policy_rules[0].document, [RouteMatch()], Rewrite(), host)
+        site = _Site(context, host, _NO_GATEWAY, [direct], policy_rules, sidecars)
+        if any(site.selects(each.document, sidecars[host]) for each in policy_rules):
+            yield site
+
+
+def _policy_rules(context: AnalyzerContext) -> list[_Rule]:
+    root = context.mesh.root_namespace
+    policies = sorted(_valid(context, HeaderPolicy), key=lambda each: (each.namespace != root, each.name))
+    return [_rule(each, rule) for each in policies for rule in each.resource.rules if rule.rewrite]
+
+
+def _rules_by_site(routes: Iterable[NamedResource[VirtualService]]) -> dict[tuple[str, str], list[_Rule]]:
+    """A gateway joins the VirtualServices of a host, and moves the rules for all requests to the end."""
     by_site: dict[tuple[str, str], list[_Rule]] = {}
     for route in routes:
         rules = [_rule(route, each) for each in route.resource.http]
         for reference, host in product(route.resource.gateways, route.resource.hosts):
             by_site.setdefault((gateway_name(reference, route.namespace), host), []).extend(rules)
-    for (gateway, host), rules in by_site.items():
-        if gateway in gateways and (policy_rules or any(each.rewrite != Rewrite() for each in rules)):
-            # A gateway joins the VirtualServices of a host, and moves the rules for all requests to the end.
-            rules.sort(key=lambda rule: any(each in (RouteMatch(), RouteMatch(ANY_PATH)) for each in rule.matches))
-            yield _Site(context, host, gateways[gateway], rules, policy_rules, sidecars)
-    for host in sidecars if policy_rules else ():
-        direct = _Rule(policies[0], [RouteMatch()], Rewrite(), host)
-        site = _Site(context, host, _NO_GATEWAY, [direct], policy_rules, sidecars)
-        if any(site.selects(each.document, sidecars[host]) for each in policy_rules):
-            yield site
+    for rules in by_site.values():
+        rules.sort(key=lambda rule: any(each in (RouteMatch(), RouteMatch(ANY_PATH)) for each in rule.matches))
+    return by_site
 
 
 def _gateway_proxy(gateway: NamedResource[Gateway]) -> _Proxy:
