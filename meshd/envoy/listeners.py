@@ -28,6 +28,7 @@ from meshd.envoy.stats import COUNTER
 from meshd.envoy.tls import downstream_socket, has_mesh_tls, opaque_alpn
 from meshd.envoy.unsupported import check_listener
 from meshd.envoy.values import MAX_PORT, Json, any_match, duration, extension, non_empty
+from meshd.envoy.withdrawals import client_state_filters
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.addresses import canonical_ip, virtual_addresses
 from meshd.protocol.snapshot.chains import (
@@ -331,7 +332,7 @@ def _chain(
         identifies_callers=chain.identifies_callers,
     )
     banned = revoked_certificate_filters(context.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
-    filters = [*banned, *network_filters(chain.filters, origin=origin)]
+    filters = [*banned, *client_state_filters(chain, context.peers), *network_filters(chain.filters, origin=origin)]
     if chain.http is not None:
         routes = routing(spec, chain, chain.http, refuse_misdirected=context.limits.refuse_misdirected)
         filters.append(http_manager(chain.http, routes.name, chain_context, context))

@@ -58,13 +58,17 @@ def test_a_revoked_client_loses_its_connection(tmp_path, data_plane, source):
         running_gateway(tmp_path, *data_plane, "--drain-timeout", "0.1", config=config(ca.pem)) as (_, address, _),
         client(ann) as of_ann,
         client(bob) as of_bob,
+        client(bob) as idle,
     ):
-        assert (status(of_ann), status(of_bob)) == (200, 200)
+        assert (status(of_ann), status(of_bob), status(idle)) == (200, 200, 200)
         replace_file(tmp_path / "ingress.yaml", config(ca.pem + make_crl(ca, bob)))
         until(lambda: status(of_bob) == 0)
         assert (status(of_ann), status(of_ann)) == (200, 200)
         replace_file(tmp_path / "ingress.yaml", config("" if source == "Secret" else make_ca("other").pem))
         until(lambda: status(of_ann) == 0)
+        if "--envoy" in data_plane:
+            # Envoy cannot close an idle connection.
+            assert status(idle) == 421
         replace_file(tmp_path / "ingress.yaml", config(ca.pem))
         until(lambda: status(of_ann) == 200)
 
