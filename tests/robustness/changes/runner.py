@@ -17,6 +17,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.certs import files
+from meshd.control.replicas.sync import LOCK
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing.machines import wires_of
 from tests.robustness.changes.mesh import PROXIES, ObservedMesh, extra_roots, holds_within, write_etcd
@@ -30,6 +31,12 @@ RECOVERY_TIME = 90
 SAVE_TIME = 6
 """Seconds in which a control plane has read and saved a directory."""
 COMMON_EVENTS = ("change",) * 5 + ("ban",) * 2 + ("restart", "restart", "restart_proxy", "partition", "state_errors")
+
+
+def start_process(control) -> None:
+    # After a failed start, a real process exits, and the kernel releases its lock.
+    (control.state / LOCK).unlink(missing_ok=True)
+    control.start()
 
 
 class Run:
@@ -71,7 +78,7 @@ class Run:
         self.mesh.note("all faults end")
         for control in self.mesh.controls:
             if not control.running:
-                control.start()
+                start_process(control)
 
     def usable_controls(self) -> list:
         return [each for each in self.mesh.controls if each._published()]
@@ -97,7 +104,7 @@ class Run:
     async def restart(self) -> None:
         control = await self.stop()
         await trio.sleep(self.rng.choice(PAUSES))
-        control.start()
+        start_process(control)
 
     async def restart_proxy(self) -> None:
         proxy = self.rng.choice(self.mesh.proxies)
@@ -162,7 +169,7 @@ class EtcdRun(Run):
     async def lose_disk(self) -> None:
         control = await self.stop()
         shutil.rmtree(control.state, ignore_errors=True)
-        control.start()
+        start_process(control)
 
     async def lose_etcd(self) -> None:
         """Follow the manual: the replicas write the state back, and the operator loads the configuration."""
