@@ -168,6 +168,10 @@ def test_only_an_old_directory_with_the_same_time_is_not_read_again(tmp_path, mo
     monkeypatch.setattr(time, "time", lambda: now)
     bans = Bans(tmp_path, time.time)
     for name in ("a", "b"):
+        (tmp_path / (name * 37)).touch()
+    for name in ("a", "b"):
+        # On tmpfs and Btrfs, the size of a directory follows the number or the length of its names.
+        (tmp_path / (name * 37)).unlink()
         bans.add(Ban(IDENTITY, REVIEWS + name, 1.0))
         os.utime(tmp_path, (100, 100))
         found = bans.all
