@@ -65,16 +65,9 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
     of_proxies = [each for each in changed if _selects_proxies(each)]
     hosts, callers = _selected_workloads(context, mesh, of_proxies)
     hosts.update(host for each in changed for host in _route_hosts(each))
-    others = [each for each in changed if not (_selects_proxies(each) or _is_route(each))]
-    old_ids = set(map(id, before))
-    rest = ChangedResources.between(
-        (each for each in others if id(each) in old_ids),
-        (each for each in others if id(each) not in old_ids),
-        mesh.root_namespace,
-    )
-    called = {node.service for node in context.graph.nodes.values() if node.service in mesh.by_host}
+    rest = ChangedResources.between(_other_kinds(before), _other_kinds(after), mesh.root_namespace)
     if not rest.everything:
-        hosts.update(rest.hosts, (host for host in called if rest.may_affect(CallKind(host, 0), mesh)))
+        hosts.update(rest.hosts, _affected_services(context, mesh, rest))
     return Scope(
         everything=rest.everything,
         hosts=tuple(sorted(hosts)),
@@ -83,6 +76,15 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
         services=tuple(sorted(_graph_names(context, mesh, hosts))),
         only_denies=all(map(_only_denies, changed)),
     )
+
+
+def _other_kinds(documents: Sequence[Document]) -> list[Document]:
+    return [each for each in documents if not (_selects_proxies(each) or _is_route(each))]
+
+
+def _affected_services(context: ApiContext, mesh: Mesh, changed: ChangedResources) -> set[str]:
+    called = {node.service for node in context.graph.nodes.values() if node.service in mesh.by_host}
+    return {host for host in called if changed.may_affect(CallKind(host, 0), mesh)}
 
 
 def _graph_names(context: ApiContext, mesh: Mesh, hosts: set[str]) -> set[str]:

@@ -217,6 +217,18 @@ class Evidence:
             stable_streak=_extend_streak(self.stable_streak, report.swapped()),
         )
 
+    def without_scans(self, reports: dict[str, Samples]) -> dict[str, Samples]:
+        """Leave out the routes that have only had 4xx statuses, while others succeed. Everybody can send such calls."""
+        if not any(each.canary.good for each in reports.values()):
+            return reports
+        kept = {}
+        for name, report in reports.items():
+            calls = self.routes.get(name, RouteEvidence()).calls + report
+            both = calls.stable + calls.canary
+            if both.hanging or both.rejected < both.requests:
+                kept[name] = report
+        return kept
+
     def next_share(self) -> Evidence:
         """Return the same evidence for another share of the calls."""
         routes = {name: attrs.evolve(each, durations=each.durations.end_period()) for name, each in self.routes.items()}

@@ -39,6 +39,8 @@ class Facts:
     evidence: Evidence = Evidence()
     recent: Sample = Sample()
     """The last calls of the version that has all requests."""
+    unsuccessful: float = 0.0
+    """How many of them came after the last report with a success."""
     crashes: int = 0
     """How often the new version has lost its last ready instance."""
     now: float = 0.0
@@ -103,7 +105,9 @@ class Facts:
         if (progress.phase, progress.canary, progress.started) != (before.phase, before.canary, before.started):
             keeps_serving = progress.phase == UNJUDGED and progress.stable == before.canary
             recent = self.recent if keeps_serving else Sample()
-            return attrs.evolve(facts, evidence=Evidence(), recent=recent, crashes=0, step_start=now, canary_seen=now)
+            return attrs.evolve(
+                facts, evidence=Evidence(), recent=recent, unsuccessful=0.0, crashes=0, step_start=now, canary_seen=now
+            )
         if (progress.step, progress.is_confirming) != (before.step, before.is_confirming):
             return attrs.evolve(facts, evidence=self.evidence.next_step(), recent=Sample(), step_start=now)
         if progress.percent != before.percent:
@@ -115,26 +119,29 @@ class Facts:
         if begin < progress.counts_from:
             return self
         if progress.stable not in self.ready and not progress.is_confirming:
-            return self._with_recent(report, progress.canary)
+            return self._with_recent(report, progress.canary, progress.usual)
         if progress.state not in RELEASING:
-            return self._with_recent(report, progress.stable)
+            return self._with_recent(report, progress.stable, progress.usual)
         routes: dict[str, Samples] = {}
         for (version, route), sample in report.items():
             if version == progress.stable:
                 routes[route] = Samples(sample, routes.get(route, Samples()).canary)
             elif version == progress.canary:
                 routes[route] = Samples(routes.get(route, Samples()).stable, sample)
+        if progress.is_confirming:
+            routes = self.evidence.without_scans(routes)
         is_only_step = len(rollout.percentages) == 1
         is_warm = progress.step > 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
         facts = attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
         if progress.is_confirming and begin >= progress.since + rollout.confirmation_time / 2:
             # Earlier calls may be from the step before, and an overload takes a moment to begin.
-            return facts._with_recent(report, progress.canary)
+            return facts._with_recent(report, progress.canary, progress.usual)
         return facts
 
-    def _with_recent(self, report: Report, serving: str | None) -> Facts:
+    def _with_recent(self, report: Report, serving: str | None, usual: Sample) -> Facts:
         calls = sum((sample for (version, _), sample in report.items() if version == serving), Sample())
         if not calls:
             return self
         earlier = self.recent.scaled(min(self.recent.requests, RECENT_CALLS))
-        return attrs.evolve(self, recent=earlier + calls.without_durations())
+        unsuccessful = 0.0 if calls.successes(usual) else self.unsuccessful + calls.requests
+        return attrs.evolve(self, recent=earlier + calls.without_durations(), unsuccessful=unsuccessful)

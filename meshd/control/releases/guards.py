@@ -424,7 +424,8 @@ class ChangeGuards:
             # The routes of a gateway do not say which service has responded.
             is_gateway = view.target in self.graph.nodes
             is_excused = bool(excused) if is_gateway else view.target in excused
-            problems += view.broken(baselines, watch.started, counts_errors=bool(self._failing) and not is_excused)
+            causal = attrs.evolve(view, only_refusals=watch.scope.only_denies and not watch.scope.connections)
+            problems += causal.broken(baselines, watch.started, counts_errors=bool(self._failing) and not is_excused)
             if watches_connections:
                 problems += view.stopped(baselines, watch.started)
             await trio.lowlevel.checkpoint()

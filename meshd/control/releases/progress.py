@@ -69,7 +69,9 @@ class Progress:
     overloaded_at: int = 0
     """The capacity with which the new version was worse when it had all requests; 0 if that has not happened."""
     previous: str | None = None
-    """In the phase ``UNJUDGED``, the version whose return continues the release."""
+    """In the phase ``UNJUDGED``, the version that was stable before."""
+    stand_in: InactiveVersion | None = None
+    """In that phase, what the stable version was before, unless it was new."""
     usual: Sample = Sample()
     """The calls of the service when it last worked. Outside a release, there is nothing else to compare with."""
     expected: Sample = Sample()
@@ -81,6 +83,11 @@ class Progress:
     def state(self) -> str:
         """The state in ``states.py``."""
         return CONFIRMING if self.is_confirming else self.phase
+
+    @property
+    def needs_repair(self) -> bool:
+        """Whether a version that was not judged fails its calls, and no release has started since."""
+        return self.is_repair if self.phase == HELD else (self.phase, self.cause) == (UNJUDGED, ERRORS)
 
     @property
     def split(self) -> Split | None:
@@ -134,7 +141,8 @@ class Progress:
         return attrs.evolve(self._after(Event.STABLE_KNOWN, now), stable=version)
 
     def hold(self, version: str, now: float) -> Progress:
-        return attrs.evolve(self._replaced_by(version)._after(Event.HOLD, now), canary=version)
+        progress = self._replaced_by(version)._after(Event.HOLD, now)
+        return attrs.evolve(progress, canary=version, is_repair=self.needs_repair)
 
     def withdraw(self, now: float) -> Progress:
         """Return the state without the held version. It is held again when it returns."""
@@ -142,9 +150,8 @@ class Progress:
 
     def begin(self, version: str, now: float) -> Progress:
         """Return the first step of a release, still without its share."""
-        is_repair = (self.phase, self.cause) == (UNJUDGED, ERRORS)
         progress = self._replaced_by(version)._after(Event.START, now)
-        return attrs.evolve(progress, canary=version, started=now, is_repair=is_repair)
+        return attrs.evolve(progress, canary=version, started=now, is_repair=self.needs_repair)
 
     def next_step(self, now: float) -> Progress:
         return attrs.evolve(self._after(Event.STEP_PASSED, now), step=self.step + 1)
@@ -186,13 +193,17 @@ class Progress:
     def with_unjudged(self, version: str, now: float) -> Progress:
         """Return the state in which a version is stable, because it serves in the place of the stable one."""
         progress = self._replaced_by(version)._after(Event.STABLE_GONE, now)
-        progress = attrs.evolve(progress, stable=version, capacity=0)
-        for each in self.inactive:
-            if each.version == version and each.failed and not each.standby:
-                return attrs.evolve(progress, cause=ERRORS, reason=each.reason)
-        # If the old version returns, it is stable again beside an untested one. Beside an earlier one, it is new.
-        previous = self.stable if version == self.canary else None
-        return attrs.evolve(progress, previous=previous, reason="waiting for requests")
+        stand_in = next((each for each in self.inactive if each.version == version), None)
+        progress = attrs.evolve(progress, stable=version, capacity=0, previous=self.stable, stand_in=stand_in)
+        if stand_in is not None and stand_in.failed and not stand_in.standby:
+            return attrs.evolve(progress, cause=ERRORS, reason=stand_in.reason)
+        return attrs.evolve(progress, reason="waiting for requests")
+
+    def without_stand_in(self, now: float) -> Progress:
+        """Return the state from before the stable version was absent."""
+        assert self.stand_in is not None
+        progress = self.returned_to(self.previous)._after(Event.STABLE_RETURNS, now)
+        return attrs.evolve(progress, inactive=(*progress.inactive, self.stand_in))
 
     def promote(self, version: str, operator: str, now: float) -> Progress:
         progress = self._with_new_stable(version)._after(Event.PROMOTE, now)
@@ -222,12 +233,14 @@ class Progress:
         """Return the state without the present release, and in which this version may get requests."""
         progress = self
         if self.phase in (HELD, PROGRESSING):
-            progress = self.without_traffic(self.canary, f"{version_name(version)} has replaced it")
+            reason = f"{version_name(version)} has replaced it"
+            progress = self.without_traffic(self.canary, reason, standby=self.phase != HELD)
         return attrs.evolve(
             progress,
             canary=None,
             substitute=None,
             previous=None,
+            stand_in=None,
             step=0,
             percent=0,
             cause="",

@@ -37,6 +37,8 @@ MAX_CANARY_ABSENCE: Final = 10.0
 MAX_STABLE_ABSENCE: Final = 20.0
 """Seconds without a ready instance after which the version that serves instead is stable. A restart takes less."""
 MAX_CRASHES: Final = 3
+MAX_UNSUCCESSFUL: Final = 50
+"""The calls in a row without a success after which a stable version is compared with an earlier one."""
 ALONE_ERROR_INCREASE: Final = 0.1
 """The rise of the error rate that counts outside a release. Smaller ones happen to every service."""
 
@@ -81,10 +83,7 @@ def with_shares(rollout: Rollout, progress: Progress, facts: Facts) -> Progress:
 def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress | None:
     """Return the state after a version has come or gone; None if there is no such change."""
     if progress.previous in facts.ready:
-        assert progress.stable is not None
-        return _begin(
-            rollout, progress.returned_to(progress.previous), attrs.evolve(facts, recent=Sample()), progress.stable, now
-        )
+        return _follow_return(rollout, progress, facts, now)
     new = sorted(progress.new_versions(facts.ready), key=_version_order)
     if progress.stable not in facts.ready and (serving := _successor(progress, facts, has_new=bool(new))) is not None:
         is_confirmed_soon = progress.is_confirming and serving == progress.canary and not new
@@ -103,8 +102,23 @@ def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: fl
     if progress.canary in facts.ready and facts.evidence.serves_more:
         progress = progress.with_repair_as_stable()
     for each in others:
-        progress = progress.without_traffic(each, f"{version_name(version)} has replaced it")
+        progress = progress.without_traffic(
+            each, f"{version_name(version)} has replaced it", standby=not rollout.manualStart
+        )
     return _begin(rollout, progress, facts, version, now)
+
+
+def _follow_return(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress:
+    """Return the state after the old version has returned beside one that was not judged."""
+    assert progress.stable is not None
+    assert progress.previous is not None
+    if progress.stand_in is None:
+        facts = attrs.evolve(facts, recent=Sample())
+        return _begin(rollout, progress.returned_to(progress.previous), facts, progress.stable, now)
+    if not progress.stand_in.standby:
+        return progress.without_stand_in(now)
+    # It may have been stopped because it was bad. It has served before, so it is not held.
+    return progress.begin(progress.previous, now)
 
 
 def _has_candidate(progress: Progress, facts: Facts) -> bool:
@@ -161,11 +175,11 @@ def _watch_stable(rollout: Rollout, progress: Progress, facts: Facts, now: float
     if progress.phase == UNJUDGED:
         progress = _observe(progress, calls)
         if progress.cause == ERRORS and standby is not None:
-            return _begin(rollout, progress, facts, standby, now)
+            return progress.begin(standby, now)
     elif standby is not None:
-        if progress.is_repair and calls.requests >= MIN_STEP_REQUESTS and calls.successes(progress.usual) < 1:
-            return progress.take_back("no request succeeded", facts.ready, now)
-        # Everybody can send requests that get a 4xx status, so only failures count.
+        if facts.unsuccessful >= MAX_UNSUCCESSFUL and progress.usual:
+            return progress.take_back(f"none of its last {facts.unsuccessful:g} requests succeeded", facts.ready, now)
+        # Everybody can send requests that get a 4xx status, so beside successful ones only failures count.
         limits = Limits(max(rollout.maxErrorIncrease / 100, ALONE_ERROR_INCREASE))
         comparison = compare_outcomes(progress.usual.beside(progress.usual).failures(), calls.failures(), limits)
         if comparison.verdict is Verdict.WORSE:

@@ -11,7 +11,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout import Decision
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
-from meshd.protocol.messages.rollouts import ERRORS, UNJUDGED, RolloutRow, version_name
+from meshd.protocol.messages.rollouts import HELD, UNJUDGED, RolloutRow, version_name
 from meshd.text import first_names
 
 
@@ -35,7 +35,10 @@ def rollout_row(
         serving = _names(split.select(sorted(ready), str))
         warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
         hint = f"start {stable} again, or accept another version with {promote}"
-    elif (progress.phase, progress.cause) == (UNJUDGED, ERRORS):
+    elif progress.phase == HELD and progress.needs_repair:
+        warning = f"{stable} was failing its calls when {version_name(progress.canary)} was held"
+        hint = f"release it with `meshd rollout start {name} -n {document.namespace}`"
+    elif progress.needs_repair:
         warning = f"{stable} fails its calls, and there is no version to return to: {progress.reason}"
         hint = "start the previous version or a repaired one, or use `meshd rollout retry`"
     elif document.derived and LABEL_PROBLEM in document.annotations:

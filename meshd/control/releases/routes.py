@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from meshd.control.graph.builder import SLOT, Window
+from meshd.control.graph.builder import REJECTED, REQUESTS, SLOT, Window
 from meshd.control.graph.routes import CONNECTIONS, OTHER, Route, RouteReports
 from meshd.control.releases.rises import MIN_EXPECTED_CALLS, MIN_STEADY_CALLS, RATE_PERIOD, RECENT_REPORTS, Scope
 from meshd.control.releases.verdict import Sample, Verdict, chance_of_streak, compare_outcomes
@@ -64,11 +64,15 @@ class RouteView:
     now: float
     interval: float
     """The seconds between two reports."""
+    only_refusals: bool = False
+    """Whether the change cannot cause a 4xx status other than 401, 403 and 429."""
 
     def _in_slots(self, first: int, end: int) -> dict[Route, Sample]:
         """Return the calls of each route and each host."""
         samples: dict[Route, Sample] = {}
         for route, counters in self.reports.within(self.target, Window(range(0), range(first, end), 0)).items():
+            if self.only_refusals:
+                counters[REQUESTS] = max(0, counters.get(REQUESTS, 0) - counters.pop(REJECTED, 0))
             samples[route] = sample = Sample.of(counters).without_durations()
             if host := route[1]:
                 samples["", host, ""] = samples.get(("", host, ""), Sample()) + sample

@@ -36,6 +36,7 @@ class Event(StrEnum):
     WORSE_ALONE = "worse alone"
     WORSE = "worse"
     STABLE_GONE = "stable gone"
+    STABLE_RETURNS = "stable returns"
     PROMOTE = "promote"
     ABORT = "abort"
 
@@ -58,6 +59,7 @@ TRANSITIONS: Final[dict[Event, tuple[tuple[str, ...], str]]] = {
     Event.WORSE_ALONE: ((CONFIRMING, PROMOTED, FAILED, STABLE), PROGRESSING),
     Event.WORSE: (RELEASING, FAILED),
     Event.STABLE_GONE: (_DECIDED, UNJUDGED),
+    Event.STABLE_RETURNS: ((UNJUDGED,), STABLE),
     Event.PROMOTE: ((UNDECIDED, *_DECIDED), PROMOTED),
     Event.ABORT: ((HELD, *RELEASING), FAILED),
     Event.CALLS_SUCCEED: ((GuardState.WATCHING,), GuardState.PASSED),

@@ -231,7 +231,7 @@ def test_a_version_that_fails_twice_with_all_requests_is_rolled_back():
 
 def test_a_promotion_is_taken_back_while_the_old_version_runs():
     service = promoted()
-    assert serve(service, 5, v2=always(REJECTED)) == serve(service, 5, v2=failing(0.05)) == PROMOTED
+    assert serve(service, 5, v2=(*WORKS, *always(REJECTED))) == serve(service, 5, v2=failing(0.05)) == PROMOTED
     assert serve(service, 5, v2=DEAD) == HALF
     assert serve(service, 10, v2=DEAD) == ROLLED_BACK
 
@@ -529,3 +529,33 @@ def test_a_failed_version_is_promoted_without_its_name_only_if_no_other_runs():
     service.scale(v1=0, v2=1)
     service.command("promote")
     assert serve(service, 5) == PROMOTED
+
+
+@pytest.mark.parametrize("is_manual", [False, True])
+def test_a_long_restart_does_not_undo_the_choice_of_an_operator(is_manual):
+    service = promoted()
+    service.rollout = attrs.evolve(QUICK, manualStart=is_manual)
+    service.command("promote", "v1")
+    service.scale(v1=0)
+    assert serve(service, 35, v2=DEAD)[0] == "unjudged"
+    service.scale(v1=1)
+    assert serve(service, 5) == ("stable", "v1", {"v1": 100})
+
+
+def test_a_version_that_nobody_has_started_is_no_standby():
+    service = release(rollout=attrs.evolve(QUICK, manualStart=True))
+    service.scale(v3=1, v4=1)
+    service.command("abort")
+    assert serve(service, 20, v1=DEAD) == ROLLED_BACK
+
+
+@pytest.mark.parametrize(("route", "result"), [("GET /missing", PROMOTED), ("GET /", HALF)])
+def test_a_scanner_does_not_fail_the_last_step(route, result):
+    service = release()
+    serve(service, 20)
+    assert serve(service, 10, v2=(*WORKS, Calls(1, REJECTED, route))) == result
+
+
+@pytest.mark.parametrize("outcome", [REJECTED, REDIRECTED, HANGING])
+def test_a_promoted_version_without_any_success_is_rolled_back(outcome):
+    assert serve(promoted(), 15, v2=always(outcome)) == ROLLED_BACK

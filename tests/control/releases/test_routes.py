@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from meshd.control.graph.routes import RouteReports
@@ -115,3 +116,10 @@ def test_the_routes_that_fail_and_those_that_a_change_selects():
     assert {each.name for each in baselines if each.is_in(Scope(hosts=("blog",)))} == {"door: GET blog/", "door: blog"}
     _, (of_service,) = watch({}, {("", "/", 200): 9})
     assert [of_service.is_in(Scope(hosts=(each,))) for each in ("door", "other")] == [True, False]
+
+
+@pytest.mark.parametrize(("status", "count"), [(403, 1), (404, 0)])
+def test_an_authorization_policy_causes_no_404(status, count):
+    view, baselines = watch({("shop", "/cart", status): 2})
+    view = attrs.evolve(view, only_refusals=True)
+    assert len(list(view.broken(baselines, CHANGED_AT, counts_errors=False))) == count
