@@ -75,6 +75,7 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
         connections=any(each.kind in CONNECTION_KINDS for each in changed),
         services=tuple(sorted(_graph_names(context, mesh, hosts))),
         only_denies=all(map(_only_denies, changed)),
+        changes_mtls=any(each.kind == "PeerAuthentication" for each in changed),
     )
 
 
@@ -141,7 +142,7 @@ def _only_denies(document: Document) -> bool:
     if document.kind == "AuthorizationPolicy":
         # The service behind a CUSTOM policy can fail.
         return getattr(document.resource, "provider", None) is None
-    return document.kind in GATEWAY_KINDS
+    return document.kind in (*GATEWAY_KINDS, "PeerAuthentication")
 
 
 def _is_route(document: Document) -> bool:

@@ -242,7 +242,8 @@ def compile_clusters(
         tls_defaults=client.tls_defaults,
     )
     versions = {subset.name: dict(subset.labels).get("version", "") for subset in merged.subsets}
-    versions |= service.split.subsets if service.split is not None else {}
+    if service.split is not None and service.split.subsets:
+        versions |= {"": names.EITHER_VERSION, **service.split.subsets}
     builder = _ClusterBuilder(service, client, tls_client, rules, versions)
     return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
 

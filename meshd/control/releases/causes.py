@@ -71,6 +71,11 @@ class CallGraph:
             elif scope.selects(caller, service) and _may_be_denied(view, service, changed_at):
                 denied.append((caller, service))
         excused = set(watched) if scope.only_denies else self.services_above(failing_elsewhere)
+        for caller, service in self.edges if scope.changes_mtls else ():
+            view = CallerView(caller, self.accounts[caller], now, interval)
+            if scope.selects(caller, service) and view.fails_without_mtls(service, changed_at):
+                denied.append((caller, service))
+                excused.discard(service)
         return frozenset(excused - self.services_above(denied))
 
 

@@ -30,6 +30,7 @@ from meshd.control.graph.builder import (
     REFUSED,
     REJECTED,
     REQUESTS,
+    SECURE,
     SLOT,
     SLOTS,
     Account,
@@ -82,6 +83,8 @@ class Scope:
     """The services that make these calls, and their callers."""
     only_denies: bool = False
     """Whether it only decides who gets in, so that it causes a 5xx status only in a caller that was denied."""
+    changes_mtls: bool = False
+    """Whether it can deny calls without mutual TLS. Their callers see that as a failure."""
 
     def includes(self, caller: str, service: str) -> bool:
         return service in self.dependents or self.selects(caller, service)
@@ -242,6 +245,12 @@ class CallerView:
                 rejected += get(REFUSED, 0) + get(REJECTED, 0)
         # Each counter is rounded separately when a report is divided between slots.
         return Calls(max(requests, failed + rejected + redirected), failed, rejected, seconds, redirected)
+
+    def fails_without_mtls(self, service: str, begin: float) -> bool:
+        """Whether calls to a service that did not arrive over mutual TLS may have failed since a time."""
+        window = _window_since(begin, self.now)
+        counters = (each.within(window) for each in self._accounts_of(service))
+        return any(each.get(ERRORS) and each.get(SECURE, 0) < each.get(REQUESTS, 0) for each in counters)
 
     def _for(self, baseline: Baseline) -> CallerView:
         return attrs.evolve(self, counts_redirects=baseline.counts_redirects)

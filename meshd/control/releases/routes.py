@@ -123,7 +123,7 @@ class RouteView:
                 yield f"{each.name}: requests have stopped, down from {each.rate:.3g} per second"
 
     def silent(self, baselines: Collection[RouteBaseline], changed_at: float) -> Iterator[str]:
-        """Yield the hosts that have had no good call for too long, and the routes that have had only bad ones."""
+        """Yield the hosts that have had no good call for too long, and the routes whose calls had no good outcome."""
         calls = self.since(changed_at + self.interval)
         for each in baselines:
             after = calls.get(each.route, Sample())
@@ -131,7 +131,7 @@ class RouteView:
                 begin = self.now - max(RECENT_REPORTS * self.interval, self.interval + MIN_EXPECTED_CALLS / each.rate)
                 if begin >= changed_at and not self.since(begin).get(each.route, Sample()).good:
                     yield each.name
-            elif after and after.bad == after.requests:
+            elif after and not after.good:
                 yield each.name
 
     def _after(self, changed_at: float) -> Mapping[Route, Sample]:

@@ -32,6 +32,9 @@ DEFAULT_ROUTE: Final = "default"
 STABLE_SUBSET: Final = "rollout_stable"
 CANARY_SUBSET: Final = "rollout_canary"
 """The subsets of a Rollout during a release. No DestinationRule can have a subset with an underscore."""
+EITHER_VERSION: Final = "unknown"
+"""The version of the service's own cluster during a release, which tells a proxy to report the outcomes of its calls.
+Metrics have the same value for a missing version, so it changes nothing for older proxies."""
 SPECIAL: Final = {
     BLACK_HOLE: "no destination",
     PASSTHROUGH: "the original address of the call, which the mesh does not know",

@@ -26,8 +26,8 @@ from meshd.protocol.messages.outcomes import (
     connection_outcome,
     request_outcome,
 )
-from meshd.protocol.snapshot.cluster import Cluster, Peer
-from meshd.protocol.snapshot.names import CANARY_SUBSET, without_rollout
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.names import EITHER_VERSION, without_rollout
 from meshd.request.exchange import REASON_HEADER, Exchange
 from meshd.request.tries import FailedPeers
 from meshd.telemetry.calls.paths import fold_path
@@ -57,7 +57,7 @@ class Destinations(dict[str, Destination]):
     """The destinations of one configuration by cluster."""
 
     def __init__(self, context: ObserverContext) -> None:
-        self._subsets = {each.name: each for each in context.clusters if without_rollout(each.name) != each.name}
+        self._clusters = {each.name: each for each in context.clusters if each.version}
         self._packed = context.packed
 
     def __missing__(self, cluster: str) -> Destination:
@@ -67,16 +67,15 @@ class Destinations(dict[str, Destination]):
         called = called_service(cluster)
         if called is None:
             return Destination()
-        whole = without_rollout(cluster)
-        if "||" not in whole or self._find(whole.replace("||", f"|{CANARY_SUBSET}|")) is None:
-            return Destination(*called)
-        subset = self._find(cluster)
-        return Destination(*called, is_released=True, version=subset.version if subset else "")
-
-    def _find(self, cluster: str) -> Cluster | None:
-        if cluster in self._subsets or self._packed is None:
-            return self._subsets.get(cluster)
-        return self._packed.cluster(cluster)
+        service, port = called
+        found = self._clusters.get(cluster)
+        if found is None and self._packed is not None:
+            found = self._packed.cluster(cluster)
+        if found is not None and found.version == EITHER_VERSION:
+            return Destination(found.service, port, is_released=True)
+        if without_rollout(cluster) != cluster:
+            return Destination(service, port, is_released=True, version=found.version if found else "")
+        return Destination(service, port)
 
 
 class _Row(NamedTuple):

@@ -62,3 +62,10 @@ def test_earlier_failures_explain_nothing(only_denies, fields, excused):
     graph = call_graph(fields, before=fields)
     scope = graph.with_dependents(Scope(hosts=("db",), only_denies=only_denies))
     assert graph.excused_services(scope, scope.dependents, CHANGED_AT, CHANGED_AT + 5, 5) == excused
+
+
+@pytest.mark.parametrize(("secure", "excused"), [(True, {"db", "shop"}), (False, set())])
+def test_strict_causes_no_failure_over_mutual_tls(secure, excused):
+    graph = call_graph({"db": {"errors": 50, "secure": secure}})
+    scope = graph.with_dependents(Scope(hosts=("db",), only_denies=True, changes_mtls=True))
+    assert graph.excused_services(scope, {"db", "shop"}, CHANGED_AT, CHANGED_AT + 5, 5) == excused

@@ -311,6 +311,19 @@ async def test_a_retry_at_the_other_version_hides_no_error(mesh, kind):
     assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
 
 
+async def test_a_gateway_without_the_subsets_reports_outcomes(mesh):
+    site = (
+        http_gateway("web", namespace="istio-system"),
+        route_to("shop", "shop.example.com", "shop", gateway="istio-system/web", port=80),
+    )
+    gateway = mesh.gateway()
+    shop = await Shop.open(mesh, LONG, STICKY["hash"], *site, v2=500)
+    shop.send = lambda: gateway.call("GET http://shop.example.com/")
+    await shop.start("v2")
+    await shop.load(30)
+    assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
+
+
 async def test_a_version_that_hangs_without_a_timeout_is_rolled_back(mesh):
     shop = await Shop.open(mesh, LONG, v2=hang())
     await shop.start("v2")
