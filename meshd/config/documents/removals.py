@@ -25,18 +25,20 @@ POLICY_GROUPS: Final = frozenset({SECURITY, EXTENSIONS, MESHD, MIXER})
 POLICY_KINDS: Final = ("Policy", "EnvoyFilter", "Sidecar", "DestinationRule")
 """The endings of the other kinds that can restrict traffic."""
 _POLICY_NAMES: Final = frozenset(each.name for each in KINDS if each.group in POLICY_GROUPS)
+DANGLING_LINK: Final = "link"
+UNFINISHED_GIT: Final = "git"
 
 
 @attrs.frozen
 class Defect:
-    """An invalid document, or a file that cannot be read."""
+    """An invalid document, a file that cannot be read, a link without a target, or an unfinished Git operation."""
 
     file: str
     resource: str
-    """Its name; "" if that is unreadable."""
-    number: int
+    """Its name; "" if that is unreadable; or ``DANGLING_LINK`` or ``UNFINISHED_GIT``."""
+    number: int = 0
     """Distinguishes the defects of a file that have the same name."""
-    digest: str
+    digest: str = ""
     """That of the file, to recognize it after a rename."""
 
     @property
@@ -114,13 +116,11 @@ def find_removals(
     missing = before.keys() - places_of(added)
     if not missing:
         return Removals({}, frozenset())
-    valid_before, valid_now = (places_of(each for each in side if each.document) for side in (replaced, added))
-    moved = {key for key, _ in valid_now - valid_before}
+    moved = {key for key, _ in _valid_places(added) - _valid_places(replaced)}
     by_identity = grouped((identity, each) for each in defects for identity in each.identities)
     by_resource = grouped((each.resource, each) for each in defects)
     by_file = grouped((each.file, each) for each in defects)
-    names = {key.name for key, _ in missing}
-    valid = {each.key for each in sources.entries if each.document and each.document.name in names} if defects else ()
+    valid = _valid_keys(sources, missing) if defects else set()
     kept: dict[Place, frozenset[Defect]] = {}
     removed = set()
     for place in missing:
@@ -130,9 +130,7 @@ def find_removals(
             continue
         if key in moved:
             continue
-        identities = [identity for each in before[place] for identity in each.identities]
-        reasons = frozenset(each for identity in identities for each in by_identity.get(identity, ()))
-        reasons = reasons or frozenset(by_resource.get(str(key), ())) or recent
+        reasons = _remaining(before[place], by_identity) or frozenset(by_resource.get(str(key), recent))
         if key in valid:
             # Another file defines it, too. That definition takes over, unless the mistake is in this file.
             reasons = reasons.intersection(by_file.get(file, ()))
@@ -143,9 +141,28 @@ def find_removals(
     return Removals(kept, frozenset(removed))
 
 
+def _valid_places(entries: Iterable[Entry]) -> set[Place]:
+    return places_of(each for each in entries if each.document)
+
+
+def _valid_keys(sources: SourceSet, wanted: Iterable[Place]) -> set[Key | None]:
+    # Names are much faster to compare than keys.
+    names = {key.name for key, _ in wanted}
+    return {each.key for each in sources.entries if each.document and each.document.name in names}
+
+
+def _remaining(
+    earlier: Iterable[Defect], present: Mapping[tuple[str, str, int], Iterable[Defect]]
+) -> frozenset[Defect]:
+    """The present form of those earlier defects that are not repaired."""
+    identities = [identity for each in earlier for identity in each.identities]
+    return frozenset(each for identity in identities for each in present.get(identity, ()))
+
+
 def likely_cause(place: Place, defects: Collection[Defect]) -> str:
     """The file that most likely has the invalid version of a kept resource; "" if there is none."""
     key, file = place
+    defects = [each for each in defects if each.resource != UNFINISHED_GIT]
     with_name = [each for each in defects if each.resource.endswith(f"/{key.name}")]
     in_file = [each for each in defects if each.file == file]
     return min((each.file for each in with_name or in_file or defects), default="")

@@ -97,7 +97,7 @@ class RevocationLists:
             IdentityError: its content cannot be used.
         """
         self._last_stamp = files.stamp(self.path)
-        if self.needed or read_state(self.path, len):
+        if self.needed or read_state(self.path, bool):
             try:
                 self._text = self._read(ca)
             except IdentityError as error:

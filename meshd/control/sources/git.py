@@ -19,17 +19,27 @@ MAX_LINK_SIZE: Final = 8192
 
 def running_operations(paths: Iterable[str], now: float) -> list[Path]:
     """The files that show an operation in a repository with one of these paths, unless they are stale."""
-    directories: set[Path] = set()
-    for path in paths:
-        real = Path(os.path.realpath(path))
-        directories.update((real, *real.parents))
     found = []
-    for repository in filter(None, map(_repository_at, sorted(directories))):
+    for repository in _repositories_of(paths):
         for name in (*SEQUENCES, LOCK):
             with suppress(OSError, ValueError):
                 if now - (repository / name).stat().st_mtime < MAX_WRITER_WAIT:
                     found.append(repository / name)
     return found
+
+
+def unfinished_sequences(paths: Iterable[str]) -> list[str]:
+    """The directories of ``SEQUENCES`` of any age. A rebase that has stopped at a conflict can wait for days."""
+    candidates = (str(repository / name) for repository in _repositories_of(paths) for name in SEQUENCES)
+    return list(filter(os.path.isdir, candidates))
+
+
+def _repositories_of(paths: Iterable[str]) -> list[Path]:
+    directories: set[Path] = set()
+    for path in paths:
+        real = Path(os.path.realpath(path))
+        directories.update((real, *real.parents))
+    return list(filter(None, map(_repository_at, sorted(directories))))
 
 
 def _repository_at(directory: Path) -> Path | None:

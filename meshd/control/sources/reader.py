@@ -20,8 +20,10 @@ from typing import Final
 
 import attrs
 
-from meshd.config.documents.directory import DirectoryStore, LastGoodStore, Tree
+from meshd.config.documents.directory import DirectoryStore, LastGoodStore, Tree, unreadable_finding
 from meshd.config.documents.removals import (
+    DANGLING_LINK,
+    UNFINISHED_GIT,
     Defect,
     Kept,
     date_defects,
@@ -59,6 +61,7 @@ log = logging.getLogger(__name__)
 
 MAX_REPOSITORY_SEARCHES: Final = 32
 """The number of changed files whose Git repository is searched, besides that of the store."""
+MISSING_TARGET: Final = "the target of this link is missing; restore it, or remove the link"
 MIN_DELAY: Final = 0.01
 """The shortest pause between two readings, in seconds."""
 
@@ -95,6 +98,11 @@ class _Change:
     @cached_property
     def keys(self) -> frozenset[Key]:
         return frozenset(key for key, _ in places_of((*self.old_entries, *self.new_entries)) | self.missing)
+
+    @property
+    def only_moves_endpoints(self) -> bool:
+        old, new = ([each.document for each in side] for side in (self.old_entries, self.new_entries))
+        return bool(old) and changes_only_endpoints(old, new)
 
     def without_removal_of(self, places: frozenset[Place]) -> _Change:
         """The same change, but these resources stay for now. The next reading finds them missing again."""
@@ -138,6 +146,8 @@ class FileReader:
         self._operations: Sequence[Path] = ()
         self._written: dict[str, str] = {}
         self._had_other_name = False
+        self._earlier_files: Collection[str] = ()
+        """The files of the record, if it was made with another ``--store``."""
         self._is_blocked = False
         self._is_loss_accepted = False
 
@@ -205,11 +215,13 @@ class FileReader:
         if self._memory is None:
             return
         places, record = self._memory.recall()
+        files = {file for _, file in places}
         if record.roots not in ((), self._roots):
             # The state directory was last used with another store.
             places = []
         kept = {place: frozenset[Defect]() for place in places if is_below(place[1], self._store.paths)}
         self._had_other_name = bool(places and record.roots and not kept)
+        self._earlier_files = () if kept else files
         for each in record.kept:
             if (each.key, each.file) in kept:
                 kept[each.key, each.file] = frozenset(each.defects)
@@ -267,9 +279,12 @@ class FileReader:
             volumes = {**volumes, **lost}
         sources = self._store.sources_of(tree)
         old_entries, new_entries = difference(published.sources.entries, sources.entries)
-        defects = date_defects(
-            find_defects(self._unusable(sources.entries), sources, tree.texts), published.defects, now
-        )
+        links = [Defect(path, DANGLING_LINK) for path in tree.dangling]
+        sequences = [Defect(path, UNFINISHED_GIT) for path in git.unfinished_sequences((*self._store.paths, *volumes))]
+        invalid = find_defects(self._unusable(sources.entries), sources, tree.texts)
+        defects = date_defects((*invalid, *links), published.defects, now)
+        # Whatever vanishes during a rebase may return with one of its later steps.
+        defects.update(dict.fromkeys(sequences, now))
         # A writer may add the invalid file first, and delete the old one a moment later.
         change_began_at = (self._wait.started_at if self._wait else now) - REMOVAL.after_change
         recent = frozenset(each for each, since in defects.items() if since >= change_began_at and not is_command)
@@ -314,25 +329,26 @@ class FileReader:
     def _delays_of(self, change: _Change, wait: Wait) -> Delays:
         if change.missing or any(each.name in git.SEQUENCES for each in self._operations):
             return REMOVAL
-        has_writer = wait.writer_until > -math.inf
         if self._result is None:
-            # Without a record, it is unknown what is missing.
-            if wait.has_slow_writer or (not self._published.kept and (has_writer or len(wait.changes) > 1)):
-                return REMOVAL
-            return POLICY_EDIT if wait.changes or has_writer else NO_DELAY
+            return self._delays_at_start(wait)
         published, tree = self._published.tree, change.reading.tree
         edited_files = changed_keys(published.texts, tree.texts)
         if not edited_files and change.reading.sources.findings == self._published.sources.findings:
             return NO_DELAY
         if wait.has_slow_writer:
             return REMOVAL
-        if self._wait is None and len(edited_files) == 1 and not has_writer:
-            old, new = ([each.document for each in side] for side in (change.old_entries, change.new_entries))
-            if old and changes_only_endpoints(old, new):
-                return NO_DELAY
+        if self._wait is None and len(edited_files) == 1 and not self._operations and change.only_moves_endpoints:
+            return NO_DELAY
         if self._operations or any(map(is_policy, change.keys)):
             return POLICY_EDIT
         return EDIT
+
+    def _delays_at_start(self, wait: Wait) -> Delays:
+        has_writer = wait.writer_until > -math.inf
+        # Without a record, it is unknown what is missing.
+        if wait.has_slow_writer or (not self._published.kept and (has_writer or len(wait.changes) > 1)):
+            return REMOVAL
+        return POLICY_EDIT if wait.changes or has_writer else NO_DELAY
 
     def _hold(self, change: _Change, time: float, *, is_held: bool) -> SourceSet:
         assert self._wait is not None
@@ -360,7 +376,7 @@ class FileReader:
         ]
         result = attrs.evolve(
             reading.sources,
-            findings=(*losses, *reading.sources.findings),
+            findings=(*losses, *_defect_findings(reading), *reading.sources.findings),
             # ``kept`` has the resources of unreadable directories, except those whose loss is accepted.
             uncertain=tuple(each for each in reading.sources.uncertain if each and not each.endswith("/")),
             kept={place: likely_cause(place, defects) for place, defects in reading.kept.items()},
@@ -375,19 +391,39 @@ class FileReader:
         self._published, self._result = reading, attrs.evolve(result, remembered=())
         return result
 
+    def _had_resources(self, defect: Defect) -> bool:
+        """Whether a file or link of this name had resources before the store was moved."""
+        name = defect.file.removeprefix(prefix_of(self._store.paths[0]))
+        return any(f"/{name}/" in f"/{file}/" for file in self._earlier_files)
+
     def _check_memory(self, reading: _Reading) -> None:
         """Refuse to start without the last valid resources, if the files show that some may be needed."""
         tree = reading.tree
-        may_be_incomplete = reading.kept or reading.defects or tree.dangling or not tree.files
+        may_be_incomplete = reading.kept or reading.defects or not tree.files
         if self._memory is not None and may_be_incomplete and not self._is_loss_accepted:
             needed = places_of(self._unusable(reading.sources.entries)).union(reading.kept)
             problem = self._memory.load_copies(needed, self._store.loader)
-            if self._had_other_name and not tree.files:
-                problem = "it had resources when --store was written in another way"
+            if (self._had_other_name and not tree.files) or any(map(self._had_resources, reading.defects)):
+                problem = "its last valid content was recorded with another path in --store"
             if problem:
                 self._is_blocked = True
-                raise SourceLost(self.name, f"the store is empty or has errors, and {problem}")
+                raise SourceLost(
+                    self.name, f"the store is empty, or has an error or a link without a target, and {problem}"
+                )
         self._is_blocked = False
+
+
+def _defect_findings(reading: _Reading) -> list[Finding]:
+    """Report the defects that have no finding of their own."""
+    reasons = frozenset[Defect]().union(*reading.kept.values())
+    findings = []
+    for defect in reading.defects:
+        if defect.resource == UNFINISHED_GIT:
+            message = "Git has not finished an operation, so no resource is removed: continue or abort it"
+            findings.append(Finding(LAST_GOOD_IN_FORCE, Level.WARNING, message, origin=Origin(defect.file)))
+        elif defect.resource == DANGLING_LINK and defect in reasons:
+            findings.append(unreadable_finding(defect.file, MISSING_TARGET))
+    return findings
 
 
 def _changes_documents(old_entries: Sequence[Entry], new_entries: Sequence[Entry]) -> bool:

@@ -74,22 +74,30 @@ def find_losses(
         places = [(key, file) for key, file in in_force if is_below(file, [path])]
         if not places or is_below(path, losses) or (new is not None and new.identity == old.identity):
             continue
-        if path not in tree.directories:
-            # A link that somebody has removed is neither dangling nor unreadable.
-            is_mount_point = old.mount_point == os.path.realpath(path)
-            is_gone = path in tree.dangling or path in tree.uncertain or is_mount_point
-            if is_gone and not all(key in present for key, _ in places):
-                losses[path] = "this directory is gone"
-        elif old.real_path not in ("", os.path.realpath(path)):
-            # Somebody has pointed a link to another directory, which may have completely different files.
-            if not any(is_below(file, [path]) for file in tree.files):
-                losses[path] = "this directory was replaced by an empty one"
-        elif old.mount_point and (new is None or len(new.mount_point) < len(old.mount_point)):
-            # The directory under a mount point may hold an old copy.
-            losses[path] = f"{old.mount_point} is no longer mounted"
-        elif not any(key in present or file in tree.files for key, file in places):
-            losses[path] = "this directory was unmounted or replaced, and has none of its resources"
+        if path in tree.directories:
+            has_known_content = any(key in present or file in tree.files for key, file in places)
+            if problem := _replacement_problem(path, old, new, tree, has_known_content=has_known_content):
+                losses[path] = problem
+        elif _is_gone(path, old, tree) and not all(key in present for key, _ in places):
+            losses[path] = "this directory is gone"
     return losses
+
+
+def _is_gone(path: str, old: Volume, tree: Tree) -> bool:
+    """A link that somebody has removed is neither dangling nor unreadable."""
+    return path in tree.dangling or path in tree.uncertain or old.mount_point == os.path.realpath(path)
+
+
+def _replacement_problem(path: str, old: Volume, new: Volume | None, tree: Tree, *, has_known_content: bool) -> str:
+    """Why another directory at a volume's path is a loss; "" if it is a new version."""
+    if old.real_path not in ("", os.path.realpath(path)):
+        # Somebody has pointed a link to another directory, which may have completely different files.
+        has_files = any(is_below(file, [path]) for file in tree.files)
+        return "" if has_files else "this directory was replaced by an empty one"
+    if old.mount_point and (new is None or len(new.mount_point) < len(old.mount_point)):
+        # The directory under a mount point may hold an old copy.
+        return f"{old.mount_point} is no longer mounted"
+    return "" if has_known_content else "this directory was unmounted or replaced, and has none of its resources"
 
 
 def prefix_of(directory: str) -> str:

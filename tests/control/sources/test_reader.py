@@ -348,3 +348,34 @@ def test_an_error_of_the_file_system_makes_the_set_stale(process, monkeypatch):
         assert process.after(10) == "pq"
         assert process.sources.stale
     assert (process.after(1), process.sources.stale) == ("pq", "")
+
+
+@with_restart
+def test_a_stopped_rebase_removes_nothing(process, step):
+    process.write(".git/rebase-merge/a")
+    process.delete("p.yaml")
+    process.read()
+    process.now += 100
+    step(process)
+    assert process.after(10) == "pq"
+    assert "continue or abort" in process.messages
+    shutil.rmtree(process.root / ".git")
+    assert (process.after(4), process.messages) == ("q", "")
+
+
+@pytest.mark.parametrize("moved", ["link", "store"])
+def test_a_move_breaks_a_relative_link(process, moved):
+    process.write("../volume/r.yaml", policy("r"))
+    (process.root / "team").symlink_to("../volume")
+    process.after(1)
+    if moved == "store":
+        os.renames(process.root, process.home / "srv/store")
+        process.root = process.home / "srv/store"
+        with pytest.raises(SourceLost):
+            process.restart()
+    else:
+        os.renames(process.root / "team", process.root / "teams/team")
+        assert process.after(10) == "pqr"
+        assert "teams/team: error" in process.messages
+        process.delete("teams/team")
+        assert process.after(4) == "pq"

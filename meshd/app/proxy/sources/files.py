@@ -48,7 +48,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher, wait_until
 from meshd.control.sources.merger import SourceMerger
-from meshd.control.sources.reader import FileReader
+from meshd.control.sources.reader import MISSING_TARGET, FileReader
 from meshd.control.sources.supervisor import Supervisor
 from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, report_resource_bug, run_job
@@ -239,8 +239,9 @@ class StaticFeed:
         documents, findings = merged.documents, merged.findings
         errors = [finding for finding in findings if finding.level is Level.ERROR]
         # The policies of a linked directory must not be left out because its volume is not mounted yet.
-        problem = "the target of this link is missing; restore it, or remove the link"
-        errors += [unreadable_finding(link, problem) for link in self._reader.dangling_links if not Path(link).suffix]
+        errors += [
+            unreadable_finding(link, MISSING_TARGET) for link in self._reader.dangling_links if not Path(link).suffix
+        ]
         self._findings.update(findings)
         if errors or not documents:
             raise start_error(self.paths, sources, errors, is_gateway=self.scope.kind == "gateway")
