@@ -124,7 +124,9 @@ class ConfigPipeline:
         # The store has the security policies, so nothing is published without it.
         self._merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
         self.supervisor = Supervisor((store, *others), self._accept, wall_clock=deps.wall_clock, rng=deps.rng)
-        self.store_copy = Copy(lambda: self._published_version, self._catch_up, self._store_problem, deps.wall_clock)
+        self.store_copy = Copy(
+            lambda: self._published_version, self._catch_up, self._store_problem, deps.wall_clock, self.store.seen
+        )
         metrics = SourceMetrics(components.registry, self.supervisor)
         deps.reload_checks.append(self._check_reload)
         self.remotes.serve(store.name, self._merger, self.supervisor, metrics)

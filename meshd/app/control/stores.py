@@ -28,6 +28,9 @@ from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
 from meshd.control.sources.volumes import is_below
+from meshd.control.staleness import version_file
+from meshd.control.staleness.stamps import SeenVersions
+from meshd.control.staleness.version_file import VersionFile
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, VersionHistory
@@ -185,6 +188,7 @@ class OpenStore:
     """Reads only the files of an operator's last change, if the store can do that."""
     pending: Callable[[], Pending | None] = lambda: None
     """Returns the change by hand that is not published yet."""
+    seen: SeenVersions = attrs.field(factory=SeenVersions)
 
 
 def open_store(source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
@@ -212,18 +216,20 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
     # Unlike ``trio.current_time``, this also works in a thread.
     clock = trio.lowlevel.current_clock().current_time
     reader = FileReader(store, clock, memory=last_valid, last_good=memory)
+    saved = VersionFile(state / version_file.FILE, memory.save)
+    saved.load()
     files = FileSource(
         with_settings_of(folder.reading(reader), settings.mesh, clock),
         lambda: make_watcher([str(settings.store)]),
         run_sync=deps.work,
-        after=memory.save,
+        after=saved.save,
         # Other control planes may write to a network file system, and no notification reports that.
         expect=store.expect if is_local_directory(settings.store) else lambda _paths: None,
         accept_loss=reader.accept_loss,
     )
     versions = VersionHistory(history, deps.work, deps.wall_clock, log_version)
     changes = Changes(versions, folder, lambda: memory.content, folder.name_of)
-    return OpenStore(files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending)
+    return OpenStore(files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending, saved.seen)
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:

@@ -35,7 +35,8 @@ class Copy:
     problem: Callable[[], str]
     """Returns why the copy does not follow its source; "" if no reason is known."""
     wall_clock: Callable[[], float]
-    _seen: SeenVersions = attrs.field(factory=SeenVersions, init=False)
+    _seen: SeenVersions = attrs.field(factory=SeenVersions)
+    _stamp: Stamp | None = attrs.field(default=None, init=False)
     # Reads are numbered from 1.
     _started: int = attrs.field(default=0, init=False)
     _wanted: int = attrs.field(default=0, init=False)
@@ -44,12 +45,12 @@ class Copy:
 
     def record_version(self) -> Stamp | None:
         """Remember the version that is in force, and return its stamp; None before the first one."""
-        before = self._seen.current
         if version := self.version():
             self._seen.add(version, self.wall_clock())
-        if self._seen.current is not before:
-            self._wake()
-        return self._seen.current
+            if self._seen.current is not self._stamp:
+                self._stamp = self._seen.current
+                self._wake()
+        return self._stamp
 
     @property
     def next_read(self) -> int:
@@ -66,7 +67,7 @@ class Copy:
         """Wait until ``covers`` holds, unless the source is known to fail. The caller sets a deadline."""
         while not self.covers(stamp, read):
             # The first version is often that of the stamp, so a start needs no second read.
-            if self._seen.current is not None and read > self._wanted:
+            if self._stamp is not None and read > self._wanted:
                 self._wanted = read
                 self._wake()
             if self.problem():

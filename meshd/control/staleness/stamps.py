@@ -22,6 +22,7 @@ from meshd.config.yaml.document import Document, Key
 
 MAX_VERSIONS: Final = 1000
 """The versions that a control plane remembers. For a proxy that has missed more changes, it reads the store."""
+MAX_SAVED_VERSIONS: Final = 100
 VERSION_LENGTH: Final = 16
 _STAMP: Final = re.compile(rb"([0-9a-f]{%d})\.(\d{1,16})" % VERSION_LENGTH)
 
@@ -53,9 +54,17 @@ def hash_version(content: object) -> str:
     return hashlib.sha256(repr(content).encode()).hexdigest()[:VERSION_LENGTH]
 
 
+@attrs.frozen
+class SavedVersions:
+    """The content of ``SeenVersions`` for the next process."""
+
+    current: Stamp | None
+    replaced_ms: tuple[tuple[str, int], ...]
+
+
 @attrs.define(eq=False)
 class SeenVersions:
-    """The versions of one copy that this process has had."""
+    """The versions of one copy that this control plane has had."""
 
     current: Stamp | None = None
     _replaced_ms: dict[str, int] = attrs.field(factory=dict)
@@ -70,6 +79,15 @@ class SeenVersions:
             since_ms = max(since_ms, self.current.since_ms + 1)
             put_newest(self._replaced_ms, self.current.version, since_ms, MAX_VERSIONS)
         self.current = Stamp(version, since_ms)
+
+    def to_saved(self) -> SavedVersions:
+        """Return the latest versions. Another thread may call this."""
+        replaced = tuple(self._replaced_ms.copy().items())
+        return SavedVersions(self.current, replaced[-MAX_SAVED_VERSIONS:])
+
+    def restore(self, saved: SavedVersions) -> None:
+        """Take the versions of the last process, before the first own one."""
+        self.current, self._replaced_ms = saved.current, dict(saved.replaced_ms)
 
     def covers(self, stamp: Stamp) -> bool:
         """Whether the present version is that of the stamp, or has followed it."""

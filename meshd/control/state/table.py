@@ -40,6 +40,7 @@ from meshd.control.sources.known_instances import KnownInstances
 from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.history import SavedHistory
 from meshd.control.sources.tombstones import KnownService
+from meshd.control.staleness.stamps import SavedVersions
 from meshd.control.state.files import parse_object
 from meshd.control.store import history
 from meshd.control.store.changes import AnnouncedChange, ConfigurationHistory
@@ -208,6 +209,7 @@ STATE_FILES: Final = (
               "its change stays in force without a guard", limit=MAX_GUARD_SIZE),
     StateFile("last-good/*.json", json.loads, COPIED_IN_KUBERNETES, RESTORED, SKIP,
               "invalid resources lose their last valid versions", limit=last_valid.MAX_INDEX_SIZE),
+    StateFile("store-versions.json", _json(SavedVersions), LOCAL, LEFT_OUT, SET_ASIDE),
     StateFile("history/index.json", _json(ConfigurationHistory), COPIED_IN_KUBERNETES, RESTORED, SKIP,
               "`meshd rollback` loses the earlier versions", limit=history.MAX_INDEX_SIZE),
     StateFile("history/told.json", _json(AnnouncedChange), COPIED_IN_KUBERNETES, RESTORED, SET_ASIDE,

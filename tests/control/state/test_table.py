@@ -26,6 +26,7 @@ from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
 from meshd.control.replicas.sync import read_mark
 from meshd.control.sources.files import inline
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
+from meshd.control.staleness.version_file import VersionFile
 from meshd.control.state.check import StateCheck
 from meshd.control.state.files import UnreadableState
 from meshd.control.state.table import KEPT_FILES, STATE_FILES, InBackup, Sharing, Unreadable, find_state_file
@@ -187,6 +188,7 @@ READERS = {
     "sites/machine-*": lambda state: ClaimFiles(state / "sites", lambda: 0.0).load(),
     "upstream-ca.json": lambda state: UpstreamCa(state, "vault", "").keep(CaMaterial("", "")),
     "replica.json": read_mark,
+    "store-versions.json": lambda state: VersionFile(state / "store-versions.json", bool).load(),
 }
 WITH_A_SOURCE = {"domains/*.json", "clusters/*", "registries/*.json"}
 """``test_saved_copies.py`` and ``test_registry_memory.py`` damage these."""

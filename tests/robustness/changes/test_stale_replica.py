@@ -15,7 +15,7 @@ from meshd.agent.origin import DataOrigin
 from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.internals.scheduler import seeded_scheduler
 from tests.robustness.changes.mesh import ObservedMesh, holds_within, write_etcd
-from tests.robustness.changes.runner import EtcdRun
+from tests.robustness.changes.runner import DirectoryRun, EtcdRun
 
 RELEASES = ["present", pytest.param("older", marks=pytest.mark.slow)]
 
@@ -23,7 +23,7 @@ RELEASES = ["present", pytest.param("older", marks=pytest.mark.slow)]
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     @asynccontextmanager
-    async def open_run(release="present"):
+    async def open_run(release="present", make_run=EtcdRun):
         """The first proxy uses the control plane a, and the second b."""
         monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
         if release == "older":
@@ -32,7 +32,7 @@ def start(tmp_path, monkeypatch):
             monkeypatch.setattr(ControlPlaneFailover, "note_response", lambda *_: None)
         with seeded_scheduler(1):
             async with trio.open_nursery() as nursery:
-                run = EtcdRun(ObservedMesh(nursery, tmp_path), Random(1), monkeypatch)
+                run = make_run(ObservedMesh(nursery, tmp_path), Random(1), monkeypatch)
                 await run.start()
                 yield run, run.mesh
                 assert not run.mesh.violations, "\n".join(run.mesh.events)
@@ -137,6 +137,20 @@ async def test_a_restored_etcd_needs_no_further_step(autojump_clock, start):
         run.etcd.data.set_back(backup)
         await run.settle()
         assert not mesh.lagging()
+
+
+@pytest.mark.slow
+async def test_after_a_start_with_a_lost_directory_a_proxy_gets_what_it_has_missed(autojump_clock, start):
+    async with start(make_run=DirectoryRun) as (run, mesh):
+        await mesh.proxies[0].kill()
+        while not mesh.lagging():
+            await run.change()
+        await trio.sleep(10)
+        with run.directory.unmounted():
+            for control in mesh.controls:
+                await control.restart()
+            mesh.proxies[0].start()
+            assert await holds_within(10, lambda: not mesh.lagging())
 
 
 @pytest.mark.slow
