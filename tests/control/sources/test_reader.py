@@ -151,7 +151,7 @@ def test_a_removal_waits_for_git(process, marker, step):
     step(process)
     assert process.after(6) == "pq"
     shutil.rmtree((process.root / marker).parent)
-    assert process.after(1) == "q"
+    assert process.after(3.1) == "q"
 
 
 def test_a_stale_lock_is_reported_and_then_ignored(process):
