@@ -13,8 +13,10 @@ from meshd.control.releases.rollouts import Rollouts
 from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.gate import StaleGate
 from meshd.control.staleness.stamps import hash_version
+from meshd.control.staleness.version_file import STATE_VERSIONS, VersionFile
 from meshd.control.state.files import UnreadableState
 from meshd.errors import ConfigError
+from meshd.net.writes import STATE_WRITES
 from meshd.protocol.snapshot.formats import FORMAT
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ def open_gate(
     state = _StateInForce(components, rollouts, store, replica)
     gate = api.gate = StaleGate(
         store,
-        Copy(state.version, state.catch_up, state.problem, store.wall_clock),
+        _open_copy(state),
         bundle_version=partial(components.authority.version_for, FORMAT),
         end_polls=api.polling.end_polls,
         has_saved_roots=components.domains.has_saved_roots,
@@ -40,6 +42,22 @@ def open_gate(
         api.mesh.exchange.is_current = lambda: not gate.problem
     gate.state.record_version()
     return gate
+
+
+def _open_copy(state: _StateInForce) -> Copy:
+    make_copy = partial(Copy, state.version, state.catch_up, state.problem, state.store.wall_clock)
+    if state.replica is None:
+        return make_copy()
+    folder = state.replica.copy.folder
+    saved = VersionFile(folder.state / STATE_VERSIONS)
+    saved.load()
+
+    def save() -> None:
+        # A ban that the disk has rejected would be missing after a restart.
+        if not folder.unwritten_bans():
+            STATE_WRITES.submit(STATE_VERSIONS, saved.save)
+
+    return make_copy(saved.seen, save)
 
 
 @attrs.define(eq=False)

@@ -28,9 +28,8 @@ from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
 from meshd.control.sources.volumes import is_below
-from meshd.control.staleness import version_file
 from meshd.control.staleness.stamps import SeenVersions
-from meshd.control.staleness.version_file import VersionFile
+from meshd.control.staleness.version_file import STORE_VERSIONS, VersionFile
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, VersionHistory
@@ -216,7 +215,7 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
     # Unlike ``trio.current_time``, this also works in a thread.
     clock = trio.lowlevel.current_clock().current_time
     reader = FileReader(store, clock, memory=last_valid, last_good=memory)
-    saved = VersionFile(state / version_file.FILE, memory.save)
+    saved = VersionFile(state / STORE_VERSIONS, memory.save)
     saved.load()
     files = FileSource(
         with_settings_of(folder.reading(reader), settings.mesh, clock),

@@ -36,6 +36,7 @@ class Copy:
     """Returns why the copy does not follow its source; "" if no reason is known."""
     wall_clock: Callable[[], float]
     _seen: SeenVersions = attrs.field(factory=SeenVersions)
+    on_version: Callable[[], None] = lambda: None
     _stamp: Stamp | None = attrs.field(default=None, init=False)
     # Reads are numbered from 1.
     _started: int = attrs.field(default=0, init=False)
@@ -49,6 +50,7 @@ class Copy:
             self._seen.add(version, self.wall_clock())
             if self._seen.current is not self._stamp:
                 self._stamp = self._seen.current
+                self.on_version()
                 self._wake()
         return self._stamp
 

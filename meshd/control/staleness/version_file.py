@@ -1,7 +1,7 @@
-"""Saves the versions that a directory store has had, beside its last valid content.
+"""Saves the versions of a copy that is on disk too: the last valid content of a directory, or the shared state.
 
-A control plane that starts with a lost directory cannot confirm its copy by reading. With these versions, it still
-knows that its own proxies have nothing newer.
+A control plane that starts without the source cannot confirm its copy by reading. With these versions, it still knows
+that its own proxies have nothing newer.
 """
 
 from __future__ import annotations
@@ -18,15 +18,16 @@ from meshd.control.autosave import encode_json
 from meshd.control.staleness.stamps import SavedVersions, SeenVersions
 from meshd.control.state.files import load_or_set_aside
 
-FILE: Final = "store-versions.json"
+STORE_VERSIONS: Final = "store-versions.json"
+STATE_VERSIONS: Final = "state-versions.json"
 
 
 @attrs.define(eq=False)
 class VersionFile:
-    """The file of one state directory. ``save_content`` returns whether the last valid content is on disk."""
+    """The file of one copy. ``save_content`` writes the copy if necessary, and returns whether it is on disk."""
 
     path: Path
-    save_content: Callable[[], bool]
+    save_content: Callable[[], bool] = lambda: True
     seen: SeenVersions = attrs.field(factory=SeenVersions, init=False)
 
     def load(self) -> None:

@@ -226,6 +226,7 @@ STATE_FILES: Final = (
 
     # The process and its place.
     StateFile("replica.json", parse_object, LOCAL, LEFT_OUT, STOP, "empty the directory too, to get the shared state again"),
+    StateFile("state-versions.json", _json(SavedVersions), LOCAL, LEFT_OUT, SET_ASIDE),
     StateFile("store.json", None, LOCAL, LEFT_OUT, UNUSED),
     StateFile("handing/*", None, LOCAL, LEFT_OUT, UNUSED),
     StateFile("in-use.lock", None, LOCAL, LEFT_OUT, UNUSED),

@@ -188,7 +188,8 @@ READERS = {
     "sites/machine-*": lambda state: ClaimFiles(state / "sites", lambda: 0.0).load(),
     "upstream-ca.json": lambda state: UpstreamCa(state, "vault", "").keep(CaMaterial("", "")),
     "replica.json": read_mark,
-    "store-versions.json": lambda state: VersionFile(state / "store-versions.json", bool).load(),
+    "store-versions.json": lambda state: VersionFile(state / "store-versions.json").load(),
+    "state-versions.json": lambda state: VersionFile(state / "state-versions.json").load(),
 }
 WITH_A_SOURCE = {"domains/*.json", "clusters/*", "registries/*.json"}
 """``test_saved_copies.py`` and ``test_registry_memory.py`` damage these."""

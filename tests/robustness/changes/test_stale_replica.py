@@ -154,6 +154,19 @@ async def test_after_a_start_with_a_lost_directory_a_proxy_gets_what_it_has_miss
 
 
 @pytest.mark.slow
+async def test_after_a_start_with_a_wiped_etcd_a_proxy_gets_the_ban_that_it_has_missed(autojump_clock, start):
+    async with start() as (run, mesh):
+        await mesh.proxies[0].kill()
+        await mesh.controls[1].kill()
+        run.etcd.data.set_back((1, {}))
+        await mesh.toggle_ban(mesh.controls[0], "account-0")
+        await mesh.controls[0].kill()
+        mesh.controls[0].start()
+        mesh.proxies[0].start()
+        assert await holds_within(20, lambda: not mesh.lagging())
+
+
+@pytest.mark.slow
 async def test_a_node_agent_keeps_its_bans(autojump_clock, start):
     async with start() as (run, mesh):
         agent = mesh.agent("web-4-host").process
