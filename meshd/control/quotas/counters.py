@@ -19,6 +19,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from json.encoder import encode_basestring_ascii as quoted
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -298,7 +299,8 @@ class SharedQuotas:
     async def _maintain(self) -> None:
         # Both tasks handle the expected error: the disk rejects writes.
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run_job, save_on_change, lambda: self._changed, self._prepare_save, "quotas")
+            save = partial(save_on_change, lambda: self._changed, self._prepare_save, "quotas")
+            nursery.start_soon(run_job, save)
             next_cleanup = trio.current_time() + MINUTES
             while True:
                 await trio.sleep(CHECK_INTERVAL)
