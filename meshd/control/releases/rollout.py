@@ -247,7 +247,7 @@ def _compare(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> 
         progress = attrs.evolve(progress, is_repair=True)
     is_only_server = progress.is_repair and _serves_much_more(calls.canary, calls.stable)
     if outcomes.verdict is Verdict.WORSE and not is_only_server:
-        return Decision(progress.fail(ERRORS, outcomes.reason, now))
+        return Decision(progress.fail(ERRORS, _connection_figures(evidence) or outcomes.reason, now))
     serves_nothing = evidence.is_stable_dead or calls.stable.successes(progress.usual or calls.stable) < 1
     replaces_dead_version = is_only_server and serves_nothing and calls.canary.good >= MIN_STEP_REQUESTS
     if replaces_dead_version and outcomes.verdict < Verdict.SUSPECT and not progress.overloaded_at:
@@ -331,6 +331,15 @@ def _figures(calls: Samples) -> str:
         return "callers have not reported requests to both versions yet"
     canary, stable = percent(calls.canary.error_rate), percent(calls.stable.error_rate)
     return f"{canary} of {calls.requests:.0f} requests failed, against {stable}"
+
+
+def _connection_figures(evidence: Evidence) -> str:
+    """Return the figures of a service with only TCP calls, which have no status; "" for another one."""
+    calls = evidence.all_calls.total
+    if not calls.requests or not all(name.startswith("TCP ") for name in evidence.routes):
+        return ""
+    canary, stable = percent(calls.canary.bad / calls.requests), percent(calls.stable.bad / calls.requests)
+    return f"{canary} of the connections got no data, against {stable}"
 
 
 def _proof(calls: Samples) -> str:

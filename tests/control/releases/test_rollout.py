@@ -11,7 +11,7 @@ from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import MAX_ROUTES
 from meshd.control.releases.progress import Progress
 from meshd.errors import ConfigError
-from meshd.protocol.messages.outcomes import FAILED, HANGING, REDIRECTED, REJECTED
+from meshd.protocol.messages.outcomes import FAILED, GOOD, HANGING, REDIRECTED, REJECTED
 from meshd.protocol.snapshot.codec import read_json
 from tests.control.releases.simulation import Calls, Service
 
@@ -559,3 +559,9 @@ def test_a_scanner_does_not_fail_the_last_step(route, result):
 @pytest.mark.parametrize("outcome", [REJECTED, REDIRECTED, HANGING])
 def test_a_promoted_version_without_any_success_is_rolled_back(outcome):
     assert serve(promoted(), 15, v2=always(outcome)) == ROLLED_BACK
+
+
+def test_the_reason_of_a_tcp_service_names_no_status():
+    service = release()
+    serve(service, 5, v1=(Calls(1, GOOD, "TCP 5432"),), v2=(Calls(1, REJECTED, "TCP 5432"),))
+    assert service.progress.reason == "100% of the connections got no data, against 0%"
