@@ -353,7 +353,11 @@ class FileSource:
         paths, self._paths, now = self._paths, set(), trio.current_time()
         if paths and last is not None:
             self._trusted_until = self._checked_at + pause_after_move(len(last.entries))
-        if paths is not None and now < self._trusted_until:
+        trusted_until = self._trusted_until
+        if (paths or self.pending) and trusted_until > self._checked_at:
+            # A full check that finds a change must be repeated, so it runs between two changes if it can.
+            trusted_until += 2 * RESCAN_INTERVAL
+        if paths is not None and now < trusted_until:
             self._expect(paths)
         else:
             self._checked_at, self._trusted_until = now, -math.inf
