@@ -180,12 +180,11 @@ def wait_for_verdict(
     Raises:
         MeshdError: there is no such Rollout, or the control plane does not respond.
     """
-    from meshd.protocol.messages.rollouts import HELD, PROGRESSING
-
     # Each request leaves about 50 KiB of garbage, and a release can take hours.
     gc.enable()
     started = answered = printed_at = clock()
     printed: object = None
+    unready: tuple[str, ...] = ()
     while True:
         now = clock()
         try:
@@ -201,13 +200,28 @@ def wait_for_verdict(
                 print_message(f"{row.name}: {_progress_text(row, version)}")
                 _print_warning(row)
                 printed, printed_at = state, now
-            if version is None and (row.phase in (HELD, PROGRESSING) or now - started >= min(START_TIMEOUT, timeout)):
-                version = row.stable if row.canary is None else row.canary
+            # A sidecar that crashes with its application is not always registered.
+            unready = row.unready or unready
+            if version is None:
+                version = _version_to_follow(row, unready, is_due=now - started >= min(START_TIMEOUT, timeout))
             if (problem := _problem(row, version)) is not None:
                 return row, problem
             if now - started >= timeout:
                 return row, f"the release did not finish within {timeout:g} s: {_progress_text(row, version)}"
         sleep(POLL_INTERVAL)
+
+
+def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: bool) -> str | None:
+    """Return the version that ``--wait`` means without ``--version``; None while a release may still begin."""
+    from meshd.protocol.messages.rollouts import HELD, PROGRESSING
+
+    if row.phase in (HELD, PROGRESSING):
+        return row.canary
+    if not is_due:
+        return None
+    if unready:
+        return unready[-1]
+    return row.stable if row.canary is None else row.canary
 
 
 def _progress_text(row: RolloutRow, version: str | None) -> str:

@@ -18,6 +18,7 @@ FAILED = attrs.evolve(OLD, phase="failed", canary="v2", inactive=(InactiveVersio
 REPLACED = attrs.evolve(RUNNING, canary="v3", inactive=(InactiveVersion("v2", "v3 has replaced it"),))
 UNJUDGED = attrs.evolve(OLD, phase="unjudged", stable="v2", message="v2 was not judged")
 HELD = attrs.evolve(OLD, phase="held", canary="v2")
+UNREADY = attrs.evolve(OLD, unready=("v2",))
 DOWN = StartError("the control plane does not respond")
 
 
@@ -44,6 +45,9 @@ def wait(states, version=None, timeout=math.inf):
         ([RUNNING, REPLACED], None, "v2 gets no requests: v3 has replaced it"),
         ([FAILED], None, "v2 gets no requests: it failed"),
         ([OLD], None, ""),
+        ([UNREADY] * 99 + [attrs.evolve(UNREADY, inactive=FAILED.inactive)], None, "v2 gets no requests: it failed"),
+        ([UNREADY] + [OLD] * 99 + [FAILED], None, "v2 gets no requests: it failed"),
+        ([UNREADY] * 99 + [RUNNING, PROMOTED], None, ""),
         ([HELD, REPLACED], None, "v2 gets no requests: v3 has replaced it"),
         ([UNJUDGED, attrs.evolve(UNJUDGED, cause="serving")], "v2", ""),
         ([UNJUDGED, attrs.evolve(UNJUDGED, cause="errors")], "v2", "v2 was not judged"),

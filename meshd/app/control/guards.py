@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.traffic.changes import WORKLOAD_POLICY_KINDS, ChangedResources
+from meshd.analysis.traffic.gateways import affected_hosts, redirect_loops
 from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -63,7 +64,12 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
     before, after = ([each for each in side if each.origin != ORIGIN] for side in (old, new))
     changed = ChangedResources.between(before, after, mesh.root_namespace).resources
     of_proxies = [each for each in changed if _selects_proxies(each)]
+    gateways = [each for each in changed if each.kind in GATEWAY_KINDS]
+    gateway_hosts = affected_hosts(gateways, before, mesh, _target_ports(context, mesh)) if gateways else None
+    if gateway_hosts is not None:
+        of_proxies = [each for each in of_proxies if each.kind not in GATEWAY_KINDS]
     hosts, callers = _selected_workloads(context, mesh, of_proxies)
+    hosts.update(gateway_hosts or ())
     hosts.update(host for each in changed for host in _route_hosts(each))
     rest = ChangedResources.between(_other_kinds(before), _other_kinds(after), mesh.root_namespace)
     if not rest.everything:
@@ -76,7 +82,13 @@ def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Docume
         services=tuple(sorted(_graph_names(context, mesh, hosts))),
         only_denies=all(map(_only_denies, changed)),
         changes_mtls=any(each.kind == "PeerAuthentication" for each in changed),
+        loops=tuple(redirect_loops(after)),
     )
+
+
+def _target_ports(context: ApiContext, mesh: Mesh) -> dict[int, int]:
+    gateways = (node.scope for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY)
+    return {target.port.number: target.number for each in gateways for target in targets_of(mesh, each)}
 
 
 def _other_kinds(documents: Sequence[Document]) -> list[Document]:

@@ -39,6 +39,7 @@ def open_rollouts(
         mesh=lambda: components.publisher.mesh,
         publish=publish,
         may_decide=may_decide,
+        instances=lambda: (each.scope for each in context.nodes.local_and_remote if each.workload.serves or each.pod),
     )
     rollouts = Rollouts(deps)
     context.graph.listeners.append(rollouts.add_report)

@@ -426,6 +426,7 @@ class ChangeGuards:
             is_excused = bool(excused) if is_gateway else view.target in excused
             causal = attrs.evolve(view, only_refusals=watch.scope.only_denies and not watch.scope.connections)
             problems += causal.broken(baselines, watch.started, counts_errors=bool(self._failing) and not is_excused)
+            problems += view.looping(baselines, watch.started, watch.scope.loops)
             if watches_connections:
                 problems += view.stopped(baselines, watch.started)
             await trio.lowlevel.checkpoint()

@@ -85,6 +85,8 @@ class Scope:
     """Whether it only decides who gets in, so that it causes a 5xx status only in a caller that was denied."""
     changes_mtls: bool = False
     """Whether it can deny calls without mutual TLS. Their callers see that as a failure."""
+    loops: tuple[tuple[str, str], ...] = ()
+    """The hosts and paths that one of its rules redirects to themselves."""
 
     def includes(self, caller: str, service: str) -> bool:
         return service in self.dependents or self.selects(caller, service)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
 
 import attrs
 
@@ -11,8 +12,11 @@ from meshd.config.yaml.document import Document
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout import Decision
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
-from meshd.protocol.messages.rollouts import HELD, UNJUDGED, RolloutRow, version_name
+from meshd.protocol.messages.rollouts import HELD, UNJUDGED, InactiveVersion, RolloutRow, version_name
 from meshd.text import first_names
+
+MAX_START_TIME: Final = 600.0
+"""Seconds in which a new version must become ready. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 
 
 def rollout_row(
@@ -60,6 +64,21 @@ def rollout_row(
         hint,
         progress.inactive,
     )
+
+
+def with_unready(row: RolloutRow, waited: Mapping[str, float]) -> RolloutRow:
+    """Return the row with the new versions that are not ready. ``waited``: the seconds since each has registered."""
+    if not waited:
+        return row
+    message = f"{row.message}; no instance of {_names(waited)} has become ready"
+    row = attrs.evolve(row, message=message, unready=tuple(sorted(waited, key=lambda each: -waited[each])))
+    late = [version for version, seconds in waited.items() if seconds >= MAX_START_TIME]
+    reason = f"did not become ready within {MAX_START_TIME / 60:g} minutes"
+    if late and not row.warning:
+        hint = "see the log of its application, and repair or stop it"
+        row = attrs.evolve(row, warning=f"{_names(late)} {reason}", hint=hint)
+    failed = (InactiveVersion(each, f"it {reason}", failed=True) for each in late)
+    return attrs.evolve(row, inactive=(*row.inactive, *failed))
 
 
 def _in_force(progress: Progress, ready: Collection[str]) -> Progress:

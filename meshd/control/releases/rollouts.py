@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -20,9 +20,10 @@ from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_k
 from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.split import Split
-from meshd.config.model.discovery.workloads import ready_versions
+from meshd.config.model.discovery.workloads import ready_versions, selects
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
 from meshd.control.releases.facts import Facts
@@ -30,7 +31,7 @@ from meshd.control.releases.progress import Progress, apply_request
 from meshd.control.releases.reports import reports_by_service
 from meshd.control.releases.rollout import Decision, decide, with_shares
 from meshd.control.releases.rollout_files import ProgressFiles
-from meshd.control.releases.rollout_status import rollout_row
+from meshd.control.releases.rollout_status import rollout_row, with_unready
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
@@ -63,6 +64,8 @@ class _Watch:
     problem: str = ""
     published: tuple[Document, Split | None, Document] | None = None
     """The last document and split, and the document with this status. The model recognizes it by its identity."""
+    unready_since: Mapping[str, float] = attrs.field(factory=dict)
+    """The versions that have a sidecar, but no ready instance."""
 
     def follow(self, progress: Progress) -> None:
         self.progress, self.facts = progress, self.facts.after(self.progress, progress)
@@ -87,6 +90,17 @@ class RolloutDependencies:
     publish: Callable[[], None]
     """Builds the mesh again, with ``Rollouts.with_status``."""
     may_decide: Callable[[], bool]
+    instances: Callable[[], Iterable[ProxyAttributes]]
+    """Returns the proxies of the instances, also of those that are not ready."""
+
+
+def _registered_versions(mesh: Mesh, instances: Iterable[ProxyAttributes]) -> Mapping[ServiceKey, Sequence[str]]:
+    found: list[tuple[ServiceKey, str]] = []
+    for namespace, pairs in {(each.namespace, each.labels) for each in instances}:
+        labels = dict(pairs)
+        services = [each for each in mesh.serving.candidates(namespace, pairs, "") if selects(each.selector, labels)]
+        found += (((each.host, namespace), labels.get("version", "")) for each in services)
+    return grouped(found)
 
 
 def _selection(*, is_rollout: bool) -> ChunkCache[Document, Document]:
@@ -112,6 +126,7 @@ class Rollouts:
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
     _complete_at: float = attrs.field(factory=lambda: trio.current_time() + RESTART_PERIOD, init=False)
     """Until then, instances may be missing because their proxies have not connected again."""
+    _unready_due: float = attrs.field(default=-math.inf, init=False)
 
     def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
         """Note the Rollouts among the resources, and return the resources with the decisions about them."""
@@ -155,6 +170,7 @@ class Rollouts:
                 await self._wake.wait()
             self._wake = trio.Event()
             self.refresh()
+            self._find_unready()
             if self._deps.mesh() is not None and self._deps.may_decide():
                 for key, watch in tuple(self._watches.items()):
                     await self._advance(key, watch)
@@ -173,6 +189,16 @@ class Rollouts:
                 watch.follow(stored)
         if is_changed:
             self._deps.publish()
+
+    def _find_unready(self) -> None:
+        mesh, now = self._deps.mesh(), trio.current_time()
+        if mesh is None or not self._watches or now < self._unready_due:
+            return
+        self._unready_due = now + CHECK_INTERVAL
+        registered = _registered_versions(mesh, self._deps.instances())
+        for key, watch in self._watches.items():
+            unready = set(registered.get(key, ())).difference(watch.facts.ready)
+            watch.unready_since = {each: watch.unready_since.get(each, now) for each in sorted(unready)}
 
     def _ready(self, key: ServiceKey) -> Mapping[str, int]:
         mesh = self._deps.mesh()
@@ -243,7 +269,10 @@ class Rollouts:
         decision = Decision(watch.progress, self._decide(watch).waiting)
         mesh = self._deps.mesh()
         exists = mesh is None or key in mesh.backends
-        return rollout_row(watch.document, decision, self._ready(key), problem=watch.problem, exists=exists)
+        ready = self._ready(key)
+        row = rollout_row(watch.document, decision, ready, problem=watch.problem, exists=exists)
+        new = watch.progress.new_versions(watch.unready_since) - {watch.progress.previous, *ready}
+        return with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
 
     async def command(self, request: RolloutRequest, operator: str) -> RolloutRow:
         """Promote, abort or retry a release.

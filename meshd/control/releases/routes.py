@@ -8,11 +8,12 @@ from the start are found.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
 
+from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import REJECTED, REQUESTS, SLOT, Window
 from meshd.control.graph.routes import CONNECTIONS, OTHER, Route, RouteReports
 from meshd.control.releases.rises import MIN_EXPECTED_CALLS, MIN_STEADY_CALLS, RATE_PERIOD, RECENT_REPORTS, Scope
@@ -22,6 +23,10 @@ MIN_CALLS: Final = 5
 """The fewest good calls before a change, and bad ones after it, with which a route decides."""
 MIN_MISSING_CALLS: Final = 3
 """The usual calls of a route must be missing, too. Otherwise the bad ones may be additional."""
+MIN_REGULAR_SLOTS: Final = 4
+"""Calls in fewer slots are a single burst, after which no further ones can be expected."""
+MAX_PAUSE_FACTOR: Final = 5
+"""Calls have ended if their last pause is this many times as long as their average one."""
 MAX_CHANCE: Final = 1e-3
 """See ``chance_of_streak``. A route is tested only until its first success, so this need not be stricter."""
 MIN_KNOWN_SHARE: Final = 0.8
@@ -39,6 +44,8 @@ class RouteBaseline:
     """The good calls per second."""
     is_steady: bool = False
     """Whether a host had good calls without a pause until the change."""
+    is_regular: bool = True
+    """Whether its good calls can be expected to continue."""
 
     @property
     def is_host(self) -> bool:
@@ -86,6 +93,7 @@ class RouteView:
         latest = self.since(self.now - RECENT_REPORTS * self.interval)
         end = int((self.now - self.interval) // SLOT)
         slots = [self._in_slots(each, each + 1) for each in range(end - RECENT_REPORTS, end)]
+        good_slots = self._good_slots()
         for route, usual in self.since(0.0).items():
             last = latest.get(route, Sample())
             if route == OTHER or usual.good < MIN_CALLS or last.bad > last.good:
@@ -93,12 +101,18 @@ class RouteView:
             is_steady = all(each.get(route, Sample()).good >= MIN_STEADY_CALLS for each in slots)
             # The calls may have begun only a moment ago.
             rate = max(usual.good / RATE_PERIOD, last.good / (RECENT_REPORTS * self.interval))
-            yield RouteBaseline(self.target, route, usual, rate, is_steady)
+            yield RouteBaseline(self.target, route, usual, rate, is_steady, _is_regular(good_slots.get(route, ()), end))
+
+    def _good_slots(self) -> Mapping[Route, Sequence[int]]:
+        slots = range(math.ceil((self.now - RATE_PERIOD) / SLOT), int(self.now // SLOT) + 1)
+        return grouped(
+            (route, slot) for slot in slots for route, calls in self._in_slots(slot, slot + 1).items() if calls.good
+        )
 
     def broken(self, baselines: Collection[RouteBaseline], changed_at: float, *, counts_errors: bool) -> Iterator[str]:
         """Yield the routes whose calls are all bad. ``counts_errors``: whether the change can be the cause of a 5xx."""
         calls, seconds = self._after(changed_at), self.now - changed_at - self.interval
-        for each in baselines:
+        for each in _deciding(baselines, calls):
             after = calls.get(each.route, Sample())
             bad = after.bad if counts_errors else after.rejected
             if each.is_host or after.requests > after.bad or each.rate * seconds < MIN_MISSING_CALLS:
@@ -108,6 +122,17 @@ class RouteView:
                 if each.route == CONNECTIONS:
                     outcome = "connections were refused"
                 yield f"{each.name}: all {after.bad:g} {outcome}, against {each.usual.bad:g} of {each.usual.requests:g} before"
+
+    def looping(
+        self, baselines: Collection[RouteBaseline], changed_at: float, loops: Collection[tuple[str, str]]
+    ) -> Iterator[str]:
+        """Yield those of ``Scope.loops`` that requests confirm. An earlier rule may serve the path."""
+        calls = self._after(changed_at) if loops else {}
+        redirecting = {route for route, each in calls.items() if each.redirected >= MIN_CALLS and not each.good}
+        hosts = {each.route[1] for each in _deciding(baselines, calls) if each.route in redirecting}
+        for host, path in loops:
+            if host in hosts and ("GET", host, path) in redirecting:
+                yield f"{self.target}: GET {host}{path} redirects to itself"
 
     def stopped(self, baselines: Collection[RouteBaseline], changed_at: float) -> Iterator[str]:
         """Yield the hosts whose steady calls have ended with a change. No proxy counts a client that cannot connect."""
@@ -156,3 +181,16 @@ class RouteView:
         if any(each.rate * seconds >= MIN_CALLS and not calls.get(each.route) for each in baselines):
             return False
         return compare_outcomes(before, after).verdict < Verdict.SUSPECT
+
+
+def _is_regular(slots: Sequence[int], end: int) -> bool:
+    if len(slots) < MIN_REGULAR_SLOTS:
+        return False
+    average_pause = (slots[-1] - slots[0]) / (len(slots) - 1)
+    return end - slots[-1] < MAX_PAUSE_FACTOR * average_pause
+
+
+def _deciding(baselines: Collection[RouteBaseline], calls: Mapping[Route, Sample]) -> Collection[RouteBaseline]:
+    """Return the routes that can undo a change. While the regular ones succeed, calls of the others are additional."""
+    regular = [each for each in baselines if each.is_regular]
+    return regular if any(calls.get(each.route, Sample()).good for each in regular) else baselines

@@ -69,6 +69,8 @@ class RolloutRow:
     hint: str = ""
     """What to do about the warning."""
     inactive: tuple[InactiveVersion, ...] = ()
+    unready: tuple[str, ...] = ()
+    """The new versions that have registered, but have no ready instance. The latest is the last."""
 
 
 @attrs.frozen

@@ -325,3 +325,11 @@ async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_
     mesh.services["reviews"].behave(respond(500))
     await site.serve(30)
     assert await site.lines("more calls have failed") == [], "the failures began later"
+
+
+async def test_a_gateway_is_not_undone_for_another_host(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    guard = await site.guard(http_gateway("new", "new.example.com", 88), 15)
+    mesh.services["reviews"].behave(respond(429))
+    await site.serve(25)
+    assert (await site.state(guard))[0] == "uncertain"

@@ -536,3 +536,14 @@ async def test_explain_and_the_metrics_have_the_reason(mesh):
     await components.api_context.health.update_metrics()
     page = b"".join(components.registry.render()).decode()
     assert 'phase="failed",stable="v1",canary="v2",cause="errors"}' in page
+
+
+async def test_the_status_names_a_version_until_it_is_ready(mesh):
+    shop = await Shop.open(mesh, LONG)
+    await shop.service["v2"].app.stop()
+    shop.service["v2"].proxy.start()
+    await mesh.sleep(5)
+    assert (shop.row.phase, shop.row.unready) == ("stable", ("v2",))
+    shop.service["v2"].app.start()
+    await mesh.sleep(10)
+    assert (shop.row.phase, shop.row.unready) == ("progressing", ())

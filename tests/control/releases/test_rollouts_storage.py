@@ -6,6 +6,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.releases.progress import BY_OPERATOR, Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
@@ -29,6 +30,7 @@ class ControlPlane:
         self.files, self.published, self.writes = ProgressFiles(directory), [], 0
         self.files.write(progress)
         self.before_write = lambda: None
+        self.instances = []
         deps = RolloutDependencies(
             files=self.files,
             agreement=self,
@@ -37,6 +39,7 @@ class ControlPlane:
             mesh=lambda: mesh,
             publish=lambda: self.published.append(self.rollouts.rows()[0].percent),
             may_decide=lambda: True,
+            instances=lambda: self.instances,
         )
         self.rollouts = Rollouts(deps)
         self.rollouts.with_status(documents(resource("Rollout", "shop", "{stepDuration: 1s}")))
@@ -91,3 +94,17 @@ async def test_with_a_full_disk_a_new_version_only_loses_requests(
     control.before_write = full_disk
     row = await control.decide(outcome)
     assert (control.published, "No space left" in row.warning) == (published, True)
+
+
+async def test_a_version_that_never_becomes_ready_fails(tmp_path, autojump_clock):
+    control = ControlPlane(tmp_path, ABORTED)
+    for app, version in (("shop", "v1"), ("shop", "v3"), ("blog", "v4")):
+        control.instances.append(ProxyAttributes(labels=(("app", app), ("version", version))))
+    row = await control.decide("good")
+    assert (row.unready, row.warning, row.inactive) == (("v3",), "", ABORTED.inactive)
+    assert row.message.endswith("no instance of v3 has become ready")
+    await trio.sleep(600)
+    row = await control.decide("good")
+    assert (row.warning, row.inactive[-1].version) == ("v3 did not become ready within 10 minutes", "v3")
+    control.instances.clear()
+    assert (await control.decide("good")).unready == ()

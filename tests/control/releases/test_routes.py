@@ -123,3 +123,37 @@ def test_an_authorization_policy_causes_no_404(status, count):
     view, baselines = watch({("shop", "/cart", status): 2})
     view = attrs.evolve(view, only_refusals=True)
     assert len(list(view.broken(baselines, CHANGED_AT, counts_errors=False))) == count
+
+
+@pytest.mark.parametrize("status", [403, 404, 500])
+@pytest.mark.parametrize(("others", "count"), [(SHOP, 0), ({}, 1)])
+def test_failures_after_a_burst_are_additional_while_the_usual_calls_succeed(status, others, count):
+    burst = {("shop", "/orders/*", 200): 9}
+    view, baselines = watch(others | {("shop", "/orders/*", status): 2}, SHOP, latest=SHOP | burst)
+    assert len(list(view.broken(baselines, CHANGED_AT, counts_errors=True))) == count
+    assert "door: GET shop/orders/*" in view.silent(baselines, CHANGED_AT)
+
+
+@pytest.mark.parametrize(("seconds", "is_regular"), [(10, True), (60, False)])
+def test_calls_that_have_ended_are_not_regular(seconds, is_regular):
+    view, _ = watch({}, SHOP, seconds)
+    assert {each.is_regular for each in view.baselines()} == {is_regular}
+
+
+MOVED = {("shop", "/cart", 301): 2}
+
+
+@pytest.mark.parametrize(
+    ("after", "target", "count"),
+    [
+        (MOVED, "/cart", 1),
+        (MOVED | CART, "/cart", 0),
+        (DENIED, "/cart", 0),
+        (MOVED | {("shop", "/cart/new", 301): 9}, "/cart/new", 1),
+        (MOVED | {("shop", "/cart/new", 200): 2}, "/cart/new", 0),
+        (CART | {("shop", "/unused", 301): 9}, "/unused", 0),
+    ],
+)
+def test_requests_must_confirm_a_redirect_loop(after, target, count):
+    view, baselines = watch(SHOP | after)
+    assert len(list(view.looping(baselines, CHANGED_AT, [("shop", target)]))) == count
