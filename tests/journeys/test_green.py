@@ -61,6 +61,8 @@ def recipes(login_address: str) -> Iterator[dict]:
     limit = yaml.safe_load(example("traffic/rate-limits.md", "name: customers", "requests: 100\n"))
     keys["spec"]["to"] = limit["spec"]["limits"][0]["to"] = API
     yield from (keys, limit, yaml.safe_load(ROUTE))
+    # Without it, other machines could call the shop around its login.
+    yield manifest("PeerAuthentication", "default", namespace="istio-system") | {"spec": {"mtls": {"mode": "STRICT"}}}
 
 
 def assert_alerts(directory: Path, now: float, cases: list[tuple[dict[str, str], set[str]]]) -> None:
