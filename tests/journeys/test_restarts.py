@@ -46,7 +46,8 @@ OK = "HTTP/1.1 200 OK"
 
 def test_each_row_has_a_scenario() -> None:
     rows = re.findall(r"^\| (?!state \|)([^|]+) \|", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
-    texts = (path.read_text(encoding="utf-8") for path in (ROOT / "tests/journeys").glob("test_*.py"))
+    paths = (*ROOT.glob("tests/journeys/test_*.py"), *ROOT.glob("tests/robustness/changes/test_*.py"))
+    texts = (path.read_text(encoding="utf-8") for path in paths)
     marks = (
         mark for text in texts for mark in re.findall(r"^@(?:pytest\.mark\.)?state\(([^)]*)\)", text, re.MULTILINE)
     )

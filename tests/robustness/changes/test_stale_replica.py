@@ -140,6 +140,7 @@ async def test_a_restored_etcd_needs_no_further_step(autojump_clock, start):
 
 
 @pytest.mark.slow
+@pytest.mark.state("recent versions of a directory store and of the shared state")
 async def test_after_a_start_with_a_lost_directory_a_proxy_gets_what_it_has_missed(autojump_clock, start):
     async with start(make_run=DirectoryRun) as (run, mesh):
         await mesh.proxies[0].kill()
@@ -154,6 +155,7 @@ async def test_after_a_start_with_a_lost_directory_a_proxy_gets_what_it_has_miss
 
 
 @pytest.mark.slow
+@pytest.mark.state("recent versions of a directory store and of the shared state")
 async def test_after_a_start_with_a_wiped_etcd_a_proxy_gets_the_ban_that_it_has_missed(autojump_clock, start):
     async with start() as (run, mesh):
         await mesh.proxies[0].kill()
