@@ -25,7 +25,8 @@ from typing import Final
 from meshd.certs.spiffe.federation import read_banned, read_federated_roots
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
-from meshd.certs.tls.trust import TrustMaterial, TrustSource
+from meshd.certs.tls.trust import TrustMaterial
+from meshd.certs.tls.trust_source import TrustSource
 from meshd.certs.x509.crl import read_lists
 from meshd.certs.x509.parser import certificates_of, leaf_first
 from meshd.envoy.context import EnvoySockets

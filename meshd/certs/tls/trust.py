@@ -6,23 +6,17 @@ A revocation list applies wherever it stands: in its own file or key, or among t
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import NamedTuple
 
 import attrs
 
-from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.certs.tls.pinning import read_leaf
 from meshd.certs.x509.crl import CertificateRefused, Revocations, list_blocks, read_lists
 from meshd.certs.x509.parser import decode_certificates, read_certificate
 from meshd.certs.x509.roots import to_pem
 from meshd.errors import IdentityError
 from meshd.pem import CERTIFICATE, REVOCATION_LIST, pem_problem
-from meshd.protocol.snapshot.cluster import UpstreamTls
-from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.protocol.snapshot.matches import MESH_ROOTS, single_secrets
-from meshd.protocol.snapshot.root import FILE_ROOT, revocation_list_file, root_file
 
 MAX_CACHED_ROOTS = 256
 """Each handshake reads its texts again, and each server of a gateway can have other roots."""
@@ -123,67 +117,3 @@ def _revoked(lists: str) -> set[tuple[bytes, bytes]]:
 
 
 # The secrets that a listener or a cluster names.
-
-
-class TrustSource(NamedTuple):
-    """The names of secrets, which may be files. Several names are separated by commas."""
-
-    roots: str = ""
-    """"" for the roots of the mesh or of the system. Revocation lists in these secrets apply, too."""
-    lists: str = ""
-    """Secrets that must have revocation lists."""
-    is_for_servers: bool = False
-
-    @classmethod
-    def of_clients(cls, tls: DownstreamTls) -> TrustSource:
-        roots = "" if tls.validation == MESH_ROOTS else tls.validation
-        # Only older proxies must be told that the secret with the roots has lists.
-        lists = "" if tls.revocations == roots else tls.revocations
-        return cls(roots, lists)
-
-    @classmethod
-    def of_servers(cls, tls: UpstreamTls) -> TrustSource:
-        if tls.validation:
-            return cls(tls.validation, is_for_servers=True)
-        # "system" is Istio's name for the CAs of this machine.
-        roots = "" if tls.ca_certificates in {"", "system"} else root_file(tls.ca_certificates)
-        lists = revocation_list_file(tls.revocations) if tls.revocations else ""
-        return cls(roots, lists, is_for_servers=True)
-
-    def read(self, secrets: Mapping[str, SecretMaterial]) -> TrustMaterial:
-        """The present content.
-
-        Raises:
-            IdentityError: it is missing or invalid, so that no peer can be verified.
-        """
-        with_roots = _find_secrets(self.roots, secrets)
-        with_lists = _find_secrets(self.lists, secrets)
-        if self.lists and not any(each.crl_pem.strip() for each in with_lists):
-            raise IdentityError(f"the secret {self.lists} has no revocation lists")
-        lists = "\n".join(each.crl_pem for each in (*with_roots, *with_lists) if each.crl_pem)
-        roots = "\n".join(each.ca_pem for each in with_roots if each.ca_pem)
-        if roots:
-            return read_trust(roots, lists)
-        # A Secret may contain only a certificate for the client. Then the system's CAs verify the server.
-        uses_system_roots = self.is_for_servers and any(each.certificate_pem for each in with_roots)
-        if self.roots and not uses_system_roots:
-            place = "its file is empty" if self.roots.startswith(FILE_ROOT) else "ca.crt is empty or absent"
-            raise IdentityError(f"the secret {self.roots} has no CA certificates: {place}")
-        return read_trust(None, lists)
-
-
-def _find_secrets(names: str, secrets: Mapping[str, SecretMaterial]) -> list[SecretMaterial]:
-    """Those of the named secrets that exist. Raises IdentityError if none does."""
-    if not names:
-        return []
-    found = []
-    problem = f"the secret {names} is missing"
-    for name in single_secrets(names):
-        try:
-            found.append(secrets[name])
-        except KeyError as error:
-            if isinstance(cause := error.__cause__, OSError):
-                problem = f"{cause.filename} cannot be read: {cause.strerror or cause}"
-    if not found:
-        raise IdentityError(problem)
-    return found

@@ -14,7 +14,8 @@ import attrs
 import trio
 
 from meshd.certs.tls.peers import verified_chain
-from meshd.certs.tls.trust import TrustMaterial, TrustSource
+from meshd.certs.tls.trust import TrustMaterial
+from meshd.certs.tls.trust_source import TrustSource
 from meshd.errors import IdentityError, TlsFault
 from meshd.net.abc import Connection
 from meshd.net.owners import Contained, Owner

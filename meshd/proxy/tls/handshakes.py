@@ -99,7 +99,8 @@ class TlsKeys:
             IdentityError: they are missing or invalid.
         """
         # Most sidecars verify only peers of the mesh.
-        from meshd.certs.tls.trust import TrustMaterial, TrustSource
+        from meshd.certs.tls.trust import TrustMaterial
+        from meshd.certs.tls.trust_source import TrustSource
 
         if isinstance(tls, UpstreamTls):
             return TrustMaterial() if tls.insecure_skip_verify else TrustSource.of_servers(tls).read(self.secrets)

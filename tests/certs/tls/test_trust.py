@@ -16,7 +16,8 @@ from meshd.certs.tls.clients import client_tls
 from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.certs.tls.servers import gateway_server
 from meshd.certs.tls.system import system_trust
-from meshd.certs.tls.trust import TrustMaterial, TrustSource, read_trust
+from meshd.certs.tls.trust import TrustMaterial, read_trust
+from meshd.certs.tls.trust_source import TrustSource
 from meshd.certs.x509.details import subject_and_issuer
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import roots_of_clients, secret
