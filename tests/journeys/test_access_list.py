@@ -117,7 +117,9 @@ async def test_a_file_is_read_when_it_changes_and_its_last_good_form_stays(mesh:
     await mesh.sleep(3)
     assert (await ask()).status == 403, "so does a failed export look"
     blocked.write_text("# nobody")
-    await mesh.sleep(3)
+    await mesh.sleep(2)
+    assert (await ask()).status == 403, "its writer may not have finished"
+    await mesh.sleep(5)
     assert (await ask()).status == 200
 
 

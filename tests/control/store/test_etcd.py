@@ -240,7 +240,7 @@ async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -
             await eventually(lambda: other.store.read_text("web") == OTHER)
             # An emptied store is a mishap, and no configuration.
             server.ask("kv/deleterange", {"key": "AA==", "range_end": "AA=="})
-            await eventually(lambda: isinstance(one.failure, ConfigError))
+            await eventually(lambda: isinstance(one.failure, SourceLost))
             assert "the configuration is missing" in str(one.failure)
             assert one.names == ["web"]
 
