@@ -43,7 +43,9 @@ def status(
     ] = "",
     *,
     wait: Annotated[bool, typer.Option("--wait", help="Show the progress until the release finishes.")] = False,
-    version: Annotated[str | None, _version_option("With --wait: the version, even if it has not started yet.")] = None,
+    version: Annotated[
+        str | None, _version_option("With --wait: the version or image tag, even if it has not started yet.")
+    ] = None,
     timeout: Annotated[
         float, parsers.duration_option("--timeout", help="How long to wait; 0 means no limit.", show_default="0")
     ] = 0.0,
@@ -152,7 +154,8 @@ def _find(rows: tuple[RolloutRow, ...], name: str, namespace: str) -> RolloutRow
 
 
 def _plain(row: RolloutRow) -> dict[str, object]:
-    return {**attrs.asdict(row), "inactive": [attrs.asdict(each) for each in row.inactive]}
+    plain = attrs.asdict(row)
+    return {**plain, "inactive": list(plain["inactive"]), "builds": list(plain["builds"])}
 
 
 def _print_row(row: RolloutRow, output: str) -> None:
@@ -185,6 +188,7 @@ def wait_for_verdict(
     started = answered = printed_at = clock()
     printed: object = None
     unready: tuple[str, ...] = ()
+    requested = version
     while True:
         now = clock()
         try:
@@ -193,6 +197,9 @@ def wait_for_verdict(
             if now - answered >= min(RESTART_TIMEOUT, timeout) or (printed is None and isinstance(error, StartError)):
                 raise
         else:
+            # The instances of a failed build may be removed before the next request, so its name is kept.
+            if requested and version == requested:
+                version = row.newest_version(requested)
             if (
                 printed != (state := (row.since, row.percent, row.cause, row.warning))
                 or now - printed_at >= PRINT_INTERVAL

@@ -31,7 +31,7 @@ RETRY: Final = "retry"
 
 
 def version_name(version: str | None) -> str:
-    """A value of the label ``version`` in a message."""
+    """A version in a message."""
     return version or "the version without a label"
 
 
@@ -44,6 +44,18 @@ class InactiveVersion:
     failed: bool = False
     standby: bool = False
     """Whether it gets requests again if the stable version fails. Neither its calls nor an operator speak against it."""
+
+
+@attrs.frozen
+class RunningBuild:
+    """One image with one configuration (``builds.py``), of which an instance exists."""
+
+    id: str
+    """"" for containers with a sidecar up to 0.4.0."""
+    version: str
+    label: str = ""
+    """The value of its label ``version``."""
+    tag: str = ""
 
 
 @attrs.frozen
@@ -71,6 +83,19 @@ class RolloutRow:
     inactive: tuple[InactiveVersion, ...] = ()
     unready: tuple[str, ...] = ()
     """The new versions that have registered, but have no ready instance. The latest is the last."""
+    builds: tuple[RunningBuild, ...] = ()
+    """The latest is the last."""
+
+    def version_of_build(self, build_id: str, label: str) -> str | None:
+        """Return the version of a build; None if it does not run, or has no name yet."""
+        return next((each.version for each in self.builds if (each.id, each.label) == (build_id, label)), None)
+
+    def newest_version(self, name: str) -> str:
+        """Return the version of the latest running build with this label or tag, or else the name itself."""
+        for build in reversed(self.builds):
+            if name and name in (build.label, build.tag):
+                return build.version
+        return name
 
 
 @attrs.frozen

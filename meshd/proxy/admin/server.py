@@ -457,10 +457,12 @@ def health_server(
     *,
     more: Mapping[str, Action] | None = None,
     names: AllowedHosts | None = None,
+    withheld: Callable[[], str] = str,
 ) -> PageServer:
     """The server of the health port (15021): ``/healthz/ready`` and the pages in ``more``.
 
     With ``?wait=true``, a proxy that is not ready delays its answer. The kubelet repeats a probe only after a second.
+    ``withheld`` returns why a working proxy must not be ready. It does not fail that startup probe, which would restart it.
     """
 
     async def wait_ready() -> Page:
@@ -469,7 +471,9 @@ def health_server(
                 await trio.sleep(READY_TIMEOUT / 100)
         return ready_page(readiness())
 
-    action = Action(lambda query: wait_ready() if query.get("wait") == "true" else ready_page(readiness()))
+    action = Action(
+        lambda query: wait_ready() if query.get("wait") == "true" else ready_page(readiness() or withheld())
+    )
     return PageServer({**(more or {}), "/healthz/ready": action}, timers, names=names)
 
 

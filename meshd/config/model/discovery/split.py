@@ -9,13 +9,14 @@ The control plane passes its decision to the model as the status of the Rollout.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.yaml.document import Document
+from meshd.protocol.messages.builds import BuildKey, build_key
 from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET
 
 T = TypeVar("T")
@@ -23,7 +24,7 @@ T = TypeVar("T")
 
 @attrs.frozen
 class Split:
-    """The versions are values of the label ``version``; "" stands for instances without it."""
+    """A version is the name of some builds, or else a value of the label ``version``, which may be ""."""
 
     stable: str
     canary: str | None = None
@@ -32,6 +33,23 @@ class Split:
     failed: tuple[str, ...] = ()
     summary: str = ""
     """The state of the Rollout, for people."""
+    builds: tuple[tuple[BuildKey, str], ...] = ()
+    """The version of each known build. Without any, only labels count."""
+    withheld: tuple[str, ...] = ()
+    """The failed versions whose pods must not be ready, so that their Deployment keeps the stable ones."""
+
+    def version_of(self, labels: Mapping[str, str]) -> str:
+        """The version of an instance. A build without a name is one of its own, so it gets no share."""
+        key = build_key(labels)
+        label, build_id = key
+        if not (build_id and self.builds):
+            return label
+        return dict(self.builds).get(key, build_id)
+
+    def unready_reason(self, labels: Mapping[str, str]) -> str:
+        """Why an instance must not be ready; "" if it may."""
+        version = self.version_of(labels)
+        return f"its Rollout has rolled back the version {version}" if version in self.withheld else ""
 
     @property
     def subsets(self) -> dict[str, str]:

@@ -1,0 +1,54 @@
+"""The labels that tell the builds of a service apart. A build is one image with one configuration. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping
+from typing import Final
+
+TEMPLATE_HASH: Final = "pod-template-hash"
+"""The build of a Deployment's pod. The injected sidecar is not part of it."""
+BUILD: Final = "meshd.dev/build"
+"""The build of a container. The node agent adds this label and the next four to its registration."""
+BUILD_TAG: Final = "meshd.dev/build-tag"
+BUILD_OWNER: Final = "meshd.dev/build-owner"
+"""Its service in Compose."""
+BUILD_MACHINE: Final = "meshd.dev/build-machine"
+BUILD_CREATED: Final = "meshd.dev/build-created"
+"""When the container was created, in seconds since the epoch."""
+
+ID_LENGTH: Final = 12
+"""As in the short IDs of Docker."""
+MAX_VALUE_LENGTH: Final = 63
+"""Of a label (Kubernetes)."""
+
+BuildKey = tuple[str, str]
+"""The label ``version`` and the ID of a build. Each is "" for an instance without it."""
+
+
+def build_key(labels: Mapping[str, str]) -> BuildKey:
+    """Return what a Rollout needs to find the version of an instance."""
+    return labels.get("version", ""), labels.get(TEMPLATE_HASH) or labels.get(BUILD, "")
+
+
+def container_build(image_id: str, labels: Mapping[str, str]) -> str:
+    """Return the ID of a container's build. It changes when Compose would create the container again."""
+    # With the image store of containerd, each cached build has a new image ID, but the same label.
+    image = labels.get("com.docker.compose.image") or image_id
+    configuration = labels.get("com.docker.compose.config-hash", "")
+    return hashlib.sha256(f"{image} {configuration}".encode()).hexdigest()[:ID_LENGTH]
+
+
+def image_tag(image: str) -> str:
+    """Return the tag in the name of an image, or else the beginning of its digest."""
+    name, _, digest = image.partition("sha256:")
+    # The name of a registry may have a port.
+    repository = name.removesuffix("@").rpartition("/")[2]
+    tag = repository.partition(":")[2]
+    return to_label_value(tag) or digest[:ID_LENGTH] or "latest"
+
+
+def to_label_value(text: str) -> str:
+    """Return a valid value of a label that resembles a text."""
+    return re.sub(r"[^-A-Za-z0-9_.]", "-", text)[:MAX_VALUE_LENGTH].strip("-_.")
