@@ -1,29 +1,32 @@
-"""The endpoints of a service's clusters. Pure.
-
-Endpoints in other networks are replaced by the gateways of these networks. Such a gateway forwards mesh mTLS by its
-server name, so only endpoints with mesh mTLS are reachable in this way. Source: Istio's
-``pilot/pkg/xds/endpoints/ep_filters.go`` (``EndpointsByNetworkFilter``).
-"""
+"""The endpoints of a service's clusters. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
 
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_endpoints
+from meshd.config.compiler.networks import (
+    Instances,
+    NetworkAccess,
+    distinguish_instances,
+    merge_duplicate_gateways,
+    reachable_endpoints,
+    with_named_instances,
+    with_unknown_versions,
+)
 from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.compiler.usage import Usage
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_cluster
-from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Locality, format_locality, split_locality
-from meshd.config.model.discovery.networks import NetworkGateway, Networks
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.split import Split
-from meshd.config.model.discovery.workloads import Backend, Backends, selects, version_of
+from meshd.config.model.discovery.workloads import Backend, Backends, selects
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
@@ -37,25 +40,11 @@ UNREADY_ENDPOINTS_SINCE: Final = 6
 """The snapshot format. An older proxy would send balanced requests to them."""
 WEIGHT_PER_PERCENT: Final = 100
 """The weight that the endpoints of a version share for each percent of its traffic."""
-UNKNOWN_VERSION: Final = Peer(version="unknown")
-"""Calls to an endpoint without telemetry data would count for the version of their subset."""
 
 
 def knows_unready_endpoints(scope: ProxyAttributes) -> bool:
     """Whether a proxy gets the unready endpoints of headless services."""
     return scope.kind == "sidecar" and not scope.envoy and scope.reads >= UNREADY_ENDPOINTS_SINCE
-
-
-@attrs.frozen(cache_hash=True)
-class NetworkAccess:
-    """The properties of a proxy that matter for networks."""
-
-    network: str
-    """Its own network; "" if it is unknown."""
-    networks: Networks
-    is_entry: bool = False
-    """Whether it is a gateway into its network. It does not forward requests to further networks, because they could
-    come back."""
 
 
 _CLUSTER_FIELDS: Final = ("services", "backends", "serving", "by_host", "clusters")
@@ -97,76 +86,6 @@ def _update_cluster_fields(fields: Fields, before: Fields, mesh: Mesh, cluster: 
 _cluster_fields: Final = Updatable(_find_cluster_fields, ("backends",), _update_cluster_fields)
 
 
-@attrs.define
-class _GatewayShare:
-    """The endpoints of one locality that are reachable through one gateway."""
-
-    weight: int = 0
-    identities: set[str] = attrs.field(factory=set)
-
-
-def replace_remote_endpoints(
-    endpoints: Sequence[tuple[Backend, Endpoint]], network_access: NetworkAccess, *, headless: bool = False
-) -> list[tuple[Backend, Endpoint]]:
-    """The endpoints of a cluster for a proxy: those of its own network, and gateways instead of the others.
-
-    Clients of a headless service connect to its workloads by address, and a gateway has another one. So the result
-    contains gateways only if there are no other endpoints.
-    """
-    networks, proxy_network = network_access.networks, network_access.network
-    scale = networks.scale
-    direct: list[tuple[Backend, Endpoint]] = []
-    shares: dict[tuple[str, str, NetworkGateway], _GatewayShare] = {}
-    for backend, endpoint in endpoints:
-        network = networks.network_of(backend.labels, backend.host, backend.cluster)
-        gateways = networks.gateways_to(network, backend.cluster) if network != proxy_network else ()
-        if not gateways or (network_access.is_entry and not proxy_network):
-            direct.append((backend, attrs.evolve(endpoint, weight=endpoint.weight * scale) if scale > 1 else endpoint))
-        elif endpoint.mtls and not network_access.is_entry:
-            for gateway in gateways:
-                share = shares.setdefault((network, endpoint.locality, gateway), _GatewayShare())
-                share.weight += endpoint.weight * scale // len(gateways)
-                share.identities.add(endpoint.identity)
-    return direct if headless and direct else direct + list(_gateway_endpoints(shares.items()))
-
-
-def _gateway_endpoints(
-    shares: Iterable[tuple[tuple[str, str, NetworkGateway], _GatewayShare]],
-) -> Iterable[tuple[Backend, Endpoint]]:
-    for (network, locality, (host, port)), share in shares:
-        # The gateway may forward to any of them; if all have the same identity, the server must have it.
-        identity = next(iter(share.identities)) if len(share.identities) == 1 else ""
-        backend = Backend(host, port, port, labels=Map({NETWORK: network}), mtls=True, locality=locality)
-        yield backend, Endpoint(host, port, share.weight, mtls=True, identity=identity, locality=locality)
-
-
-def merge_duplicate_gateways(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
-    """Each gateway once, even if it leads to workloads of several localities.
-
-    A proxy identifies endpoints by address, so the gateway cannot appear twice. It gets the first of the priorities,
-    and the sum of the weights of all localities there.
-    """
-    groups = grouped(((each.host, each.port, each.identity), each) for each in endpoints)
-    return tuple(same[0] if len(same) == 1 else _merge_endpoints(same) for same in groups.values())
-
-
-def _merge_endpoints(duplicates: Sequence[Endpoint]) -> Endpoint:
-    first = min(each.priority for each in duplicates)
-    preferred = [each for each in duplicates if each.priority == first]
-    return attrs.evolve(
-        preferred[0],
-        weight=sum(each.weight for each in preferred),
-        locality=_common_locality([split_locality(each.locality) for each in preferred]),
-        locality_weight=sum(each.locality_weight for each in preferred),
-    )
-
-
-def _common_locality(localities: Sequence[Locality]) -> str:
-    same = [len(set(each)) == 1 for each in zip(*localities, strict=True)]
-    common = same.index(False) if False in same else len(same)
-    return format_locality(*(part if index < common else "" for index, part in enumerate(localities[0])))
-
-
 SubsetLabels = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
 """Name and labels of each subset."""
 
@@ -184,7 +103,7 @@ class Caller:
     """Set if only endpoints on the caller's node may be used."""
     knows_unready: bool = False
     passthrough: tuple[str, ...] = ()
-    """The clusters that need all endpoints in spite of a Rollout, because the client chooses one."""
+    """The clusters whose client chooses the address. They need all endpoints in spite of a Rollout."""
 
 
 def compile_endpoints(
@@ -218,6 +137,8 @@ def compile_endpoints(
         ]
         # Endpoints outside of the mesh are reachable from all networks.
         network_access = caller.network_access if service.source is Source.WORKLOADS and not service.external else None
+        if network_access is not None:
+            endpoints = distinguish_instances(endpoints, network_access)
         by_label = grouped((pair, each) for each in endpoints for pair in each[0].labels.items()) if subsets else {}
         for subset, labels in (("", ()), *subsets, *((each, ()) for each in of_rollout)):
             candidates = min((by_label.get(pair, []) for pair in labels), key=len) if labels else endpoints
@@ -228,17 +149,31 @@ def compile_endpoints(
             name = names.outbound_cluster(number, subset, service.host)
             if split is not None and (not subset or subset in of_rollout) and name not in caller.passthrough:
                 chosen = _split_endpoints(chosen, split, subset)
-            if network_access is not None:
-                chosen = replace_remote_endpoints(chosen, network_access, headless=service.headless)
-                chosen = _with_unknown_versions(chosen, endpoints, split, network_access.networks)
-            locality = localities.get(name)
-            ordered = prioritize_endpoints(chosen, locality) if locality else tuple(each for _, each in chosen)
-            if network_access is not None:
-                ordered = merge_duplicate_gateways(ordered)
-                unready = replace_remote_endpoints(unready, network_access)
+            access = network_access
+            if access is not None:
+                if name in caller.passthrough:
+                    # The address that the client has chosen does not tell the network.
+                    access = access.without_instances()
+                chosen = reachable_endpoints(chosen, access, headless=service.headless)
+                chosen = with_unknown_versions(chosen, endpoints, split, access.networks)
+                unready = reachable_endpoints(unready, access)
+            ordered = _order_endpoints(chosen, localities.get(name), access, [] if subset else endpoints)
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
             usage.add(name, groups[-1], len(ordered))
     return tuple(groups)
+
+
+def _order_endpoints(
+    chosen: Instances, locality: ProxyLocalitySettings | None, access: NetworkAccess | None, exposed: Instances
+) -> tuple[Endpoint, ...]:
+    """The endpoints with their priorities. ``exposed``: the instances that the callers of a gateway can name."""
+    ordered = prioritize_endpoints(chosen, locality) if locality else tuple(each for _, each in chosen)
+    if access is None:
+        return ordered
+    ordered = merge_duplicate_gateways(ordered)
+    if access.is_entry and access.is_current:
+        return with_named_instances(ordered, exposed, access)
+    return ordered
 
 
 def _split_endpoints(
@@ -247,7 +182,7 @@ def _split_endpoints(
     """The endpoints of a Rollout's subset, or those of both versions with their shares as weights."""
 
     def select(name: str) -> list[tuple[Backend, Endpoint]]:
-        return split.select(endpoints, lambda each: version_of(each[0]), name)
+        return split.select(endpoints, lambda each: split.version_of(each[0].labels), name)
 
     if subset or split.canary is None:
         return select(subset)
@@ -260,24 +195,6 @@ def _split_endpoints(
 def _with_share(endpoints: list[tuple[Backend, Endpoint]], percent: int) -> Iterable[tuple[Backend, Endpoint]]:
     scale = percent * WEIGHT_PER_PERCENT / sum(endpoint.weight for _, endpoint in endpoints)
     return ((backend, attrs.evolve(each, weight=max(1, round(each.weight * scale)))) for backend, each in endpoints)
-
-
-def _with_unknown_versions(
-    chosen: list[tuple[Backend, Endpoint]],
-    endpoints: list[tuple[Backend, Endpoint]],
-    split: Split | None,
-    networks: Networks,
-) -> list[tuple[Backend, Endpoint]]:
-    """The gateway of a network with both versions chooses one itself, so its calls must count for neither."""
-    if split is None or split.canary is None:
-        return chosen
-    ready = (backend for backend, _ in endpoints if not backend.unready)
-    versions = grouped((networks.network_of(each.labels, each.host, each.cluster), version_of(each)) for each in ready)
-    mixed = [Map({NETWORK: network}) for network, found in versions.items() if {split.stable, split.canary} <= {*found}]
-    return [
-        (backend, attrs.evolve(each, peer=UNKNOWN_VERSION) if backend.labels in mixed and not backend.name else each)
-        for backend, each in chosen
-    ]
 
 
 def _is_unresolved(service: Service, backend: Backend) -> bool:
@@ -293,6 +210,10 @@ def _endpoint(
         mode_at(policies, backend.namespace, tuple(backend.labels.items()), backend.app_port)
         is not MutualTLSMode.DISABLE
     )
+    peer = _peer(backend, identity)
+    if service.split is not None:
+        # Proxies of all releases report their calls by this version.
+        peer = attrs.evolve(peer, version=service.split.version_of(backend.labels))
     return Endpoint(
         host=backend.host,
         port=backend.port,
@@ -300,7 +221,7 @@ def _endpoint(
         mtls=mtls,
         identity=identity,
         locality=backend.locality,
-        peer=_peer(backend, identity),
+        peer=peer,
         hostname=backend.hostname.lower() if service.headless else "",
         unready=backend.unready,
     )

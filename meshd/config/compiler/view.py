@@ -38,7 +38,6 @@ from meshd.config.compiler.dataflow import MeshDataflow, backends_of, members_wh
 from meshd.config.compiler.endpoints import (
     UNREADY_ENDPOINTS_SINCE,
     Caller,
-    NetworkAccess,
     compile_endpoints,
     knows_unready_endpoints,
     with_cluster_and_network,
@@ -53,6 +52,7 @@ from meshd.config.compiler.locality import (
     mesh_uses_locality,
     with_zones,
 )
+from meshd.config.compiler.networks import NetworkAccess
 from meshd.config.compiler.policies import authn
 from meshd.config.compiler.routes.http import BoundVirtualService, Destinations, compile_routes, source_labels
 from meshd.config.compiler.routes.matches import MatchContext
@@ -590,7 +590,9 @@ class ProxyView:
             return self.shared.network_access
         networks, scope = self.mesh.networks, self.scope
         # The proxy's labels already contain its network.
-        return NetworkAccess(networks.network_of(dict(scope.labels), ""), networks) if networks else None
+        return (
+            NetworkAccess.of(networks.network_of(dict(scope.labels), ""), networks, scope.reads) if networks else None
+        )
 
     def endpoints(self, service: Service, *, is_entry: bool = False) -> tuple[EndpointGroup, ...]:
         """The endpoints of all clusters of a service; ``is_entry``: for clients from another network."""
@@ -605,7 +607,7 @@ class ProxyView:
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
         knows_unready = knows_unready_endpoints(self.scope)
         caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
-        if service.split is not None:
+        if service.split is not None or network_access is not None:
             caller = attrs.evolve(caller, passthrough=passthrough_clusters(service, self.destination_rules(service)))
         labels = (pair for _, group in backends for backend in group for pair in backend.labels.items())
         policies = self._policies_of_others(service.namespace, labels)

@@ -34,6 +34,7 @@ from meshd.config.kinds.security import (
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Waypoints
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
+from meshd.config.model.discovery.announcements import registered_announcements, with_announcements
 from meshd.config.model.discovery.endpoints import ServiceDiscovery, index_by_host, is_endpoint_change
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import Networks
@@ -328,6 +329,8 @@ class MeshBuilder:
         self._clusters: Counter[str] = Counter()
         self._discovery = ServiceDiscovery()
         self._rules: Mesh | None = None
+        self._networks = Networks()
+        self._announcements: tuple[tuple[str, bool], ...] = ()
         self._nginx: NginxConverter | None = None
         self._pods: SortedMap[tuple[str, str, str], Document] | None = None
 
@@ -357,6 +360,11 @@ class MeshBuilder:
             index = _DocumentIndex.of(self._tables)
             nginx = self._convert_nginx(index, registry.services, config)
             rules = self._rules = Mesh.of_rules(index, config, registry.services, self._lists, nginx)
+            self._announcements = registered_announcements(index.kinds.get("ConfigMap", ()), rules.gateways)
+        networks = with_announcements(registry.networks, self._announcements, registry.backends)
+        if networks != self._networks:
+            # A new object would count as a change for all proxies.
+            self._networks = networks
         if rules.waypoints is None:
             self._pods = None
         else:
@@ -367,7 +375,7 @@ class MeshBuilder:
             home=home,
             jwks=jwks,
             clusters=frozenset(+self._clusters) - {""},
-            networks=registry.networks,
+            networks=self._networks,
             backends=registry.backends,
             health_problems=registry.health_problems,
             workload_groups=registry.groups,

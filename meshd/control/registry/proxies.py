@@ -22,7 +22,8 @@ import trio
 
 from meshd.caches import put_newest
 from meshd.certs import files
-from meshd.config.documents.source import ListedClusters, SourceSet
+from meshd.config.documents.source import Entry, ListedClusters, SourceSet
+from meshd.config.model.discovery.announcements import announcement_documents
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
@@ -32,7 +33,7 @@ from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, has_failed, scope_of, status_row
 from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.sites import PublishedSites
-from meshd.control.sources.sidecars.workloads import RegisteredEntries, Workload
+from meshd.control.sources.sidecars.workloads import ORIGIN, RegisteredEntries, Workload
 from meshd.control.state.files import load_or_set_aside
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
@@ -140,7 +141,9 @@ class Nodes:
         """The workloads for callers: the registered ones, those of other control planes, and the silent ones."""
         silent = self.silent.endpoints
         others = (node.workload for node in self._only_remote() if node.key not in silent)
-        remote = (workload for workload in others if workload.affects_endpoints)
+        remote = (
+            workload for workload in others if workload.affects_endpoints or workload.registration.kind == "gateway"
+        )
         return (*self.workloads, *remote, *map(self._with_home, silent.values()))
 
     @property
@@ -565,6 +568,16 @@ class ProxySource:
 
     _nodes: Nodes
     name: str = "registrations"
+    _announced: Sequence[Entry] = attrs.field(default=(), init=False)
+
+    def _announcements(self, workloads: Sequence[Workload]) -> Sequence[Entry]:
+        """The resource that describes the gateways. It stays the same object while only other workloads change."""
+        gateways = (each for each in workloads if each.registration.kind == "gateway")
+        abilities = ((dict(each.labels), each.registration.routes_instances) for each in gateways)
+        entries = SourceSet.of(self.name, announcement_documents(abilities, ORIGIN)).entries
+        if entries != self._announced:
+            self._announced = entries
+        return self._announced
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
@@ -577,6 +590,7 @@ class ProxySource:
             before, logged = logged, set(self._nodes.sites.check())
             for line in logged - before:
                 log.warning("%s (%s): %s", line.text, "; ".join(line.details), line.hint)
-            publish(SourceSet(self.name, (*services, *sites) if sites else services))
+            others = (*sites, *self._announcements(endpoints))
+            publish(SourceSet(self.name, (*services, *others) if others else services))
             await changed.wait()
             await trio.sleep(DEBOUNCE_DELAY)

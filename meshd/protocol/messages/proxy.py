@@ -197,6 +197,8 @@ class Registration:
     """The label ``meshd.dev/password``, which protects ``sites``."""
     metrics: str = attrs.field(default="", validator=matching(_ADDRESS, "[HOST]:PORT, or nothing", empty=True))
     """The address for Prometheus. The control plane sets it from ``METRICS_HEADER``."""
+    routes_instances: bool = False
+    """Whether this gateway forwards to the instance that a caller from another network names."""
 
     @property
     def failure(self) -> str:

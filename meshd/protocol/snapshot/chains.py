@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.protocol.snapshot.addresses import OUTBOUND, VIRTUAL_PREFIX, canonical_ip
+from meshd.protocol.snapshot.instances import parse_instance_name
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
@@ -298,6 +299,8 @@ def chains_for_server_name(chains: Chains, server_name: str) -> Chains:
     """The filter chains with the most specific server name that matches; those without a condition if none matches."""
     name = server_name.lower()
     candidates = [name] if name else []
+    if (instance_name := parse_instance_name(name)) is not None:
+        candidates.append(instance_name.service_name)
     labels = name.split(".")
     candidates += ["*." + ".".join(labels[index:]) for index in range(1, len(labels))]
     for candidate in candidates:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
+from functools import lru_cache
 from typing import Final
 
 import attrs
@@ -298,6 +299,25 @@ def common_peer(peers: tuple[Peer, ...]) -> Peer | None:
 
 
 @attrs.frozen
+class RemoteNetwork:
+    """Another network, with the east-west gateways that forward to the instance which a caller names."""
+
+    name: str
+    gateways: tuple[tuple[str, int], ...]
+    """Their IP addresses and ports."""
+
+
+@lru_cache(maxsize=256)
+def _first_equal(network: RemoteNetwork) -> RemoteNetwork:
+    return network
+
+
+def _share_network(network: RemoteNetwork | None) -> RemoteNetwork | None:
+    """All endpoints of a network use one object, so that they need no more memory than local ones."""
+    return None if network is None else _first_equal(network)
+
+
+@attrs.frozen
 class Endpoint:
     """One address of a service. ``host`` is an IP literal, or a name if the cluster uses ``DNS``."""
 
@@ -319,6 +339,23 @@ class Endpoint:
     """The name of the endpoint below its headless service: ``db-0`` of ``db-0.db``."""
     unready: bool = False
     """It gets only the calls to its own name or address, and no balanced ones."""
+    via: RemoteNetwork | None = attrs.field(default=None, converter=_share_network)
+    """Set if the address is valid only in another network: see ``instances.py``."""
+    address_scope: str = ""
+    """Its network, if an endpoint of the service in another network has the same IP address."""
+    members: str = ""
+    """For a gateway that chooses the instance itself: a hash of these instances. A new value renews the connections."""
+
+    @property
+    def name(self) -> str:
+        """Identifies it in hashes, sessions and logs, for callers of all networks: ``10.0.0.1:80``, ``10.0.0.1%west:80``."""
+        host = f"{self.host}%{self.address_scope}" if self.address_scope else self.host
+        return f"[{host}]:{self.port}" if ":" in self.host else f"{host}:{self.port}"
+
+    @property
+    def is_addressable(self) -> bool:
+        """Whether a client that connects to ``host`` means this endpoint, and not one of another network."""
+        return self.via is None or not self.address_scope
 
 
 @attrs.frozen

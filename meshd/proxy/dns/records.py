@@ -181,7 +181,7 @@ def _endpoints(
         host = headless.get(group.cluster)
         if host is None:
             continue
-        endpoints = [each for each in group.endpoints if is_ip_literal(each.host)]
+        endpoints = [each for each in group.endpoints if is_ip_literal(each.host) and each.is_addressable]
         addresses[host] = tuple(dict.fromkeys(each.host for each in endpoints if not each.unready))
         named = workloads[host] = {}
         for each in endpoints:

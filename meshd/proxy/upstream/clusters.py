@@ -11,7 +11,8 @@ import trio
 from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, name_of, run_owned
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint
-from meshd.protocol.snapshot.names import without_rollout
+from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX
+from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET, without_rollout
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.metrics import export_circuit_breaker_metrics, forget_cluster_metrics
@@ -70,30 +71,48 @@ class Upstreams:
             forget_cluster_metrics(removed, self._deps.registry)
 
     def _find(self, name: str) -> Upstream | None:
-        # When a release ends, the retries and waiting calls of its subsets continue with the service's own cluster.
-        return self.present.get(name) or self.present.get(without_rollout(name))
+        """The upstream of a cluster, or one that stands for it because a release has begun or ended."""
+        own = without_rollout(name)
+        subsets = (own.replace("||", f"|{each}|") for each in (STABLE_SUBSET, CANARY_SUBSET))
+        return next((self.present[each] for each in (name, own, *subsets) if each in self.present), None)
 
     def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         upstream = self.present.get(cluster.name)
-        outage = self._take_outage(upstream, endpoints) if self._deps.limits.endpoint_wait else None
+        outage = self._take_outage(cluster.name, endpoints) if self._deps.limits.endpoint_wait else None
         if upstream is None or _connection_settings(upstream.cluster) != _connection_settings(cluster):
             upstream = self._make(cluster, self._connector)
         upstream.outage = outage
         self._update_outliers(upstream, cluster)
+        before = upstream.hosts
         upstream.adopt(cluster, endpoints)
+        if before and upstream.hosts is not before:
+            changed = [host for key, host in upstream.hosts.items() if host.endpoint.members and key not in before]
+            if changed:
+                # Loaded here because most meshes have one network.
+                from meshd.proxy.upstream.remote import schedule_renewal
+
+                schedule_renewal(upstream, changed)
         return upstream
 
-    def _take_outage(self, before: Upstream | None, endpoints: tuple[Endpoint, ...]) -> Outage | None:
-        """The outage that continues with these endpoints. No call waits for a cluster that has always been empty."""
+    def _take_outage(self, name: str, endpoints: tuple[Endpoint, ...]) -> Outage | None:
+        """The outage that continues with these endpoints."""
         ready = {(each.host, each.port) for each in endpoints if not each.unready}
+        before = self.present.get(name)
         if before is None:
-            return None if ready else Outage(self._deps.timers, -math.inf, 0)
+            return None if ready else self._first_outage(name)
         if not ready:
             before.note_outage()
         elif not ready <= before.ready_addresses():
             before.end_outage()
         outage, before.outage = before.outage, None
         return outage
+
+    def _first_outage(self, name: str) -> Outage:
+        """Calls wait for a service, whichever cluster it has. None waits for a service that has always been empty."""
+        related = self._find(name)
+        if related is not None and (related.ready_addresses() or related.allows_waiting()):
+            return Outage(self._deps.timers, trio.current_time(), self._deps.limits.endpoint_wait)
+        return Outage(self._deps.timers, -math.inf, 0)
 
     def add(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
         """Create the upstream of a cluster in packs, for its first call."""
@@ -146,6 +165,11 @@ class Upstreams:
                 )
             case Discovery.ORIGINAL_DESTINATION:
                 return PassthroughUpstream(cluster, connector, uniform, capacity=deps.limits.destinations)
+            case Discovery.ENDPOINTS if cluster.name.startswith(MESH_NAME_PREFIX):
+                # Loaded here because only east-west gateways have such clusters.
+                from meshd.proxy.upstream.exposed import ExposedUpstream
+
+                return ExposedUpstream(cluster, connector, uniform)
             case Discovery.ENDPOINTS if cluster.headless:
                 # Loaded here because few meshes have such services.
                 from meshd.proxy.upstream.discovery import HeadlessUpstream

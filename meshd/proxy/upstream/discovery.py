@@ -305,6 +305,7 @@ class HeadlessUpstream(Upstream):
         super().rebalance()
         hosts = [host for host in self.hosts.values() if host.base is None]
         self._by_name = {host.endpoint.hostname: host for host in hosts if host.endpoint.hostname}
+        hosts = [host for host in hosts if host.endpoint.is_addressable]
         # When several hosts have one address, the intended one is unknown.
         shared = Counter(host.endpoint.host for host in hosts)
         self._by_address = {host.endpoint.host: host for host in hosts if shared[host.endpoint.host] == 1}

@@ -442,7 +442,7 @@ class Host:
         """The addresses to try in this order, when ``address`` is not enough: see ``discovery.py``."""
         self.fallbacks: frozenset[str] = frozenset()
         """The addresses of ``dial``, other than its own, to which the host has opened connections."""
-        self.name = str(self.address)
+        self.name = endpoint.name
         self.weight = max(1, endpoint.weight)
         self.pool = Pool()
         self.outcomes = Outcomes()
@@ -462,7 +462,11 @@ class Host:
     @staticmethod
     def key(endpoint: Endpoint) -> HostKey:
         """The values that must stay equal so that existing connections can still be used."""
-        return (endpoint.host, endpoint.port, endpoint.mtls, endpoint.identity)
+        host = endpoint.host
+        if endpoint.via is not None or endpoint.address_scope or endpoint.members:
+            network = "" if endpoint.via is None else endpoint.via.name
+            host = f"{host} {network} {endpoint.address_scope} {endpoint.members}"
+        return (host, endpoint.port, endpoint.mtls, endpoint.identity)
 
     def begin(self) -> None:
         """Count a request. The balancer uses the load of the original host, so a request of a view counts for both."""

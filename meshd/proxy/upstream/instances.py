@@ -75,7 +75,7 @@ class Instance:
     def _host_in(self, upstream: Upstream) -> Host:
         members = [each for each in upstream.hosts.values() if each.base is None and type(each.address) is Address]
         # An endpoint with another identity belongs to an earlier container with this address.
-        members = [each for each in members if each.endpoint.identity == self.identity]
+        members = [each for each in members if each.endpoint.identity == self.identity and each.endpoint.via is None]
         member = next((each for each in members if each.address == self.registered), None)
         if member is not None and self.address == self.registered and not self.is_stopping:
             return member

@@ -16,7 +16,7 @@ import math
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import trio
@@ -43,6 +43,7 @@ from meshd.net.shares import Slots
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.protocol.snapshot.instances import instance_server_name
 from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER, TCP_OFFER
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.overload import CONNECTION_SIZE, TLS_CONNECTION_SIZE
@@ -50,6 +51,9 @@ from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, PooledConnection
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.pacing import INITIAL_HANDSHAKES, HandshakeLimit
+
+if TYPE_CHECKING:
+    from meshd.proxy.upstream.remote import GatewayDialer
 
 _log = logging.getLogger(__name__)
 
@@ -102,6 +106,8 @@ class Connector:
         self.pooled: dict[PooledConnection, Callable[[], None]] = {}
         """All connections of the pools, with the function that closes the idle ones of their host."""
         self._checking = False
+        self._rng = deps.rng
+        self._gateways: GatewayDialer | None = None
 
     def watch(self, pooled: PooledConnection, drop_free: Callable[[], None]) -> None:
         """Monitor a connection until it is removed from ``pooled``."""
@@ -155,7 +161,7 @@ class Connector:
             except BaseException:
                 connection.close()
                 raise
-        raise _timeout_error(cluster)
+        raise _timeout_error(cluster, host)
 
     async def open_tcp(self, cluster: Cluster, host: Host, alpn: tuple[str, ...] = TCP_OFFER) -> Connection:
         """A TCP connection to a host, within the connect timeout of the cluster.
@@ -175,7 +181,7 @@ class Connector:
             except BaseException:
                 client.close()
                 raise
-        raise _timeout_error(cluster)
+        raise _timeout_error(cluster, host)
 
     async def _start_http(self, cluster: Cluster, connection: Connection, *, http2: bool) -> ClientConnection:
         if not http2:
@@ -204,10 +210,22 @@ class Connector:
         return client
 
     async def _dial(self, cluster: Cluster, host: Host, alpn: tuple[str, ...]) -> Connection:
+        network = host.endpoint.via
+        if network is None:
+            return await self._dial_address(cluster, host, alpn, host.address)
+        if self._gateways is None:
+            # Loaded here because most meshes have one network.
+            from meshd.proxy.upstream import remote
+
+            self._gateways = remote.GatewayDialer(self._rng.random)
+        dial = partial(self._dial_address, cluster, host, alpn)
+        return await self._gateways.connect(network, dial, cluster.limits.connect_timeout)
+
+    async def _dial_address(self, cluster: Cluster, host: Host, alpn: tuple[str, ...], address: Address) -> Connection:
         try:
-            connection = await self._connect_tcp(host, host.source or cluster.source_address)
+            connection = await self._connect_tcp(host, address, host.source or cluster.source_address)
         except (ConnectionLost, OSError) as error:
-            failure = connect_error(error, host.address, is_application=cluster.name.startswith(INBOUND))
+            failure = connect_error(error, address, is_application=cluster.name.startswith(INBOUND))
             raise with_cause(failure, error) from error
         if isinstance(connection, SocketConnection) and any(cluster.keepalive):
             connection.keep_alive(*cluster.keepalive)
@@ -237,6 +255,9 @@ class Connector:
         if not endpoint_uses_tls(cluster, host.endpoint):
             return connection
         assert cluster.tls is not None
+        server_name = host.server_name or cluster.tls.sni or cluster.service
+        if host.endpoint.via is not None:
+            server_name = instance_server_name(host.endpoint.host, host.endpoint.port, server_name)
         try:
             return await self.tls.connect(
                 connection,
@@ -244,18 +265,19 @@ class Connector:
                 host.endpoint,
                 mutual=cluster.uses_mesh_mtls(host.endpoint),
                 alpn=alpn,
-                server_name=host.server_name or cluster.tls.sni or cluster.service,
+                server_name=server_name,
                 own_name=cluster.service if host.server_name and not cluster.service.startswith("*") else "",
             )
         except (ConnectionLost, ProtocolError, IdentityError, ConfigError) as error:
             during = " during the TLS handshake: see the server's log"
-            raise upstream_connection_error(f"TLS: {error}{during if type(error) is ConnectionLost else ''}") from error
+            failure = upstream_connection_error(f"TLS: {error}{during if type(error) is ConnectionLost else ''}")
+            raise with_cause(failure, error) from error
 
-    async def _connect_tcp(self, host: Host, source: str) -> Connection:
+    async def _connect_tcp(self, host: Host, address: Address, source: str) -> Connection:
         base = host.base or host
         dial = base.dial
         if dial is None:
-            return await self.network.connect(host.address, source=source)
+            return await self.network.connect(address, source=source)
         # Only names from DNS have several addresses.
         from meshd.net.happy_eyeballs import connect_first
 
@@ -284,9 +306,12 @@ def connect_error(error: Exception, address: Address, *, is_application: bool) -
     return upstream_connection_error(cause, hint)
 
 
-def _timeout_error(cluster: Cluster) -> UpstreamError:
+def _timeout_error(cluster: Cluster, host: Host) -> UpstreamError:
     hint = "check that the host is up, and that no firewall blocks the port"
     cause = f"no connection within {cluster.limits.connect_timeout:g} s"
+    if (network := host.endpoint.via) is not None:
+        gateways = " or ".join([str(Address(address, port)) for address, port in network.gateways])
+        cause += f" through the gateway {gateways} of the network {network.name}"
     return UpstreamError("connection timeout", ResponseFlag.UPSTREAM_CONNECTION_FAILURE, cause=cause, hint=hint)
 
 

@@ -65,7 +65,7 @@ def _view_of(upstream: Upstream, host: Host, client: ConnectionInfo, name: str, 
     version = upstream.cluster.proxy_protocol
     client_key = _client_key(client) if version else ""
     label = f"{client_key} {name} {host.source} {'h2' if http2 else ''}"
-    key = (host.endpoint.host, host.endpoint.port, host.endpoint.mtls, label)
+    key = (host.name, host.endpoint.port, host.endpoint.mtls, label)
     known = upstream.hosts.get(key)
     if known is not None and known.base is host:
         return known

@@ -23,7 +23,7 @@ from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.mesh.config import MeshNetworks
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.localities import NETWORK
-from meshd.config.model.hosts import DOMAIN, is_ip
+from meshd.config.model.hosts import DOMAIN, is_ip, service_host
 from meshd.config.yaml.document import Document
 from meshd.text import json_object
 
@@ -58,6 +58,10 @@ class Networks:
     """Clusters that are in one network, with this network; "" is the cluster of the control plane."""
     by_cluster: tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...] = ()
     """The gateways that a cluster has to another network, by cluster and network."""
+    services: tuple[tuple[str, str, tuple[str, str]], ...] = ()
+    """The Services of gateways: the network, the cluster, and the Service's host and namespace."""
+    by_instance: frozenset[str] = frozenset()
+    """The networks in which callers can choose an instance: see ``announcements.py``."""
 
     def __bool__(self) -> bool:
         return bool(self.gateways)
@@ -69,8 +73,10 @@ class Networks:
 
     @property
     def scale(self) -> int:
-        """The factor for weights, so that each can be divided among the gateways of its network."""
-        return math.lcm(*(len(entries) for _, entries in (*self.gateways, *self.by_cluster)))
+        """The factor for weights, so that each can be divided among gateways that choose the instance."""
+        counts = [len(entries) for name, entries in self.gateways if name not in self.by_instance]
+        counts += [len(entries) for (name, _), entries in self.by_cluster if name not in self.by_instance]
+        return math.lcm(*counts)
 
     def network_of(self, labels: Mapping[str, str], address: str, cluster: str = "") -> str:
         """The network of a workload; "" if it is unknown."""
@@ -137,8 +143,10 @@ def networks_of(
                     _GatewayService(name, gateway.port, owners)
                 )
     clusters |= dict(_networks_from_namespaces(namespaces))
+    of_gateways = []
     for service in _documents_of_clusters(services):
         for network_name, port in _networks_of_service(service, by_service):
+            of_gateways.append((network_name, service.cluster, _service_key(service)))
             pairs = ((address, port) for each in external_addresses(service) for address in _addresses(each, resolved))
             entries.setdefault((network_name, service.cluster), set()).update(pairs)
             entries[network_name, service.cluster].update(_node_port_addresses(service, port, nodes))
@@ -151,7 +159,12 @@ def networks_of(
         tuple(sorted(blocks, key=lambda each: (-_parse_block(each[0]).prefixlen, each))),
         tuple(sorted(clusters.items())),
         _gateways_by_cluster(entries),
+        tuple(sorted(of_gateways)),
     )
+
+
+def _service_key(service: Document) -> tuple[str, str]:
+    return service_host(service.name, service.namespace), service.namespace
 
 
 @attrs.frozen
