@@ -11,7 +11,13 @@ def grpc_request(
     cluster: str, host: str, method: str, message: bytes, timeout: float, *, idempotent: bool = False
 ) -> Subrequest:
     """The request that calls a method with one message."""
-    body = frame(message)
+    return framed_grpc_request(cluster, host, method, frame(message), timeout, idempotent=idempotent)
+
+
+def framed_grpc_request(
+    cluster: str, host: str, method: str, body: bytes, timeout: float, *, idempotent: bool = False
+) -> Subrequest:
+    """The same for a message that already has its framing."""
     headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
     head = RequestHead(b"POST", method.encode(), host.encode(), headers, length=len(body), version="HTTP/2")
     return Subrequest(cluster, head, body, timeout, grpc=True, idempotent=idempotent)

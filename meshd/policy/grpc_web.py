@@ -48,7 +48,12 @@ class GrpcWebCalls:
                     reason=f"the request body in base64 is larger than {self._max_text_size} bytes: send less, or use the content"
                     " type application/grpc-web+proto",
                 )
+            # Decoding copies the segments, converts each, and joins the results.
+            size = 3 * len(body)
+            exchange.reserve_memory(size)
             exchange.replace_body(decode_base64(body))
+            del body
+            exchange.release_memory(size)
         request.headers.set(_CONTENT_TYPE, b"application/grpc" + suffix)
         request.headers.set(b"te", b"trailers")
         request.length = None

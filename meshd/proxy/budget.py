@@ -2,6 +2,7 @@
 
 CPython keeps most of the memory that it frees, so resident memory does not say how busy a process is. Instead, the running
 work is counted (``downstream/usage.py``), and has one budget: what the limit leaves above the size of the idle process.
+Low resident memory shows that there is room, which saves the count. High resident memory alone shows nothing.
 """
 
 from __future__ import annotations
@@ -18,6 +19,10 @@ T = TypeVar("T")
 
 REFUSE_THRESHOLD, EVICT_THRESHOLD = 0.9, 0.95
 """Resident shares of the limit below which no work is refused, and none is ended, because sizes are only estimates."""
+WATCH_THRESHOLD, END_PAUSED_THRESHOLD = 0.7, 0.8
+"""The same for HTTP/2 windows and the search for paused exchanges, and for ending these exchanges."""
+WINDOW_SHARE, END_PAUSED_SHARE = 0.5, 0.75
+"""Shares of the budget above which no HTTP/2 window grows, and paused exchanges end."""
 MIN_BUDGET = 0.05
 """Share of the limit that work may always use. The cgroup's limit is 11 % higher."""
 RESERVE_DIVISOR = 128
@@ -67,6 +72,11 @@ def work_budget(limit: int, idle: int, resident: int) -> float:
     """The bytes for work. Above the limit they fall to the minimum, because free memory does not suit every allocation."""
     minimum = MIN_BUDGET * limit
     return max(minimum, max(0, EVICT_THRESHOLD * limit - idle) * min(1, 1 - (resident - limit) / minimum))
+
+
+def can_allocate(size: int, limit: int, resident: int) -> bool:
+    """Whether one block fits now. A large one needs new pages, and cannot wait until evicted work has returned its own."""
+    return size <= MIN_BUDGET * limit or resident + size <= limit
 
 
 def decide_memory(work: Sequence[Work], budget: float, resident_share: float, mirrored: int = 0) -> Decision:

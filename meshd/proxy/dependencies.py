@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -21,7 +20,6 @@ from meshd.policy.outages import Outages
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.downstream.speakers import FirstSpeakers
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
-from meshd.proxy.overload import is_memory_full, spare_memory
 from meshd.proxy.tasks import BackgroundTasks
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.telemetry.logs.writer import LogWriter
@@ -64,18 +62,13 @@ class ProxyDependencies:
     http_limits: HttpLimits = HttpLimits(stream_idle_timeout=1 * HOURS)
     memory: Memory = Memory(used=lambda: 0, shrink=lambda: None)
     """The memory use for ``ProxyLimits.memory``; unknown by default."""
+    child_memory: set[Callable[[], int]] = attrs.field(factory=set)
+    """For each child process that counts in this limit, a fast function that returns its bytes."""
     max_sockets: int = sys.maxsize
     """The file descriptors that connections may use."""
     window_budget: WindowBudget = attrs.field(
         init=False,
-        default=attrs.Factory(
-            lambda self: WindowBudget(
-                self.limits.h2_window_budget,
-                partial(spare_memory, self.limits.memory, self.memory),
-                partial(is_memory_full, self.limits.memory, self.memory),
-            ),
-            takes_self=True,
-        ),
+        default=attrs.Factory(lambda self: WindowBudget(self.limits.h2_window_budget), takes_self=True),
     )
     pipes: Pipes = attrs.field(default=attrs.Factory(lambda self: Pipes(self.limits.relay_pipes), takes_self=True))
     """Pipes for TCP connections without TLS on both sides."""

@@ -47,13 +47,13 @@ class ProxyLimits:
     """Maximum age of an HTTP connection from a client, with a random part of 10 %. It then ends after its current
     request (Envoy's max_connection_duration, also off). 0: no limit."""
     memory: int = 0
-    """Maximum resident memory of the process in bytes. From 80 % of it, the proxy ends requests whose receivers have read
-    nothing for 2 s, the oldest first. From 90 %, it refuses the destinations that use most (503, flag OM).
+    """Maximum resident memory of the process in bytes, with the processes of its threaded filters. When running work fills
+    it, the proxy first ends requests whose receivers do not read, and then refuses the destinations that use most (503, flag OM).
     0: the process uses 90 % of the limit of its cgroup."""
     h2_window_budget: int = 32 * MIB
     """Bytes by which the HTTP/2 streams of one process may enlarge their windows together. A window grows up to 16 MiB
     if the sender is at least 5 ms away and the receiver keeps up, and shrinks when the receiver gets slower. No window
-    grows beyond 70 % of ``memory``. The default allows 320 MB/s at a round trip of 100 ms. 0: no window grows."""
+    grows while ``memory`` is low. The default allows 320 MB/s at a round trip of 100 ms. 0: no window grows."""
     sniff_timeout: float = 15 * SECONDS
     """Maximum time to wait for the first bytes of a client, if they select the filter chain (Envoy's
     listener_filters_timeout). A sidecar waits longer while the server keeps a silent connection open."""

@@ -2,41 +2,36 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 
 from meshd.net.owners import Contained, Owner
-from meshd.proxy import budget
-from meshd.proxy.limits import Memory
 from meshd.units import KIB, MIB
 
 CONNECTION_SIZE, TLS_CONNECTION_SIZE, REQUEST_SIZE = 10 * KIB, 40 * KIB, 12 * KIB
 """Estimates without buffered data. A request includes its connection to the server."""
-EXCHANGE_SIZE = 256 * KIB
-"""The buffered data of an exchange whose receiver does not read (measured: 200 to 550 KiB)."""
+EXCHANGE_SIZE, PAUSED_SIZE = 256 * KIB, 512 * KIB
+"""The buffered data of an exchange whose receiver is slow, or does not read at all (measured: 200 to 550 KiB)."""
 SOCKET_SIZE = 4 * KIB
 """Memory of the kernel, which a cgroup also counts."""
 NEW_WORK_SIZE = 32 * KIB
 MIN_CREDIT, MAX_CREDIT = 256 * KIB, 4 * MIB
 """Bytes of new work between two checks."""
-WATCH_PAUSED_THRESHOLD, END_PAUSED_THRESHOLD = 0.7, 0.8
-"""Resident shares of the limit above which paused exchanges are searched, and above which they are ended."""
-
-
-def spare_memory(limit: int, memory: Memory) -> int:
-    """The bytes that buffers may take before paused exchanges are in danger. ``limit`` is 0 if there is none."""
-    return int(WATCH_PAUSED_THRESHOLD * limit) - memory.used() if limit else sys.maxsize
-
-
-def is_memory_full(limit: int, memory: Memory) -> bool:
-    """Whether running work is in danger."""
-    return limit > 0 and memory.used() > budget.EVICT_THRESHOLD * limit
 
 
 class OverloadState:
     """What new work must know. ``Overload`` sets it."""
 
-    __slots__ = ("active", "check", "credit", "is_memory_low", "mirrors", "on_refused", "refused")
+    __slots__ = (
+        "active",
+        "can_allocate",
+        "check",
+        "credit",
+        "is_memory_low",
+        "mirrors",
+        "on_refused",
+        "refused",
+        "reserved",
+    )
 
     def __init__(self) -> None:
         self.active = self.is_memory_low = False
@@ -44,6 +39,9 @@ class OverloadState:
         """The destinations that get no new work, each with a listener, or with "" for all."""
         self.mirrors: set[Callable[[], int]] = set()
         """For each mirror with running copies, the function that returns their bytes."""
+        self.reserved = 0
+        """The bytes of ``Exchange.reserve_memory`` for all running requests."""
+        self.can_allocate: Callable[[int, str], bool] = lambda _size, _destination: True
         self.credit = MIN_CREDIT
         self.check: Callable[[], None] = lambda: None
         self.on_refused: Callable[[str], None] = lambda _listener: None

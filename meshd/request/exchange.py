@@ -350,9 +350,21 @@ class Exchange:
             filter must then respond with ``TOO_LARGE``, or allow the request without a check.
 
         Raises:
-            MeshdError: the client did not send the whole body. The filter should not catch this.
+            MeshdError: the client did not send the whole body, or memory is full. The filter should not catch this.
         """
         return _ready(self.body if part or len(self.body) <= most else None)
+
+    def reserve_memory(self, size: int) -> None:
+        """Count bytes in the proxy's memory budget, until ``release_memory`` or the end of the request.
+
+        A filter calls this before it keeps or copies a body. The result of ``hold_body`` is already counted.
+
+        Raises:
+            MeshdError: there is no room, so the request ends with 503. The filter should not catch this.
+        """
+
+    def release_memory(self, size: int) -> None:
+        """The filter no longer holds these reserved bytes."""
 
     def measure_body(self, space: SpoolSpace) -> Awaitable[None]:
         """Read a request body of unknown length, and set ``request.length`` if ``space`` has room for all of it.

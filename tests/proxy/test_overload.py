@@ -131,9 +131,10 @@ async def test_a_hung_backend_harms_no_other_host(nursery, autojump_clock, monke
     assert (await proxy.get("/a")).status == 200
 
 
-@pytest.mark.parametrize(("used", "served"), [(94, 40), (96, 32)])
-async def test_a_burst_of_streams_is_cut_when_memory_is_full(nursery, autojump_clock, used, served):
-    proxy = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=FakeMemory(used * MIB).memory)
+@pytest.mark.parametrize(("limit", "percent", "served"), [(20 * MIB, 94, 40), (20 * MIB, 96, 32), (100 * MIB, 96, 40)])
+async def test_a_burst_of_streams_is_cut_when_the_budget_is_full(nursery, autojump_clock, limit, percent, served):
+    memory = FakeMemory(limit * percent // 100).memory
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(memory=limit), memory=memory)
     await proxy.connect(burst(40))
     await trio.sleep(1)
     assert len(await proxy.logs()) == served
@@ -356,6 +357,31 @@ async def test_the_whole_budget_returns_although_the_memory_stays_resident(nurse
         await proxy.connect(b"PUT /b/hang HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n")
     await trio.sleep(2)
     assert (proxy.engine.upstreams["b"].usage.active, (await proxy.get("/b")).status) == (20, 200)
+
+
+@pytest.mark.parametrize(("resident", "is_whole"), [(9 * MIB, True), (10 * MIB, True), (11 * MIB, False)])
+async def test_a_paused_download_ends_only_when_the_budget_is_full(nursery, autojump_clock, resident, is_whole):
+    machine = FakeMemory(used=MIB)
+    proxy = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(memory=10 * MIB), memory=machine.memory)
+    await proxy.upstream(A, behaviour=answer(200, bytes(4 * MIB)))
+    await hold(proxy, b"/", 1)
+    machine.used = resident
+    await trio.sleep(8)
+    assert proxy.engine.upstreams["c"].usage.active == is_whole
+    assert (proxy.engine.deps.window_budget.take(MIB) == MIB) is is_whole
+
+
+async def test_child_processes_shrink_the_budget_while_they_run(nursery, autojump_clock):
+    memory = FakeMemory(used=MIB // 2).memory
+    proxy = await RunningProxy.start(nursery, two_teams(), limits=ProxyLimits(memory=MIB), memory=memory)
+    await proxy.upstream(A, behaviour=hang)
+    await hold(proxy, b"/a/hang", 3)
+    proxy.engine.deps.child_memory.add(lambda: 44 * MIB // 100)
+    await trio.sleep(1.1)
+    assert (await proxy.get("/a")).status == 503
+    proxy.engine.deps.child_memory.clear()
+    await trio.sleep(1.1)
+    assert (await proxy.get("/a")).status == 200
 
 
 async def test_garbage_is_given_back_before_anything_is_refused(nursery, autojump_clock):

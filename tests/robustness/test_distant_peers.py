@@ -18,7 +18,7 @@ from meshd.net.memory import WINDOW, MemoryNetwork, Wire
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.units import KIB, MIB
 from tests.support.builders.snapshots import A, gateway_to
-from tests.support.mesh.engine import MEMORY_LIMITS, RunningProxy
+from tests.support.mesh.engine import RunningProxy
 
 PIECE = bytes(256 * KIB)
 FIXED_WINDOW = HttpLimits().h2_stream_window
@@ -148,7 +148,7 @@ async def test_a_receiver_that_never_reads_gets_no_larger_window(nursery, autoju
         {"round_trip": 0.002},
         {"limits": ProxyLimits(h2_window_budget=0)},
         {"http_limits": HttpLimits(h2_stream_window=FIXED_WINDOW - 1)},
-        {"limits": MEMORY_LIMITS, "memory": Memory(lambda: 70 * MIB, lambda: None)},
+        {"limits": ProxyLimits(memory=MIB), "memory": Memory(lambda: 9 * MIB // 10 - 1, lambda: None)},
     ],
     ids=["near", "no budget", "small window", "little memory"],
 )

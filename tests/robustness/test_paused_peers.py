@@ -169,7 +169,7 @@ async def test_near_the_memory_limit_the_oldest_paused_calls_end(nursery, autoju
     network, application, ended = slow_network(), Application(), []
 
     def used() -> int:
-        return 78 * MIB + proxy.engine.upstreams["c"].usage.active * MIB // 2
+        return 14 * MIB + proxy.engine.upstreams["c"].usage.active * MIB // 2
 
     async def call(number: int, side: str) -> None:
         try:
@@ -178,7 +178,7 @@ async def test_near_the_memory_limit_the_oldest_paused_calls_end(nursery, autoju
             ended.append(number)
 
     snapshot = gateway_to(APPLICATION, http2=True)
-    settings = {"http_limits": LIMITS, "limits": ProxyLimits(memory=100 * MIB), "memory": Memory(used, lambda: None)}
+    settings = {"http_limits": LIMITS, "limits": ProxyLimits(memory=18 * MIB), "memory": Memory(used, lambda: None)}
     proxy = await RunningProxy.start(nursery, snapshot, network=network, **settings)
     await proxy.upstream(APPLICATION, behaviour=application.handle)
     async with trio.open_nursery() as calls:
@@ -187,10 +187,10 @@ async def test_near_the_memory_limit_the_oldest_paused_calls_end(nursery, autoju
         for number in range(6):
             calls.start_soon(call, number, side)
             await trio.sleep(5)
-        assert used() <= 80 * MIB
+        assert used() <= 16.5 * MIB
         await duration_of_call(application, await connect(proxy, http2=http2))
         application.resume.set()
-    assert 3 <= len(ended) < 6
+    assert 2 <= len(ended) < 6
     assert sorted(ended) == list(range(len(ended)))
     assert "meshd_bugs_total 0" in proxy.metrics()
 

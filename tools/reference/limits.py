@@ -98,7 +98,9 @@ Readiness checks and metrics still work.
 
 | pool | counted by | rule |
 |---|---|---|
-| memory, including requests that wait for an authorizer | destination | Running work has one budget: 95 % of `memory` minus the size of the idle proxy, and at least 5 %. From 90 % of `memory` in use, the largest users are refused when the budget is nine tenths full. From 95 %, they lose their newest requests above the budget, and an HTTP/2 connection starts at most 32 at once. Between 100 % and 105 %, the budget falls to its minimum. The kernel's 4 KiB for each socket count as far as they exceed a tenth of `memory`. Connections without a request get a quarter of a full budget. Idle connections to servers get what is left, at least an eighth. Service is back when the work has gone, even if resident memory stays high. |
+| memory, including requests that wait for an authorizer | destination | Running work has one budget: 95 % of `memory` minus the size of the idle proxy with its threaded filters, and at least 5 %. From 90 % of `memory` in use, the largest users are refused when the budget is nine tenths full. From 95 %, they lose their newest requests above the budget, and HTTP/2 streams after the first 32 of a burst must fit into it. Between 100 % and 105 %, the budget falls to its minimum. The kernel's 4 KiB for each socket count as far as they exceed a tenth of `memory`. Connections without a request get a quarter of a full budget. Idle connections to servers get what is left, at least an eighth. Service is back when the work has gone, even if resident memory stays high. |
+| memory for bodies that filters hold | destination | These bodies and their copies are running work, and count as memory in use before they are allocated. A single copy above 5 % of `memory` must also fit beside the resident memory, or its request is refused. |
+| memory for paused requests and HTTP/2 windows | request | From 70 % of `memory` in use, windows grow only while half of the budget is free. From 80 %, while the budget is three quarters full, requests end whose receivers have read nothing for 2 s, the oldest first. |
 | client connections (also of each listener), file descriptors | destination; unfinished heads and handshakes are one user | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. Idle connections to servers get half of the free descriptors. |
 | CPU for new TLS clients (Linux; also the control plane) | server name | If a tenth of the clients give up in the accept queue, others are reset before the handshake: those of the most requested names after 0.1 s in the queue, the rest after 0.5 s. Until then, all wait. |
 | CPU for a burst of requests | HTTP/2 connection, cluster | Other work runs after about 512 new streams, and after 32 new connections of a cluster. |
@@ -122,7 +124,7 @@ Readiness checks and metrics still work.
 
 At the connection limit, the proxy closes idle connections, first those that would time out next.
 If none is idle, new clients wait for `connection-wait`, and are then refused until a connection ends.
-With `--envoy`, Envoy's overload manager replaces the first four rules.
+With `--envoy`, Envoy's overload manager replaces the first six rules.
 
 ## Collectors
 

@@ -103,7 +103,12 @@ _PREFIX_SIZE = 5
 
 def frame(message: bytes) -> bytes:
     """A message with its framing."""
-    return b"\x00" + len(message).to_bytes(4, "big") + message
+    return frame_header(len(message)) + message
+
+
+def frame_header(size: int) -> bytes:
+    """The bytes before an uncompressed message of this size."""
+    return b"\x00" + size.to_bytes(4, "big")
 
 
 class FrameDecoder:

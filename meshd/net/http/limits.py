@@ -7,6 +7,7 @@ Each number has a unit, a source, and a test that reaches it. Sizes are in bytes
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable
 
 import attrs
@@ -102,24 +103,22 @@ class WindowBudget:
     Args:
         size: The bytes for all streams together.
         spare_memory: Returns how many more bytes the process may use.
-        is_memory_full: Returns whether the process cannot afford a burst of new streams.
     """
 
-    def __init__(
-        self, size: int, spare_memory: Callable[[], int], is_memory_full: Callable[[], bool] = lambda: False
-    ) -> None:
-        self.is_memory_full = is_memory_full
+    def __init__(self, size: int, spare_memory: Callable[[], int] = lambda: sys.maxsize) -> None:
+        self.is_memory_full: Callable[[], bool] = lambda: False
+        """Returns whether the process cannot afford a burst of new streams."""
         self.size = size
         self.taken = 0
         self.starting_streams = 0
         """The streams of bursts whose handlers have not run yet."""
-        self._spare_memory = spare_memory
+        self.spare_memory = spare_memory
 
     def take(self, wanted: int) -> int:
         """Reserve up to this number of bytes. A stream gets at most half of the rest, so that others can grow too."""
         if wanted <= 0:
             return 0
-        granted = max(0, min(wanted, (min(self.size, self._spare_memory()) - self.taken) // 2))
+        granted = max(0, min(wanted, (min(self.size, self.spare_memory()) - self.taken) // 2))
         self.taken += granted
         return granted
 

@@ -124,24 +124,40 @@ class ExternalAuthorizer:
             return await next(exchange)
         if specification.problem and rule is not None:
             return deny_without_provider(specification, rule)
-        body, partial = b"", None
-        if specification.max_body_size and exchange.request.length != 0 and not exchange.request.upgrade:
-            held = await exchange.hold_body(specification.max_body_size, part=specification.partial_body)
-            if held is None:
-                return attrs.evolve(
-                    TOO_LARGE,
-                    reason=f"the request body is larger than the {specification.max_body_size} bytes that the external"
-                    f" authorizer {specification.provider} checks: send less, or raise {self._hints.body_limit}",
-                )
-            if held:
-                body, partial = held[: specification.max_body_size], len(held) > specification.max_body_size
-        result = await exchange.send_subrequest(self._protocol.make_request(exchange, body, partial=partial))
+        result = await self._check(exchange)
+        if result is None:
+            return attrs.evolve(
+                TOO_LARGE,
+                reason=f"the request body is larger than the {specification.max_body_size} bytes that the external"
+                f" authorizer {specification.provider} checks: send less, or raise {self._hints.body_limit}",
+            )
         outcome = self._apply(exchange, result, self._rules.reason_prefix(rule))
         if isinstance(outcome, Reply):
             return outcome
         response = await next(exchange)
         edit_headers(response.head.headers, outcome.response)
         return response
+
+    async def _check(self, exchange: Exchange) -> SubrequestResult | None:
+        """Call the authorizer. None if the body is too large for it."""
+        specification, max_size = self._specification, self._specification.max_body_size
+        held: bytes | None = b""
+        if max_size and exchange.request.length != 0 and not exchange.request.upgrade:
+            held = await exchange.hold_body(max_size, part=specification.partial_body)
+        if held is None:
+            return None
+        if not held:
+            return await exchange.send_subrequest(self._protocol.make_request(exchange, b"", partial=None))
+        is_partial = len(held) > max_size
+        # A part of the body is a copy, and a gRPC message is another one.
+        copies = int(is_partial) + int(specification.grpc)
+        size = copies * min(len(held), max_size)
+        exchange.reserve_memory(size)
+        try:
+            subrequest = self._protocol.make_request(exchange, held[:max_size], partial=is_partial)
+            return await exchange.send_subrequest(subrequest)
+        finally:
+            exchange.release_memory(size)
 
     def _apply(self, exchange: Exchange, result: SubrequestResult, authorizer: str) -> Reply | Verdict:
         """Apply a response: return the reply for a denied request, or the verdict after changing the allowed request."""

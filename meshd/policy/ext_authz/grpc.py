@@ -9,6 +9,8 @@ Source: ``envoy/service/auth/v3/{external_auth,attribute_context}.proto`` and th
 
 from __future__ import annotations
 
+import codecs
+import io
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
@@ -17,15 +19,17 @@ import attrs
 
 from meshd.net.address import Address
 from meshd.net.grpc.messages import declare, decode, to_json
-from meshd.net.grpc.wire import CallFailed, Code
+from meshd.net.grpc.wire import CallFailed, Code, frame, frame_header
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.protobuf import BYTES, tag, varint
 from meshd.policy.ext_authz.http import PARTIAL_BODY_HEADER
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict, edit_headers
-from meshd.policy.grpc import grpc_request, response_message
+from meshd.policy.grpc import framed_grpc_request, response_message
 from meshd.policy.metadata import metadata_value
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from meshd.protocol.snapshot.matching import compile_any
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Subrequest, SubrequestResult
+from meshd.units import KIB
 
 METHOD: Final = "/envoy.service.auth.v3.Authorization/Check"
 
@@ -99,6 +103,7 @@ _APPEND_MODES: Final[Mapping[int, HeaderAppendMode]] = {
 }
 """The values of ``HeaderAppendAction`` except 0, which also stands for a missing value."""
 _NOT_UTF8: Final = re.compile("[\udc80-\udcff]")
+_TEXT_PIECE_SIZE: Final = 64 * KIB
 
 
 class GrpcAuthorizer:
@@ -123,10 +128,6 @@ class GrpcAuthorizer:
         http.scheme = _text(request.scheme)
         http.size = -1 if request.length is None else request.length
         http.protocol = request.version
-        if self._specification.raw_body:
-            http.raw_body = body
-        else:
-            http.body = _text(body)
         headers = _all_headers(request)
         if self._sent is not None or self._hidden is not None:
             headers = {name: value for name, value in headers.items() if self._is_sent(name.encode())}
@@ -137,7 +138,7 @@ class GrpcAuthorizer:
         for name in self._specification.metadata_namespaces:
             if (found := metadata_value(exchange, (name,))) is not None:
                 attributes.metadata_context.filter_metadata[name].update(found)
-        return self._call(attributes)
+        return self._call(attributes, body)
 
     def _is_sent(self, name: bytes) -> bool:
         return bool(self._sent is None or self._sent(name)) and not (self._hidden is not None and self._hidden(name))
@@ -161,11 +162,15 @@ class GrpcAuthorizer:
             attributes.destination.principal = self._specification.identity
         return attributes
 
-    def _call(self, attributes: Any) -> Subrequest:
+    def _call(self, attributes: Any, body: bytes = b"") -> Subrequest:
         specification = self._specification
-        message = MESSAGES.CheckRequest(attributes=attributes).SerializeToString()
-        subrequest = grpc_request(
-            specification.cluster, specification.host, METHOD, message, specification.timeout, idempotent=True
+        check_request = MESSAGES.CheckRequest(attributes=attributes)
+        if body:
+            data = _frame_with_body(check_request, body, is_raw=specification.raw_body)
+        else:
+            data = frame(check_request.SerializeToString())
+        subrequest = framed_grpc_request(
+            specification.cluster, specification.host, METHOD, data, specification.timeout, idempotent=True
         )
         for name, value in specification.added_headers:
             subrequest.head.headers.add(name.encode(), value.encode())
@@ -235,6 +240,34 @@ def _edits(
         if option.HasField("append"):
             mode = appended if option.append.value else HeaderAppendMode.SET
         yield AuthorizerHeaderEdit(option.header.key.lower().encode(), option.header.value.encode(), mode)
+
+
+def _frame_with_body(check_request: Any, body: bytes, *, is_raw: bool) -> bytes:
+    """The framed message, with a single copy of the body. The protobuf library would make four."""
+    path = ("attributes", "request", "http", "raw_body" if is_raw else "body")
+    beginning = _serialize_before(check_request, path, len(body))
+    buffer = io.BytesIO()
+    buffer.write(frame_header(len(beginning) + len(body)))
+    buffer.write(beginning)
+    if is_raw or body.isascii():
+        buffer.write(body)
+    else:
+        # As in ``_text``, one byte replaces each invalid one, so the size stays the same.
+        pieces = (body[start : start + _TEXT_PIECE_SIZE] for start in range(0, len(body), _TEXT_PIECE_SIZE))
+        for text in codecs.iterdecode(pieces, "utf-8", "surrogateescape"):
+            buffer.write(_NOT_UTF8.sub("!", text).encode())
+    return buffer.getvalue()
+
+
+def _serialize_before(message: Any, path: tuple[str, ...], size: int) -> bytes:
+    """Serialize a message so that the ``size`` bytes of a nested field can follow. This removes ``path`` from it."""
+    name, inner = path[0], b""
+    if len(path) > 1:
+        inner = _serialize_before(getattr(message, name), path[1:], size)
+    message.ClearField(name)
+    other_fields: bytes = message.SerializeToString()
+    number = message.DESCRIPTOR.fields_by_name[name].number
+    return other_fields + tag(number, BYTES) + varint(len(inner) + size) + inner
 
 
 def _error_text(message: Any) -> str:

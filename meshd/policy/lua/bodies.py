@@ -13,6 +13,7 @@ compares sequences of calls with a real Envoy.
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Final
@@ -145,10 +146,14 @@ async def _hold_body(run: Run) -> None:
         data = await run.exchange.hold_body(max_size)
         run.trailers = run.exchange.request_trailers()
     elif (run.head.length or 0) <= max_size:
-        read = bytearray()
-        while not body.ended and len(read) <= max_size:
-            read += await body.receive()
-        data, run.trailers = bytes(read) if len(read) <= max_size else None, body.trailers
+        buffer = io.BytesIO()
+        while not body.ended and buffer.tell() <= max_size:
+            piece = await body.receive()
+            run.exchange.reserve_memory(len(piece))
+            buffer.write(piece)
+        if buffer.tell() <= max_size:
+            data = buffer.getvalue()
+        run.trailers = body.trailers
     if data is None:
         reason = f"the Lua script of {run.script.resource} reads the body, which has more than {max_size} bytes"
         run.reply = (

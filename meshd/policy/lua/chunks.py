@@ -58,6 +58,8 @@ class ScriptedBody:
         self._run, self._wait, self._resume_script, self._forget = run, wait, resume, forget
         self._source: Body = EMPTY_BODY
         self._output: list[bytes] = []
+        self._reserved = 0
+        """The bytes that were read while the head waited."""
         self._growth = 0
         self._is_length_sent = False
         self._error: Exception | None = None
@@ -132,6 +134,8 @@ class ScriptedBody:
             # The reader of this body gets the error, as it does without a script.
             self._error = error
         if chunk is not None:
+            self._run.exchange.reserve_memory(len(chunk))
+            self._reserved += len(chunk)
             await self._pass_chunk(chunk)
         return chunk is not None
 
@@ -171,6 +175,9 @@ class ScriptedBody:
         return data
 
     async def receive(self) -> bytes:
+        if self._reserved and not self._output:
+            self._run.exchange.release_memory(self._reserved)
+            self._reserved = 0
         while not self._output and (self._error is not None or not self._source.ended):
             if self._error is not None:
                 raise self._error

@@ -58,6 +58,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import strip_trailing_dot
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.downstream.context import ActiveConfiguration
+from meshd.proxy.http.body import MAX_WRITE_SIZE, PIECE_SIZE
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.reachability import check_application
 from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE
@@ -254,6 +255,8 @@ class HttpConnection:
             exchange.bytes_received = stream.bytes_received
             exchange.bytes_sent = stream.bytes_sent
             exchange.request_body.close()
+            if exchange.reserved:
+                exchange.release_memory(exchange.reserved)
             if is_counted:
                 exchange.config.observers.request(exchange, exchange.config.now())
 
@@ -398,7 +401,7 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
         return _relay_tunnel(exchange, response)
     body = response.body
     data = b"" if body.ended else body.receive_nowait()
-    if exchange.request_body.sender is not None or not body.ended:
+    if exchange.request_body.sender is not None or not body.ended or len(data) > MAX_WRITE_SIZE:
         exchange.request_body.commit()
         if is_upload_wanted(exchange):
             return finish_upload(exchange, partial(_send_pieces, exchange, response, data))
@@ -425,7 +428,10 @@ async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes)
     is_complete = _is_complete(body)
     if is_complete:
         _finish(exchange, response)
-    await stream.respond(response.head, data, end=is_complete)
+    if len(data) > MAX_WRITE_SIZE:
+        await _respond_in_pieces(exchange, response.head, data, end=is_complete)
+    else:
+        await stream.respond(response.head, data, end=is_complete)
     if is_complete:
         return
     receive: Callable[[], Awaitable[bytes]] = body.receive
@@ -455,6 +461,14 @@ async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes)
     assert trailers is not None
     exchange.response_trailers = trailers
     await stream.send_trailers(trailers)
+
+
+async def _respond_in_pieces(exchange: ProxyExchange, head: ResponseHead, data: bytes, *, end: bool) -> None:
+    await exchange.stream.respond(head, end=False)
+    for start in range(0, len(data), PIECE_SIZE):
+        stop = start + PIECE_SIZE
+        await exchange.stream.send(data[start:stop], end=end and stop >= len(data))
+        exchange.touch()
 
 
 def _finish(exchange: ProxyExchange, response: Response) -> None:

@@ -31,14 +31,13 @@ def list_work(context: DownstreamContext) -> Iterator[Work]:
             busy.add(id(info))
             size += is_first * _connection_size(info) + (id(exchange.stream) in blocked) * EXCHANGE_SIZE
             if not isinstance(exchange.failure, Overloaded):
-                end = partial(_end_request, context, exchange)
                 yield Work(
                     exchange.destination(),
                     size,
                     int(is_first),
                     int(_has_socket(exchange)),
                     exchange.started,
-                    end,
+                    exchange.evict,
                     acceptors.get(id(info.peer)),
                     info.listener,
                 )
@@ -80,23 +79,9 @@ def _connection_size(info: ConnectionInfo) -> int:
 
 
 def _request_size(exchange: ProxyExchange) -> int:
-    head, body = exchange.request, exchange.request_body
-    kept = 0 if body.sender is None else len(body.sender.kept)
-    return REQUEST_SIZE + 2 * (len(head.target) + sum(map(len, head.headers.lines))) + len(body.unsent) + kept
-
-
-def _end_request(context: DownstreamContext, exchange: ProxyExchange) -> None:
-    if isinstance(exchange.failure, Overloaded):
-        # The same check has ended it for another pool.
-        return
-    context.counters.overloaded.labels(exchange.connection.listener).inc()
-    error = Overloaded()
-    if exchange.stream.response_started:
-        exchange.abort(error)
-        exchange.stream.abort(error)
-    else:
-        exchange.stream.close_after()
-        exchange.abort(error)
+    head = exchange.request
+    head_size = len(head.target) + sum(map(len, head.headers.lines))
+    return REQUEST_SIZE + 2 * head_size + exchange.request_body.held_size() + exchange.reserved
 
 
 def _end_connection(context: DownstreamContext, connection: Connection) -> None:

@@ -27,6 +27,11 @@ import trio
 from meshd.net.http.abc import Body
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers
+from meshd.units import KIB, MIB
+
+MAX_WRITE_SIZE: Final = 1 * MIB
+PIECE_SIZE: Final = 64 * KIB
+"""Framing and TLS copy what they get, so a held body above ``MAX_WRITE_SIZE`` is sent in pieces of this size."""
 
 
 class BodyState(Enum):
@@ -75,10 +80,12 @@ class WrappedBody:
 class Sender:
     """The task that sends a body for one attempt."""
 
-    __slots__ = ("confirmed", "ended", "kept", "max_kept_size", "scope", "size")
+    __slots__ = ("confirmed", "ended", "held", "kept", "max_kept_size", "scope", "size")
 
     def __init__(self, max_kept_size: int) -> None:
         self.max_kept_size = max_kept_size
+        self.held = b""
+        """A beginning that is too long to be copied to ``kept``. The sender takes it in pieces, before ``unsent``."""
         self.kept = bytearray()
         self.size = 0
         """The bytes that it has taken."""
@@ -125,9 +132,20 @@ class RequestBody:
         """Whether an attempt sends the body, or will send it."""
         return self.sender is not None or self.state is ARRIVING
 
+    def held_size(self) -> int:
+        """The bytes in memory."""
+        if self.sender is None:
+            return len(self.unsent)
+        return len(self.sender.held) + len(self.sender.kept) + len(self.unsent)
+
+    def has_data(self) -> bool:
+        """Whether ``take`` would return any bytes."""
+        sender = self.sender
+        return bool(self.unsent) or (sender is not None and sender.size < len(sender.held))
+
     def is_last(self) -> bool:
         """Whether nothing follows the bytes that were taken, not even trailers."""
-        return self.state is not FAILED and not self.unsent and self.source.ended and self.source.trailers is None
+        return self.state is not FAILED and not self.has_data() and self.source.ended and self.source.trailers is None
 
     def add(self, data: bytes) -> None:
         """Append data that was read from ``source``."""
@@ -186,11 +204,20 @@ class RequestBody:
             assert self.state is ARRIVING
             self.state = KEPT
         self.sender = sender = Sender(max_kept_size)
+        if self.state is KEPT and len(self.unsent) > MAX_WRITE_SIZE:
+            sender.held, self.unsent = self.unsent, b""
         return sender
 
     def take(self, sender: Sender, max_size: int = 0) -> bytes:
         """The next bytes to send; with ``max_size``, at most so many."""
         assert sender is self.sender
+        if sender.size < len(sender.held):
+            stop = sender.size + (max_size or PIECE_SIZE)
+            data = sender.held[sender.size : stop]
+            sender.size += len(data)
+            return data
+        if self.state is not KEPT:
+            sender.held = b""
         data, self.unsent = self.unsent, b""
         if 0 < max_size < len(data):
             data, self.unsent = data[:max_size], data[max_size:]
@@ -201,7 +228,7 @@ class RequestBody:
 
     def may_splice(self, sender: Sender) -> bool:
         """Whether the next bytes of ``source`` may go to the server without passing ``add`` and ``take``."""
-        return self.state is STREAMED and self.sender is sender and not self.unsent and not self.source.ended
+        return self.state is STREAMED and self.sender is sender and not self.has_data() and not self.source.ended
 
     def can_rewind(self) -> bool:
         """The result that ``rewind`` would have."""
@@ -214,7 +241,7 @@ class RequestBody:
         """
         if self.state is KEPT:
             assert self.sender is not None
-            self.state, self.unsent = ARRIVING, bytes(self.sender.kept) + self.unsent
+            self.state, self.unsent = ARRIVING, self.sender.held + bytes(self.sender.kept) + self.unsent
             self.stop_sender()
         elif self.state is WHOLE:
             self.stop_sender()
@@ -225,7 +252,7 @@ class RequestBody:
         sender, self.sender = self.sender, None
         if sender is None:
             return
-        sender.kept = bytearray()
+        sender.held, sender.kept = b"", bytearray()
         if self.state is KEPT:
             self.state = STREAMED
         # A cancelled read could lose a piece inside a filter. So a reader adds its piece, and then ends by itself.

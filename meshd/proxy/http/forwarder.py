@@ -176,7 +176,7 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
                 raise exchange.failure
             head, started = _begin_attempt(attempts, lease.pooled), exchange.config.now()
             body = exchange.request_body
-            if body.state is WHOLE and (body.nursery is None or len(body.unsent) <= MAX_FIRST_PIECE_SIZE):
+            if body.state is WHOLE and len(body.unsent) <= MAX_FIRST_PIECE_SIZE:
                 # After a request for another protocol, the stream stays open for that protocol.
                 await stream.send_head(head, body.unsent, end=not head.upgrade and head.method != b"CONNECT")
             else:

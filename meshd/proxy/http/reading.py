@@ -6,6 +6,7 @@ was read, and then the rest as it arrives.
 
 from __future__ import annotations
 
+import io
 import math
 from typing import Final
 
@@ -66,14 +67,22 @@ async def hold_body(exchange: Exchange, max_size: int, part: bool = False) -> by
 
 async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
     """Read until the end of the body, until the limit, or until an error."""
-    body, wait, data = exchange.request_body, ClientWaitTime(), bytearray()
-    monitor = UploadMonitor.watch(wait, exchange)
+    body, wait = exchange.request_body, ClientWaitTime()
+    # Unlike a bytearray, this buffer becomes bytes without a copy.
+    buffer = io.BytesIO(body.unsent)
+    buffer.seek(0, io.SEEK_END)
+    monitor, reserved = UploadMonitor.watch(wait, exchange), 0
     try:
-        while body.state is not FAILED and not body.source.ended and len(body.unsent) + len(data) <= max_size:
-            data += await receive_piece(exchange, wait)
+        while body.state is not FAILED and not body.source.ended and buffer.tell() <= max_size:
+            buffer.write(await receive_piece(exchange, wait))
+            growth = buffer.tell() - reserved
+            reserved += growth
+            exchange.reserve_memory(growth)
     finally:
         # The request can continue after the timeout of a filter has cancelled this wait.
-        body.add(bytes(data))
+        body.replace(buffer.getvalue())
+        # From now on, the budget counts these bytes as a part of ``body``.
+        exchange.release_memory(reserved)
         if monitor is not None:
             monitor.end()
     if body.error is None:

@@ -26,8 +26,9 @@ from meshd.protocol.snapshot.names import PASSTHROUGH
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.body import WHOLE, RequestBody
 from meshd.proxy.http.headers import WAIT_HEADER
-from meshd.proxy.http.replies import ClientGone, RouteTimeout
+from meshd.proxy.http.replies import ClientGone, Overloaded, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
+from meshd.proxy.overload import MIN_CREDIT
 from meshd.proxy.upstream.endpoint import StreamHandle
 from meshd.proxy.upstream.instances import OutsideDestination
 from meshd.request.exchange import (
@@ -81,6 +82,7 @@ class ProxyExchange(Exchange):
         "no_route",
         "overrides",
         "request_body",
+        "reserved",
         "scope",
         "stream",
         "tunnel",
@@ -110,6 +112,8 @@ class ProxyExchange(Exchange):
         self.overrides = False
         """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
         self.request_body = RequestBody()
+        self.reserved = 0
+        """The bytes that filters hold besides ``request_body``."""
         self.lease: StreamHandle | None = None
         """The upstream stream in use."""
         self.current: Abortable | None = None
@@ -152,6 +156,40 @@ class ProxyExchange(Exchange):
 
     def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
         return self.config.hold_body(self, most, part)
+
+    def reserve_memory(self, size: int) -> None:
+        if self not in self.config.observers.running:
+            # Nothing would release the bytes of a filter that outlasts its request.
+            return
+        overload = self.config.overload
+        if size > MIN_CREDIT and not overload.can_allocate(size, self.destination()):
+            self.evict()
+        else:
+            self.reserved += size
+            overload.reserved += size
+            overload.spend(size)
+        if self.failure is not None:
+            raise self.failure
+
+    def release_memory(self, size: int) -> None:
+        # An eviction, or the end of the request, may have released everything.
+        size = min(size, self.reserved)
+        self.reserved -= size
+        self.config.overload.reserved -= size
+
+    def evict(self) -> None:
+        """End the exchange, because the proxy needs its memory or its connections. Idempotent."""
+        if isinstance(self.failure, Overloaded):
+            return
+        self.config.overload.on_refused(self.connection.listener)
+        self.release_memory(self.reserved)
+        error = Overloaded()
+        if self.stream.response_started:
+            self.abort(error)
+            self.stream.abort(error)
+        else:
+            self.stream.close_after()
+            self.abort(error)
 
     def measure_body(self, space: SpoolSpace) -> Awaitable[None]:
         return self.config.measure_body(self, space)

@@ -15,6 +15,7 @@ from meshd.errors import Denied, ProtocolError
 from meshd.net.http.abc import ClientStream
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE, splice_body
+from meshd.proxy.confirmation import confirms_uploads
 from meshd.proxy.http.body import FAILED, WHOLE, Sender
 from meshd.proxy.http.headers import WAIT_HEADER, WAITING_UPLOAD
 from meshd.proxy.http.logins import is_challenge
@@ -25,8 +26,8 @@ from meshd.units import SECONDS
 
 LATE_RESPONSE_TIMEOUT: Final = 5 * SECONDS
 """Time in which a response that has begun can finish after its request has become invalid (Envoy resets it at once)."""
-CONFIRMATION_TIMEOUT: Final = 0.5 * SECONDS
-"""Time in which a sidecar reports that its application is unreachable. Envoy and 0.3.0 never confirm the opposite."""
+UNANNOUNCED_TIMEOUT: Final = 0.5 * SECONDS
+"""Time in which a proxy that has announced no confirmation can still report that its application is unreachable."""
 
 
 def _replay_size(exchange: ProxyExchange) -> int:
@@ -52,15 +53,20 @@ async def start_upload(
         error = body.error or Denied("request_body_already_sent", status=500)
         exchange.abort(error)
         raise error
+    if body.state is WHOLE:
+        sender = body.start_sender(0)
+        await stream.send_head(head, body.unsent[:MAX_FIRST_PIECE_SIZE], end=False)
+        if body.nursery is None:
+            # The proxy has made this body itself, as for a mirror or an authorizer.
+            await _upload_whole(body.unsent, stream, sender)
+        else:
+            body.nursery.start_soon(_upload_whole, body.unsent, stream, sender)
+        return
     # Also without retries, a request is sent again if its connection was closing.
     sender = body.start_sender(_replay_size(exchange))
     if head is not exchange.request and head.headers.get(WAIT_HEADER) == WAITING_UPLOAD:
         sender.confirmed = trio.Event()
     assert body.nursery is not None
-    if body.state is WHOLE:
-        await stream.send_head(head, body.unsent[:MAX_FIRST_PIECE_SIZE], end=False)
-        body.nursery.start_soon(_upload_whole, body.unsent, stream, sender)
-        return
     data = body.take(sender, MAX_FIRST_PIECE_SIZE)
     is_last = body.is_last()
     await stream.send_head(head, data, end=is_last)
@@ -92,13 +98,13 @@ async def _upload(exchange: ProxyExchange, stream: ClientStream, sender: Sender,
     try:
         with sender.scope:
             while body.sender is sender and body.state is not FAILED:
-                if body.unsent or body.source.ended:
+                if body.has_data() or body.source.ended:
                     if not await _send_next(exchange, stream, sender):
                         break
                 elif body.reader is not None:
                     await body.reader.ended.wait()
                 elif sender.confirmed is not None and sender.size >= sender.max_kept_size:
-                    with trio.move_on_at(started + CONFIRMATION_TIMEOUT):
+                    with trio.move_on_at(started + _confirmation_timeout(exchange, stream)):
                         await sender.confirmed.wait()
                     sender.confirm()
                 else:
@@ -115,6 +121,13 @@ async def _upload(exchange: ProxyExchange, stream: ClientStream, sender: Sender,
         # A server that waits for the rest of an invalid body would never finish its response.
         await trio.sleep(LATE_RESPONSE_TIMEOUT)
         exchange.abort(error)
+
+
+def _confirmation_timeout(exchange: ProxyExchange, stream: ClientStream) -> float:
+    if not confirms_uploads(stream.connection.tls):
+        return UNANNOUNCED_TIMEOUT
+    # Silence means only that the sidecar is busy, so the body is kept for as long as a call may wait.
+    return max(exchange.config.limits.endpoint_wait, UNANNOUNCED_TIMEOUT)
 
 
 async def _read_next(exchange: ProxyExchange, sender: Sender, wait: ClientWaitTime, on_end: Callable[[], None]) -> None:

@@ -63,6 +63,17 @@ async def test_what_is_told_of_a_request(nursery, autojump_clock) -> None:
     assert attributes.source.address.socket_address.address == "127.0.0.1"
 
 
+@pytest.mark.parametrize("is_raw", [False, True])
+async def test_a_long_body_with_invalid_text(nursery, autojump_clock, is_raw) -> None:
+    at = await with_service(nursery, attrs.evolve(SETTINGS, max_body_size=10**6, raw_body=is_raw), say(yes()))
+    text = "€" * 30_000
+    body = text.encode() + b"\xff.\xe2\x82"
+    await at.call("POST", body=body)
+    http, sent = heard(at).request.http, at.service.requests[0].body
+    assert (http.raw_body, http.body) == ((body, "") if is_raw else (b"", f"{text}!.!!"))
+    assert sent == frame(sent[5:])
+
+
 async def test_what_a_yes_changes(nursery, autojump_clock) -> None:
     actions = [header(f"{old}-{action}", action=action) for old in ("old", "none") for action in range(4)]
     ok = yes(
